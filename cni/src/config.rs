@@ -5,6 +5,7 @@
 //!   "socket": "/run/weft/cni.sock",      the NetManager's CNI door (default)
 //!   "ifname": "weft0",                   name of the interface when chained after another plugin (default)
 //!   "attach": "annotated",               only pods that ask for it by annotation; all pods without it
+//!   "namespaces": ["shop"],              with "annotated": pods of these too, unless their annotation says "false"
 //!   "capabilities": { "mac": true, "io.kubernetes.cri.pod-annotations": true } }
 //! ```
 //!
@@ -48,6 +49,8 @@ pub(crate) struct Config {
     pub(crate) prev_result: Option<Map<String, Value>>,
     /// Only pods with the annotation [`ATTACH`] are attached.
     is_by_annotation: bool,
+    /// The namespaces whose pods need no annotation.
+    namespaces: Vec<String>,
     /// `cni.dev/valid-attachments`; `None` when the key is missing.
     pub(crate) valid: Option<Vec<ValidAttachment>>,
     mac: Option<String>,
@@ -68,6 +71,9 @@ struct Raw {
     socket: Option<PathBuf>,
     ifname: Option<String>,
     attach: Option<String>,
+    /// Anything: without `attach` the key may be somebody else's.
+    #[serde(default)]
+    namespaces: Value,
     ipam: Option<Value>,
     #[serde(rename = "prevResult")]
     prev_result: Option<Map<String, Value>>,
@@ -138,6 +144,11 @@ impl Config {
                 )));
             }
         };
+        let namespaces = match raw.namespaces {
+            listed if is_by_annotation && !listed.is_null() => Vec::deserialize(&listed)
+                .map_err(|_| Error::Config(format!("namespaces = {listed} is no list of names")))?,
+            _ => Vec::new(),
+        };
         refuse(
             "ipam",
             raw.ipam,
@@ -160,6 +171,7 @@ impl Config {
             ifname,
             prev_result: raw.prev_result,
             is_by_annotation,
+            namespaces,
             valid: raw.valid,
             mac: runtime.mac.or(args.mac),
             annotations: runtime.annotations.unwrap_or_default(),
@@ -174,7 +186,10 @@ impl Config {
         }
         match (command, &self.prev_result) {
             (Command::Status, _) => false,
-            (Command::Add, Some(_)) => self.annotations.get(ATTACH).is_some_and(|it| it == "true"),
+            (Command::Add, Some(_)) => match self.annotations.get(ATTACH) {
+                Some(value) => value == "true",
+                None => self.namespaces.contains(&call.pod().namespace),
+            },
             (Command::Check, Some(before)) => {
                 call.ifname == self.ifname || result::has_interface(before, &self.ifname)
             }

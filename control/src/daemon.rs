@@ -76,6 +76,14 @@ pub(crate) struct Daemon {
     /// How many requests a user, a token or an agent may make in a second, at this lead; twice as many at once.
     #[arg(long, value_name = "COUNT", default_value_t = REQUESTS)]
     requests_per_second: NonZeroU32,
+    /// A namespace in which Kubernetes clusters may export Services and keep goals: every cluster, or the one named. Give all
+    /// leads the same.
+    #[arg(
+        long = "share",
+        value_name = "NAMESPACE[@CLUSTER]",
+        value_delimiter = ','
+    )]
+    shares: Vec<weft_lead::Share>,
 }
 
 impl Daemon {
@@ -119,6 +127,7 @@ impl Daemon {
             },
             reserve: self.disk_reserve.map(Bytes::get),
             requests_per_second: self.requests_per_second,
+            shares: self.shares,
         };
         runtime.block_on(async {
             let shutdown = CancellationToken::new();

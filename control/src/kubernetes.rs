@@ -25,18 +25,19 @@ use ipnet::Ipv4Net;
 use k8s_openapi::{
     ByteString,
     api::{
-        apps::v1::DaemonSet,
+        apps::v1::{DaemonSet, Deployment},
         core::v1::{ConfigMap, Container, Secret},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
     Api, Client,
-    api::{Patch, PatchParams, PostParams},
+    api::{DeleteParams, Patch, PatchParams, PostParams},
+    runtime::wait::delete::delete_and_finalize,
 };
 use netmanager_api::identity::{Access, Role};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, Wish};
 
 use crate::daemon::runtime;
@@ -55,6 +56,8 @@ pub(crate) enum Kubernetes {
     Join(Join),
     /// Has every node removed from the mesh, before the chart's objects go.
     Leave(Leave),
+    /// Prints the CustomResourceDefinition of MeshApplication.
+    Crd,
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +65,9 @@ pub(crate) struct Leave {
     /// The namespace of the chart.
     #[arg(long, value_name = "NAMESPACE")]
     namespace: String,
+    /// A namespace that is open to Weft: its annotations, DNS names and finalizers are removed there.
+    #[arg(long, value_name = "NAMESPACE")]
+    open: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -96,12 +102,22 @@ pub(crate) struct Join {
 impl Kubernetes {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         runtime()?.block_on(async {
-            let client = Client::try_default().await;
-            let client = client.context("found no Kubernetes API server")?;
+            let client = async || {
+                Client::try_default()
+                    .await
+                    .context("found no Kubernetes API server")
+            };
             match self {
-                Self::Init(init) => init.run(&client).await,
-                Self::Join(join) => join.run(&client).await,
-                Self::Leave(leave) => leave.run(&client).await,
+                Self::Init(init) => init.run(&client().await?).await,
+                Self::Join(join) => join.run(&client().await?).await,
+                Self::Leave(leave) => leave.run(&client().await?).await,
+                Self::Crd => {
+                    print!(
+                        "{}",
+                        serde_saphyr::to_string(&control_core::goal::crd::definition())?
+                    );
+                    Ok(())
+                }
             }
         })
     }
@@ -117,6 +133,10 @@ impl Init {
         let ca = dir.path().join("ca");
         match objects.read(AUTHORITY).await? {
             Some(files) => write(&ca, &files)?,
+            None if objects.read(LEADS).await?.is_some() => {
+                println!("the mesh is there, and its key is kept outside of the cluster");
+                return Ok(());
+            }
             None => {
                 let wish = Wish {
                     name: self.mesh.clone(),
@@ -194,8 +214,30 @@ const LOOK: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 impl Leave {
-    /// The NetManagers' own pods do it: they have the rights and the folders for that.
     async fn run(&self, client: &Client) -> anyhow::Result<()> {
+        // The agent would put everything back.
+        let agents: Api<Deployment> = Api::namespaced(client.clone(), &self.namespace);
+        if agents.get_opt(AGENT).await?.is_some() {
+            let ended = timeout(
+                PATIENCE,
+                delete_and_finalize(agents, AGENT, &DeleteParams::foreground()),
+            )
+            .await;
+            ended.context("Deployment weft-agent does not end")??;
+        }
+        for namespace in &self.open {
+            // A namespace that was deleted has taken this job's rights along.
+            if let Err(error) = weft_agent::driver::kubernetes::withdraw(client, namespace).await {
+                eprintln!(
+                    "namespace {namespace} may keep annotations and finalizers of Weft: {error}"
+                );
+            }
+        }
+        self.remove_nodes(client).await
+    }
+
+    /// The NetManagers' own pods do it: they have the rights and the folders for that.
+    async fn remove_nodes(&self, client: &Client) -> anyhow::Result<()> {
         let sets: Api<DaemonSet> = Api::namespaced(client.clone(), &self.namespace);
         let Some(set) = sets.get_opt(NETMANAGER).await? else {
             println!("there is no DaemonSet {NETMANAGER}");

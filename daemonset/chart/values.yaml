@@ -7,7 +7,7 @@ join: ""
 image: localhost/weft:1
 imagePullPolicy: IfNotPresent
 
-# Namespaces in which Weft may run services. Each must exist; services of others are refused here.
+# Namespaces in which Weft runs services, exports Services and takes MeshApplications. Each must exist.
 namespaces: [default]
 
 # What the cluster's operator says of it: placement goes by that (docs/operations.md).
@@ -21,10 +21,17 @@ facts:
 leads:
   # One for a first look, three to outlive the loss of one.
   count: 3
+  # A cluster whose agent is silent for so long is lost. The agent's next pod must start within it, image pull included. Only
+  # the first install sets it.
+  lease: 30s
   # IPv4 space of the mesh, /12 to /16. Neither pods, Services nor nodes of any cluster may be in it.
   prefix4: 10.16.0.0/12
-  # For clusters that join: a port of every node (30000 to 32767); 0 keeps the leads to this cluster.
-  nodePort: 0
+  # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
+  # NAMESPACE@CLUSTER for one. Without this value: the value namespaces, for every cluster.
+  # share: [shop, billing@berlin]
+  # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.
+  expose: NodePort
+  nodePort: 30700
   # Where those clusters find the leads (IP:PORT), such as a load balancer; at the node port of a lead's node when it is empty.
   addresses: []
   storage:
@@ -33,7 +40,7 @@ leads:
     className: ""
 
 node:
-  # The host's folders for CNI. k3s: /var/lib/rancher/k3s/data/cni and /var/lib/rancher/k3s/agent/etc/cni/net.d
+  # The host's folders for CNI; see presets/.
   cniBin: /opt/cni/bin
   cniConf: /etc/cni/net.d
   # UDP port of the tunnel, and the one above it.
@@ -41,6 +48,10 @@ node:
   resources:
     requests: { cpu: 50m, memory: 64Mi }
     limits: { memory: 256Mi }
+  # Without WireGuard in the kernel, all traffic between nodes gets this share of a busy node.
+  tunnelResources:
+    requests: { cpu: 200m, memory: 32Mi }
 
-# Attach pods by this NetworkAttachmentDefinition (Multus) in the place of the cluster's own chain of plugins.
+# With Multus: the name of a NetworkAttachmentDefinition, which the chart makes in each of the namespaces. The cluster's own
+# chain of plugins stays as it is.
 multusNetwork: ""

@@ -28,6 +28,9 @@ pub use mac::{Mac, MacError};
 /// How long a released IPv4 address is left alone while there is another, ms (DESIGN section 3).
 pub const REST4_MS: u64 = 10 * 60 * 1_000;
 
+/// The wait for another block once all are full, ms. After it the mesh counts as out of IPv4, and pods get IPv6 alone.
+pub const BLOCK_WAIT_MS: u64 = 30_000;
+
 /// 2026-01-01, seconds since 1970.
 const EPOCH_S: u64 = 1_767_225_600;
 
@@ -81,7 +84,7 @@ pub struct Attachments {
 pub enum AttachError {
     /// Every IPv4 address of the node's blocks is taken.
     #[error(
-        "no free IPv4 address in this node's {blocks} blocks of 32: the leads give another block soon"
+        "no free IPv4 address in this node's {blocks} blocks of 32: the leads give another block soon, or the pod gets IPv6 alone"
     )]
     NoAddress4 {
         /// How many blocks the node has.
@@ -171,7 +174,14 @@ impl Attachments {
             Some(text) => text.parse()?,
             None => Mac::derived(table.node.number, number, mac::Side::Pod),
         };
-        let addr4 = self.free4(table, now_ms)?;
+        let addr4 = self.free4(table, now_ms).or_else(|error| {
+            let with4 = self.attached.iter().filter(|it| it.addr4.is_some());
+            let full_since_ms = with4.map(|it| it.since_ms).max().unwrap_or(0);
+            match now_ms.abs_diff(full_since_ms) < BLOCK_WAIT_MS {
+                true => Err(error),
+                false => Ok(None),
+            }
+        })?;
         let node = table.node.number;
         self.last_number = number;
         if let Some(address) = addr4 {
@@ -319,6 +329,7 @@ impl Attachments {
                 addr6: attachment.addr6,
                 addr4: attachment.addr4,
                 instance: attachment.instance.clone(),
+                pod: attachment.pod.uid.clone(),
             })
             .collect()
     }

@@ -35,6 +35,7 @@ mod places;
 mod preflight;
 mod raw;
 mod reasons;
+mod running;
 mod splice;
 mod stem;
 mod tables;

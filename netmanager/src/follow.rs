@@ -5,7 +5,6 @@
 //! after a pause that doubles and is jittered, and forwards with its last table meanwhile (I5).
 
 use std::{
-    collections::BTreeMap,
     io,
     path::PathBuf,
     sync::Arc,
@@ -18,7 +17,7 @@ use netmanager_api::{
     identity::{
         Credentials, Guarded, IdentityError, Revoked, RevokedList, Role, SERVER_NAME, Shown,
     },
-    stream::{Endpoint, FromNode, Hello, InstanceRef, Measured, NodeDoorClient, ToNode},
+    stream::{Endpoint, FromNode, Hello, Measured, NodeDoorClient, Pods, ToNode},
     table::{Revision, Table},
 };
 use rustls_pki_types::ServerName;
@@ -68,7 +67,7 @@ pub struct Inbox {
     /// The newest conditions; a change also where they are the same again.
     pub conditions: watch::Sender<Conditions>,
     /// The instances behind the pods, by their UIDs; `None` before the agent says who they are.
-    pub pods: watch::Sender<Option<BTreeMap<String, InstanceRef>>>,
+    pub pods: watch::Sender<Option<Pods>>,
 }
 
 /// Where the agent is and how to prove who this node is.
@@ -220,7 +219,7 @@ async fn session(
                 Some(ToNode::Conditions(conditions)) => {
                     inbox.conditions.send_replace(conditions);
                 }
-                Some(ToNode::Pods { pods }) => _ = inbox.pods.send_replace(Some(pods)),
+                Some(ToNode::Pods(pods)) => _ = inbox.pods.send_replace(Some(pods)),
                 Some(ToNode::Revoked(newer)) => {
                     // An agent that has joined a moment ago, or is at an older lead, does not know all.
                     revoked.join(newer);

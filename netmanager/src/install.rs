@@ -9,6 +9,7 @@
 //! file anew. What is taken away again is that one entry. Runtimes read the first file of the folder.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -90,13 +91,20 @@ impl Install {
 
     /// Gives the plugin its place in the runtime's first configuration; whether that was new.
     ///
+    /// The entry names the `namespaces` whose pods are all attached, so that the plugin knows them without a NetManager; `None`
+    /// leaves them as they are.
+    ///
     /// # Errors
     /// When there is no such file, or it cannot be changed.
-    pub fn chain(&self, socket: &Path) -> Result<bool, InstallError> {
+    pub fn chain(
+        &self,
+        socket: &Path,
+        namespaces: Option<&BTreeSet<String>>,
+    ) -> Result<bool, InstallError> {
         let Some(conf) = &self.conf else {
             return Ok(false);
         };
-        self.change(conf, |text| with_plugin(text, socket))
+        self.change(conf, |text| with_plugin(text, socket, namespaces))
     }
 
     /// Takes the plugin out of every configuration, then its binary.
@@ -169,20 +177,27 @@ fn is_own(plugin: &Value) -> bool {
     plugin.get("type").is_some_and(|it| it == PLUGIN)
 }
 
-/// A list with the plugin at its end; `None` where it is in it.
-fn with_plugin(text: &str, socket: &Path) -> Result<Option<String>, String> {
+/// A list with the plugin in it; `None` where nothing changes.
+fn with_plugin(
+    text: &str,
+    socket: &Path,
+    namespaces: Option<&BTreeSet<String>>,
+) -> Result<Option<String>, String> {
     edit(text, |plugins| {
-        if plugins.iter().any(is_own) {
-            return false;
+        let before = plugins.clone();
+        if !plugins.iter().any(is_own) {
+            plugins.push(json!({
+                "type": PLUGIN,
+                "attach": "annotated",
+                "ifname": "net1",
+                "socket": socket,
+                "capabilities": { "io.kubernetes.cri.pod-annotations": true },
+            }));
         }
-        plugins.push(json!({
-            "type": PLUGIN,
-            "attach": "annotated",
-            "ifname": "net1",
-            "socket": socket,
-            "capabilities": { "io.kubernetes.cri.pod-annotations": true },
-        }));
-        true
+        if let Some((own, namespaces)) = plugins.iter_mut().find(|it| is_own(it)).zip(namespaces) {
+            own["namespaces"] = json!(namespaces);
+        }
+        *plugins != before
     })
 }
 
@@ -246,7 +261,7 @@ mod tests {
         }
 
         fn chain(&self) -> Result<bool, InstallError> {
-            self.install.chain(Path::new("/run/weft/cni.sock"))
+            self.install.chain(Path::new("/run/weft/cni.sock"), None)
         }
     }
 

@@ -18,7 +18,7 @@ use control_api::stream::{Assignments, Welcome};
 use control_core::{
     assignment::Want,
     goal::Requests,
-    report::{InstanceId, Report},
+    report::{EndpointFact, InstanceId, Report},
 };
 use netmanager_api::{
     conditions::{BackendLoad, Concern, Conditions, NodePlace, STALE},
@@ -27,7 +27,7 @@ use netmanager_api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    driver::{Capacity, Driver, State, Statuses},
+    driver::{Attached, Capacity, Driver, NodePods, State, Statuses},
     lease::Lease,
     load::{Loads, Used},
     nodes::{Known, Node, Nodes, Standing},
@@ -37,8 +37,8 @@ use crate::{
 };
 
 /// How long an agent that starts with nothing waits for its nodes before it says how they stand. Its stream to the leads is up
-/// meanwhile.
-const FIRST_WORDS: Duration = Duration::from_secs(10);
+/// meanwhile. A node's back-off is up to 10 s, and its first try may still reach the agent's last pod.
+const FIRST_WORDS: Duration = Duration::from_secs(25);
 
 /// What the leads said, kept over restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,6 +162,31 @@ impl Cluster {
         !self.has_scheduler
             || now >= self.started + FIRST_WORDS
             || self.nodes.values().all(|node| node.has_listed)
+    }
+
+    /// The endpoints of Kubernetes pods: the newest, where a pod got another sandbox.
+    #[must_use]
+    pub fn attached(&self, now: Instant) -> Attached {
+        let pods = |node: &Node| {
+            let endpoints = node.known.endpoints.iter();
+            let endpoints = endpoints.map(|it| {
+                (
+                    it.pod.clone(),
+                    EndpointFact {
+                        addr6: it.addr6,
+                        addr4: it.addr4,
+                    },
+                )
+            });
+            NodePods {
+                is_current: node.standing(now) == Standing::Ready,
+                endpoints: endpoints.collect(),
+            }
+        };
+        let listed = self.nodes.iter().filter(|(_, node)| node.has_listed);
+        listed
+            .map(|(name, node)| (name.clone(), pods(node)))
+            .collect()
     }
 
     /// A lead's welcome to the hello that was sent at `sent`.
@@ -510,6 +535,7 @@ mod tests {
                 lease_ms,
                 takes_changes: true,
                 takes_facts: false,
+                takes_declared: false,
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: false,
@@ -544,6 +570,7 @@ mod tests {
                 lease_ms: 10_000,
                 takes_changes: true,
                 takes_facts: false,
+                takes_declared: false,
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: true,

@@ -121,6 +121,8 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
         #[cfg(feature = "kubernetes")]
         DriverConfig::Kubernetes(kubernetes) => {
             let driver = KubernetesDriver::open(kubernetes).await?;
+            let mut config = config;
+            config.facts.prefixes.extend(driver.prefixes());
             serve(args, config, credentials, driver).await
         }
     }

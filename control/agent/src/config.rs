@@ -74,6 +74,14 @@ impl DriverConfig {
         }
     }
 
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn credentials_secret(&self) -> Option<String> {
+        match self {
+            Self::Local(_) => None,
+            Self::Kubernetes(kubernetes) => kubernetes.credentials_secret.clone(),
+        }
+    }
+
     fn nodes(&self) -> &[LocalNode] {
         match self {
             Self::Local(local) => &local.nodes,
@@ -96,6 +104,12 @@ pub struct KubernetesConfig {
     /// How its nodes get their certificates; without it somebody else gives them (`weft cert`).
     #[serde(default)]
     pub enrolment: Option<EnrolmentConfig>,
+    /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.
+    #[serde(default)]
+    pub namespaces: BTreeSet<String>,
+    /// The Secret that is mounted as the agent's credentials; a renewed certificate goes there.
+    #[serde(default)]
+    pub credentials_secret: Option<String>,
 }
 
 /// The door for nodes that have no certificate yet.

@@ -26,7 +26,7 @@ use netmanager_api::{
     conditions::Conditions,
     identity::{Guarded, Identity, Revoked, RevokedList, Role, Shown},
     stream::{
-        FromNode, Hello, ToNode,
+        FromNode, Hello, Pods, ToNode,
         node_door_server::{NodeDoor, NodeDoorServer},
     },
 };
@@ -45,10 +45,7 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-use crate::{
-    driver::{Capacity, PodInstances},
-    event::Event,
-};
+use crate::{driver::Capacity, event::Event};
 
 /// The largest message of a node, bytes: some 50,000 endpoints.
 const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
@@ -76,7 +73,7 @@ pub struct Door {
     /// The cluster's nodes.
     pub nodes: watch::Receiver<Capacity>,
     /// Which instance each pod is, by node, where a scheduler says so.
-    pub pods: Option<watch::Receiver<BTreeMap<String, PodInstances>>>,
+    pub pods: Option<watch::Receiver<BTreeMap<String, Pods>>>,
     /// Where what is heard goes.
     pub events: mpsc::Sender<Event>,
     /// The certificates that count no more.
@@ -224,7 +221,7 @@ impl NodeDoor for Door {
 /// Tells a node which instances its pods are, whenever that changes.
 fn pods_of(
     node: String,
-    pods: watch::Receiver<BTreeMap<String, PodInstances>>,
+    pods: watch::Receiver<BTreeMap<String, Pods>>,
 ) -> impl Stream<Item = Result<ToNode, Status>> + Send {
     let own = WatchStream::new(pods).map(move |pods| pods.get(&node).cloned().unwrap_or_default());
     let mut told = None;
@@ -233,7 +230,7 @@ fn pods_of(
         told = Some(pods.clone());
         std::future::ready(is_new)
     });
-    changed.map(|pods| Ok(ToNode::Pods { pods }))
+    changed.map(|pods| Ok(ToNode::Pods(pods)))
 }
 
 /// Of what is revoked what nodes must know: whom they dial, and who signs for that.

@@ -20,11 +20,17 @@ pub mod local;
 use std::{collections::BTreeMap, fmt, ops::BitOr, sync::Arc, time::Duration};
 
 use control_api::call::{ExecQuery, Frame, LogsQuery};
-use control_core::{assignment::Run, goal::Requests, report::InstanceId};
+use control_core::{
+    assignment::Run,
+    goal::Requests,
+    report::{EndpointFact, InstanceId},
+};
 use futures::future::BoxFuture;
-use netmanager_api::stream::InstanceRef;
+use netmanager_api::stream::Pods;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
+
+use crate::declared::Declarations;
 
 /// Every instance that the driver knows, until it is told to forget it.
 pub type Statuses = BTreeMap<InstanceId, Status>;
@@ -32,8 +38,26 @@ pub type Statuses = BTreeMap<InstanceId, Status>;
 /// What each node has for instances.
 pub type Capacity = BTreeMap<String, Requests>;
 
-/// The instances behind a node's pods, by the pods' UIDs.
-pub type PodInstances = BTreeMap<String, InstanceRef>;
+/// The attached pods of each node that has listed them.
+pub type Attached = BTreeMap<String, NodePods>;
+
+/// The attached pods of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodePods {
+    /// False while its NetManager is away: the list may be old.
+    pub is_current: bool,
+    /// The endpoints by their pods' UIDs.
+    pub endpoints: BTreeMap<String, EndpointFact>,
+}
+
+/// Puts a value into a channel, and wakes its readers only where it is new.
+pub(crate) fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|have| {
+        let is_new = *have != value;
+        *have = value;
+        is_new
+    });
+}
 
 /// A scheduler that chooses the nodes in the agent's place.
 #[derive(Clone, Debug)]
@@ -41,7 +65,11 @@ pub struct Scheduler {
     /// The nodes that there are now.
     pub nodes: watch::Receiver<Capacity>,
     /// Which instance each pod is, by node.
-    pub pods: watch::Receiver<BTreeMap<String, PodInstances>>,
+    pub pods: watch::Receiver<BTreeMap<String, Pods>>,
+    /// Takes the attached pods; `None` until the nodes had time to list them.
+    pub attached: watch::Sender<Option<Attached>>,
+    /// The cluster's own objects.
+    pub declared: Declarations,
 }
 
 /// Runs instances on the nodes of one cluster.

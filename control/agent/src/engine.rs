@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clock,
     cluster::Cluster,
-    driver::{Driver, Scheduler},
+    driver::{Driver, Scheduler, update},
     event::{Event, TableSender},
     lead::Outbox,
     lease::Lease,
@@ -121,8 +121,17 @@ impl<D: Driver> Engine<D> {
                 self.store.keep_charge(self.cluster.charge());
             }
             self.keep_ledger(&mut ledger);
+            // A hello needs these before there is a report: without its session an agent counts as a second one.
+            self.outbox.send_if_modified(|outbox| {
+                outbox.revision = self.cluster.revision();
+                outbox.session = self.cluster.charge().session;
+                false
+            });
             if self.cluster.knows_enough(now) {
                 self.publish(report, &mut reported);
+                if let Some(scheduler) = &scheduler {
+                    update(&scheduler.attached, Some(self.cluster.attached(now)));
+                }
             }
             let wakes = {
                 let current = statuses.borrow();
@@ -139,13 +148,13 @@ impl<D: Driver> Engine<D> {
                 () = wake => {}
                 _ = looks.tick() => self.tell(&mut leads, &mut streams),
                 changed = statuses.changed() => if changed.is_err() { return },
-                () = nodes_changed(scheduler.as_mut()) => self.take_nodes(scheduler.as_mut()),
+                () = nodes_changed(scheduler.as_mut()) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
                     // A node that knocks may have come a moment ago.
                     let is_new = |it: &Scheduler| it.nodes.has_changed().unwrap_or(false);
                     if scheduler.as_ref().is_some_and(is_new) {
-                        self.take_nodes(scheduler.as_mut());
+                        self.take_nodes(scheduler.as_mut(), &mut streams);
                     }
                     self.take(event, &mut streams);
                     // What waits already is taken in one go: one report for many messages.
@@ -158,9 +167,15 @@ impl<D: Driver> Engine<D> {
     }
 
     /// Takes the nodes as the scheduler has them.
-    fn take_nodes(&mut self, scheduler: Option<&mut Scheduler>) {
+    fn take_nodes(
+        &mut self,
+        scheduler: Option<&mut Scheduler>,
+        streams: &mut BTreeMap<String, ToNode>,
+    ) {
         if let Some(scheduler) = scheduler {
             let capacity = scheduler.nodes.borrow_and_update().clone();
+            // A node that is registered again must say hello again.
+            streams.retain(|node, _| capacity.contains_key(node));
             self.cluster.set_capacity(capacity, now());
         }
     }
@@ -296,8 +311,6 @@ impl<D: Driver> Engine<D> {
         self.outbox.send_if_modified(|outbox| {
             let changed = outbox.report.as_ref() != Some(&*reported);
             outbox.report = Some(reported.clone());
-            outbox.revision = self.cluster.revision();
-            outbox.session = self.cluster.charge().session;
             changed
         });
     }

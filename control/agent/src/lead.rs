@@ -39,7 +39,13 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-use crate::{calls::Switchboard, event::Event, now, telling::Telling};
+use crate::{
+    calls::Switchboard,
+    declared::{self, Answers, Declarations},
+    event::Event,
+    now,
+    telling::Telling,
+};
 
 /// How long a lead has to take the connection.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -119,6 +125,8 @@ pub struct LeadClient {
     pub events: mpsc::Sender<Event>,
     /// What answers calls to instances, if anything does.
     pub calls: Option<Switchboard>,
+    /// The cluster's own objects, where it has any.
+    pub declared: Option<Declarations>,
 }
 
 /// Why a stream ended.
@@ -208,6 +216,9 @@ impl LeadClient {
                     return Parting::Over;
                 }
                 let ended = self.exchange(lead, &mut stream, reached).await;
+                if let Some(declared) = &mut self.declared {
+                    declared.reset();
+                }
                 *followed = Some(Followed {
                     welcome: stream.welcome,
                     counted: stream.renewals.counted,
@@ -269,6 +280,12 @@ impl LeadClient {
         })
     }
 
+    fn answered(&self, change: impl FnOnce(&mut Answers)) {
+        if let Some(declared) = &self.declared {
+            declared.answers.send_modify(change);
+        }
+    }
+
     /// Talks until the stream ends (`Ok`) or breaks.
     async fn exchange(
         &mut self,
@@ -286,6 +303,7 @@ impl LeadClient {
         let mut telling = Telling::to(stream.welcome.takes_changes);
         let mut is_due = false;
         let mut has_new_facts = false;
+        let mut declaration = None;
         self.outbox.mark_changed();
         loop {
             tokio::select! {
@@ -308,6 +326,14 @@ impl LeadClient {
                         ToAgent::Assignments(assignments) => Event::Ordered(assignments),
                         ToAgent::Tables(tables) => Event::Tabled(tables),
                         ToAgent::Conditions(conditions) => Event::Conditions(conditions),
+                        ToAgent::Addresses(addresses) => {
+                            self.answered(|it| it.addresses = addresses);
+                            continue;
+                        }
+                        ToAgent::GoalStates(goals) => {
+                            self.answered(|it| it.goals = goals);
+                            continue;
+                        }
                         ToAgent::Call(call) => {
                             if let Some(calls) = &self.calls {
                                 calls.answer(lead, self.lines.clone(), call);
@@ -336,6 +362,12 @@ impl LeadClient {
                     let permit = permit.map_err(|_| Parting::Ended)?;
                     permit.send(FromAgent::Facts(self.facts.borrow_and_update().clone()));
                     has_new_facts = false;
+                }
+                Some(next) = declared::next(self.declared.as_mut()),
+                    if stream.welcome.takes_declared && declaration.is_none() => declaration = Some(next),
+                permit = stream.sender.reserve(), if declaration.is_some() => {
+                    let permit = permit.map_err(|_| Parting::Ended)?;
+                    permit.send(declaration.take().expect("the branch runs only with one"));
                 }
                 changed = self.conditions.changed() => {
                     changed.map_err(|_| Parting::Over)?;
@@ -534,6 +566,7 @@ mod tests {
                 spread_ms: 5_000,
                 takes_changes: true,
                 takes_facts: false,
+                takes_declared: false,
                 goes_on: false,
                 orders_stand: false,
             },

@@ -66,6 +66,7 @@ pub mod calls;
 pub mod cluster;
 mod command;
 pub mod config;
+pub mod declared;
 pub mod door;
 pub mod driver;
 pub mod engine;
@@ -182,6 +183,7 @@ impl<D: Driver> Agent<D> {
         let (store, writer, kept) = Store::open(Some(shelf), &owner, now)?;
         folder.hold_run_dir()?;
         let scheduler = self.driver.scheduler();
+        let declared = scheduler.as_ref().map(|it| it.declared.clone());
         let (nodes, pods) = match scheduler {
             Some(scheduler) => (scheduler.nodes, Some(scheduler.pods)),
             None => (watch::channel(self.config.capacity()).1, None),
@@ -208,6 +210,8 @@ impl<D: Driver> Agent<D> {
             credentials: credentials.clone(),
         };
         let renewal = Renewal {
+            #[cfg(feature = "kubernetes")]
+            secret: self.config.driver.credentials_secret(),
             credentials: credentials.clone(),
             leads: self.leads.clone(),
             lines: lines.clone(),
@@ -239,6 +243,7 @@ impl<D: Driver> Agent<D> {
             conditions: telling,
             events: event,
             calls: self.driver.inside().map(Switchboard::new),
+            declared,
         };
         let mut state = Cluster::new(capacity, kept, now);
         state.policy = self.config.accepts;

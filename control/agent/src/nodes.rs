@@ -392,6 +392,7 @@ mod tests {
         let mut node = Node::new(Requests::default(), Known::default(), now);
         node.connected(1, hello(Some(4)), now);
         let of = |number: u32, epoch| Endpoint {
+            pod: String::new(),
             number,
             addr6: format!("fd00::{number}").parse().unwrap(),
             addr4: None,
@@ -418,6 +419,7 @@ mod tests {
         let mut node = Node::new(Requests::default(), Known::default(), now);
         node.connected(1, hello(Some(4)), now);
         let endpoints = vec![Endpoint {
+            pod: String::new(),
             number: 2,
             addr6: "fd00::2".parse().unwrap(),
             addr4: None,

@@ -32,6 +32,9 @@ pub(crate) struct Renewal {
     pub(crate) leads: Vec<SocketAddr>,
     /// The way to them.
     pub(crate) lines: Arc<dyn Lines>,
+    /// The Secret of which the credentials are a read-only mount.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) secret: Option<String>,
 }
 
 /// Why a lead did not renew it.
@@ -47,6 +50,9 @@ enum RenewalError {
     Late,
     #[error("the new certificate does not serve")]
     Files(#[from] IdentityError),
+    #[cfg(feature = "kubernetes")]
+    #[error("failed to write the new certificate into its Secret")]
+    Secret(#[from] kube::Error),
 }
 
 /// Whether it is time: `is_of_who_signs` says whether the authority that signs now vouches for it.
@@ -105,6 +111,14 @@ impl Renewal {
         let answer = answer.map_err(|_| RenewalError::Late)?;
         let answer = answer.map_err(|status| RenewalError::Refused(Box::new(status)))?;
         let chain = answer.into_inner().chain;
+        #[cfg(feature = "kubernetes")]
+        if let Some(secret) = &self.secret {
+            self.credentials
+                .check_next(chain.clone().into(), wish.key.clone().into())?;
+            return Ok(
+                crate::driver::kubernetes::keep_credentials(secret, &chain, &wish.key).await?,
+            );
+        }
         Ok(self.credentials.replace(chain.into(), wish.key.into())?)
     }
 }

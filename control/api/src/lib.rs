@@ -14,6 +14,7 @@
 
 pub mod begun;
 pub mod call;
+pub mod declared;
 pub mod http;
 pub mod join;
 pub mod places;

@@ -27,7 +27,10 @@ use control_core::{
 use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
 use serde::{Deserialize, Serialize};
 
-use crate::call::Wish;
+use crate::{
+    call::Wish,
+    declared::{Addresses, Exports, GoalStates, Goals},
+};
 
 /// The largest message that either side takes, bytes: some 20,000 table rows.
 pub const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
@@ -54,6 +57,10 @@ pub enum FromAgent {
     Conditions(Conditions),
     /// What the cluster's operator says of it since the hello, to a lead that takes this ([`Welcome::takes_facts`]).
     Facts(ClusterFacts),
+    /// The cluster's exports, to a lead that takes them ([`Welcome::takes_declared`]).
+    Exports(Exports),
+    /// The cluster's goals, likewise.
+    Goals(Goals),
 }
 
 /// Who an agent is.
@@ -112,6 +119,10 @@ pub enum ToAgent {
     Conditions(Conditions),
     /// Somebody calls an instance; to an agent that takes this ([`Hello::takes_calls`]).
     Call(Call),
+    /// The answer to [`FromAgent::Exports`].
+    Addresses(Addresses),
+    /// The answer to [`FromAgent::Goals`].
+    GoalStates(GoalStates),
 }
 
 /// A call that waits for the agent, on another connection to the same lead.
@@ -153,6 +164,9 @@ pub struct Welcome {
     /// Whether the lead takes [`FromAgent::Facts`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_facts: bool,
+    /// True where the lead takes [`FromAgent::Exports`] and [`FromAgent::Goals`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_declared: bool,
     /// Whether only what is new since [`Hello::reached`] is said; the agent is told all anew otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,

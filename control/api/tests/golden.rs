@@ -159,6 +159,7 @@ fn what_a_lead_says_has_a_golden_file() {
         lease_ms: 10_000,
         takes_changes: true,
         takes_facts: true,
+        takes_declared: true,
         spread_ms: 15,
         goes_on: true,
         orders_stand: true,
@@ -312,5 +313,33 @@ fn what_a_watch_tells_has_a_golden_file() {
             end(Some(revision)),
             end(None),
         ],
+    );
+}
+
+#[test]
+fn golden_declarations() {
+    use serde_json::{from_value, json};
+    let export = json!({
+        "ports": [{ "name": "http", "protocol": "TCP", "port": 80, "target_port": 8080 }],
+        "policies": ["closest"], "namespaces": ["bank"], "hosts": false,
+        "pods": [{ "node": "n1", "endpoint": { "addr6": "fd00::1:0:2", "addr4": "10.16.0.2" }, "is_ready": true }],
+    });
+    let said = json!([
+        { "exports": { "services": { "shop/kubernetes/web": export }, "clients": { "shop": ["n1"] } } },
+        { "goals": { "shop/site": { "version": "uid/2", "document": "{}" } } },
+    ]);
+    golden::<Vec<FromAgent>>("from_agent_declared", &from_value(said).expect("messages"));
+    let answered = json!([
+        { "addresses": {
+            "bank/kubernetes/web": { "Err": "not shared" },
+            "shop/kubernetes/web": { "Ok": [{ "policy": "closest", "addr6": "fd00::1100:0:1:0:0", "addr4": "10.25.0.1" }] },
+        }},
+        { "goal_states": { "shop/site": {
+            "version": "uid/2", "phase": "running", "message": "", "ready": 1, "wanted": 1, "clusters": ["paris"],
+        }}},
+    ]);
+    golden::<Vec<ToAgent>>(
+        "to_agent_declared",
+        &from_value(answered).expect("messages"),
     );
 }

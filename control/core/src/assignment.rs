@@ -120,7 +120,8 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
 
 fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     let template = &binding.template;
-    let Callees { mut env, hosts, .. } = Callees::of(kb, &slot.service, &template.calls);
+    let Callees { mut env, hosts, .. } =
+        Callees::of(kb, &slot.service, &binding.cluster, &template.calls);
     env.extend(template.env.clone());
     env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());

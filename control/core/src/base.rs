@@ -22,6 +22,7 @@ pub use self::{moves::PlannedMove, numbers::Numbers, restarts::LEVEL as RESTARTS
 use crate::{
     backup,
     command::{Applied, Batch, Command, Outcome, Refusal},
+    declared::Declared,
     goal::{Application, PolicyName, Port, Requests, Runtime, Writers},
     index::{Index, Touch},
     migration::Migration,
@@ -118,6 +119,9 @@ pub struct KnowledgeBase {
     /// The values that goals name.
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
+    /// Exported Services, attached pods, and the clusters that keep goals.
+    #[serde(default, skip_serializing_if = "Declared::is_empty")]
+    pub declared: Declared,
     /// What would have to be searched for; it follows from the rest.
     #[serde(skip)]
     pub lookup: Index,
@@ -401,8 +405,20 @@ impl KnowledgeBase {
             Command::ForgetCluster { cluster, abandon } => self.forget_cluster(cluster, *abandon),
             Command::DrainCluster { cluster } => self.drain_cluster(cluster, true),
             Command::UndrainCluster { cluster } => self.drain_cluster(cluster, false),
-            Command::Apply(application) => self.apply_application(application),
-            Command::Delete { application } => self.delete_application(application),
+            Command::Apply(application) => {
+                self.edit(&application.name, |kb| kb.apply_application(application))
+            }
+            Command::Delete { application } => {
+                self.edit(application, |kb| kb.delete_application(application))
+            }
+            Command::Declare {
+                cluster,
+                session,
+                declaration,
+            } => {
+                self.session(cluster, *session)?;
+                self.declare(cluster, declaration)
+            }
             Command::Bind(bind) => self.bind(bind),
             Command::StartMigration(start) => self.start_migration(start),
             Command::AdvanceMigration {
@@ -458,7 +474,9 @@ impl KnowledgeBase {
             Command::PlanMoves(plan) => self.plan_moves(plan),
             Command::DropMoves { slot, .. } => self.drop_moves(slot),
             Command::Restart { service } => self.restart(service),
-            Command::Scale { service, replicas } => self.scale(service, *replicas),
+            Command::Scale { service, replicas } => {
+                self.edit(&service.app(), |kb| kb.scale(service, *replicas))
+            }
             Command::SetSecret {
                 namespace,
                 name,
@@ -508,6 +526,7 @@ impl KnowledgeBase {
             security: self.security.sketch(),
             quotas: self.quotas.clone(),
             secrets: self.secrets.names(),
+            declared: self.declared.clone(),
             lookup: Index::default(),
         }
     }
@@ -606,7 +625,7 @@ impl KnowledgeBase {
     }
 
     /// Marks that what is said of a service may differ from now on.
-    fn touch_service(&mut self, service: &ServiceName, touch: Touch) {
+    pub(crate) fn touch_service(&mut self, service: &ServiceName, touch: Touch) {
         self.tables_index = self.index;
         // What runs of one takes room from the others.
         self.lookup.touch_facts(self.index);
@@ -632,6 +651,13 @@ impl KnowledgeBase {
     /// Whether a binding takes room in its cluster: nothing of one that the cluster refused, or that is gone for good, does.
     pub(crate) fn takes_room(&self, binding: &Binding) -> bool {
         self.level < TRIED_AGAIN || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
+    }
+
+    /// The cluster of each binding of an application, also of one that was deleted.
+    pub fn clusters_of(&self, app: &AppName) -> impl Iterator<Item = &Name> {
+        let slots = self.slots.range(app.service(&Name::least()).slot(0)..);
+        let slots = slots.take_while(|(slot, _)| slot.service.is_of(app));
+        slots.flat_map(|(_, lives)| lives.values().map(|it| &it.cluster))
     }
 
     /// The slot's live binding: the one that takes new flows (I7: there is at most one).

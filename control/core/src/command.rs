@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup,
     base::{KnowledgeBase, Mesh, PlannedMove},
+    declared::Declaration,
     goal::Application,
     invitation::{Join, Renewal},
     migration::Event,
@@ -235,6 +236,15 @@ pub enum Command {
         /// Its name.
         name: Name,
     },
+    /// A cluster declares one of its own objects.
+    Declare {
+        /// The cluster.
+        cluster: Name,
+        /// The agent's session; another session's declaration is refused.
+        session: u64,
+        /// The change.
+        declaration: Box<Declaration>,
+    },
 }
 
 impl Command {
@@ -244,6 +254,7 @@ impl Command {
         match self {
             Self::Apply(_)
             | Self::Delete { .. }
+            | Self::Declare { .. }
             | Self::Tick
             | Self::RaiseLevel { .. }
             // What is in these is looked at by itself.
@@ -352,6 +363,7 @@ impl Command {
                 namespace, name, ..
             } => format!("set secret {namespace}/{name}"),
             Self::DeleteSecret { namespace, name } => format!("delete secret {namespace}/{name}"),
+            Self::Declare { declaration, .. } => declaration.what(),
             Self::Once(once) => once.command.what(),
             Self::Signed(signed) => signed.what.clone(),
             other => {
@@ -378,7 +390,8 @@ impl Command {
 /// | 8 | `ReportChanges`, `RestoreText`; a migration waits a minute at the most for nodes that are there |
 /// | 9 | a revocation that never ends sooner than the one before it; what nobody wants any more is stopped where it runs again |
 /// | 10 | goals with surroundings of their instances ([`Runtime`](crate::goal::Runtime)), `pinned`, and links from a service to itself; `PlanMoves`, `DropMoves`, `Restart`, `Scale`, `SetSecret`, `DeleteSecret`; latency limits count only between clusters that are there; a slot that gets or had one writer stops before it starts again; an instance keeps the links of its template while it runs |
-pub const LEVEL: u32 = 10;
+/// | 11 | `Declare` |
+pub const LEVEL: u32 = 11;
 
 /// The decision that a slot runs in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

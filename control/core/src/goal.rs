@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod check;
+pub mod crd;
 mod document;
 pub mod runtime;
 #[cfg(test)]

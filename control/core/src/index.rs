@@ -344,6 +344,9 @@ impl Index {
                 self.told.put(&slot.service, bound.calls);
             }
         }
+        for service in kb.declared.placed() {
+            self.put_places(&service, Bound::of(kb, &service).places);
+        }
         for name in kb.applications.keys() {
             for (caller, called) in links(kb, name) {
                 self.calls.put(&caller, called);
@@ -541,6 +544,9 @@ impl Bound {
                 bound.calls.extend(binding.template.calls.iter().cloned());
                 last = Some(&binding.template.calls);
             }
+        }
+        for place in kb.declared.places(service) {
+            bound.places.entry(place).or_default();
         }
         bound
     }

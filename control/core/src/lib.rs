@@ -14,6 +14,7 @@ pub mod assignment;
 pub mod backup;
 pub mod base;
 pub mod command;
+pub mod declared;
 pub mod goal;
 pub mod index;
 pub mod invitation;

@@ -36,6 +36,11 @@ impl Name {
         Self("0".into())
     }
 
+    /// A name that nobody can write. It is never stored or sent.
+    pub(crate) fn reserved() -> Self {
+        Self("~".into())
+    }
+
     /// The label as written.
     #[must_use]
     pub fn as_str(&self) -> &str {

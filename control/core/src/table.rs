@@ -308,6 +308,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
                 ports: (Some(ports) != goal).then(|| ports.clone()),
             })
         })
+        .chain(kb.exported_backends(name))
         .collect()
 }
 

@@ -4,6 +4,7 @@
 //!  Hello --> register (log) --> Welcome
 //!     |-- Report, Changes --> newest only --> what changed of it --> log; also when the last one gets old
 //!     |-- Facts  --> newest only --> log, in the same session
+//!     |-- Exports, Goals --> newest only --> the difference --> log --> Addresses, GoalStates
 //!     |-- Alive  --> newest only --> the leader's leases --> Renewed
 //!     |-- Conditions --> newest only --> the leader's board --> Conditions of the mesh
 //!     '-- the replica changes    --> what is new of Assignments and Tables
@@ -51,6 +52,7 @@ use crate::{
     tables::Sent,
 };
 
+mod declared;
 mod facts;
 mod report;
 
@@ -180,7 +182,9 @@ async fn session(
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
     let (facts, newest_facts) = watch::channel(None);
     let (reached, told) = watch::channel(None);
+    let (declared, newest_declared) = watch::channel(declared::Inbox::default());
     let heard = Heard {
+        declared,
         reports,
         alive,
         conditions,
@@ -198,6 +202,7 @@ async fn session(
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
+        ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
         ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
         ended = push(lead, cluster, &outbound, sent, &reached) => ended,
     }
@@ -266,6 +271,7 @@ async fn register(lead: &Lead, cluster: &Name, hello: Hello) -> Result<(Welcome,
         spread_ms: spread_ms(clusters, lease_ms),
         takes_changes: true,
         takes_facts: true,
+        takes_declared: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
     };
@@ -315,6 +321,7 @@ async fn commit(lead: &Lead, command: Command) -> Result<u64, Status> {
 
 /// The newest of each kind.
 struct Heard {
+    declared: watch::Sender<declared::Inbox>,
     reports: watch::Sender<Option<Arc<Report>>>,
     alive: watch::Sender<Option<u64>>,
     conditions: watch::Sender<Conditions>,
@@ -351,6 +358,18 @@ async fn listen(
             }
             FromAgent::Conditions(conditions) => {
                 heard.conditions.send_replace(conditions);
+            }
+            FromAgent::Exports(exports) => {
+                declared::check_count(exports.services.len())?;
+                heard
+                    .declared
+                    .send_modify(|it| it.exports = Some(Arc::new(exports)));
+            }
+            FromAgent::Goals(goals) => {
+                declared::check_count(goals.len())?;
+                heard
+                    .declared
+                    .send_modify(|it| it.goals = Some(Arc::new(goals)));
             }
             FromAgent::Facts(facts) => {
                 heard.facts.send_replace(Some(facts));

@@ -6,7 +6,7 @@ mod clusters;
 mod description;
 mod leads;
 mod quotas;
-mod rollouts;
+pub(crate) mod rollouts;
 mod secrets;
 mod security;
 pub(crate) mod show;

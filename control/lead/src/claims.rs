@@ -14,6 +14,7 @@ use std::{
 
 use control_core::{
     base::{KnowledgeBase, Mesh},
+    declared::ExportedPod,
     name::Name,
     report::Report,
 };
@@ -101,6 +102,21 @@ impl<'a, F: FnOnce() -> Held<'a>> Claims<'a, F> {
 
 fn foreign(address: IpAddr) -> String {
     format!("{address}, which is no endpoint's of this mesh")
+}
+
+/// True for a pod whose addresses are of its own node in `cluster`.
+pub(crate) fn is_own(base: &KnowledgeBase, cluster: &Name, pod: &ExportedPod) -> bool {
+    let node = base
+        .clusters
+        .get(cluster)
+        .and_then(|it| it.nodes.get(&pod.node));
+    base.mesh.as_ref().zip(node).is_some_and(|(mesh, node)| {
+        let has = |addr4| {
+            mesh.block_of(addr4)
+                .is_some_and(|it| node.blocks4.contains_key(&it))
+        };
+        mesh.node_of(pod.endpoint.addr6) == Some(node.number) && pod.endpoint.addr4.is_none_or(has)
+    })
 }
 
 /// Leaves out of `report` what is not `cluster`'s to say, or not that node's of it; what that was, for the log.

@@ -16,6 +16,7 @@ pub(crate) mod joins;
 pub(crate) mod limits;
 mod peers;
 mod roles;
+pub(crate) mod shares;
 pub(crate) mod tokens;
 
 use std::{

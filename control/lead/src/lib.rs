@@ -68,7 +68,7 @@ use crate::{
     world::Folder,
 };
 pub use crate::{
-    door::limits::REQUESTS,
+    door::{limits::REQUESTS, shares::Share},
     oidc::OidcError,
     raft::{
         Compaction, Damaged, DiskError, Flaw, Full, Join, RecoverError, Recovery, StartError,
@@ -118,6 +118,8 @@ pub struct Options {
     pub reserve: Option<u64>,
     /// How many requests a user, a token or an agent may make in a second, here.
     pub requests_per_second: NonZeroU32,
+    /// The namespaces in which clusters may export Services and keep goals.
+    pub shares: Vec<Share>,
 }
 
 /// Why a lead did not start.
@@ -335,7 +337,7 @@ pub async fn serve(
     if let Some(listener) = listeners.metrics {
         running.export(listener, credentials, database);
     }
-    let limits = Arc::new(Limits::new(options.requests_per_second));
+    let limits = Arc::new(Limits::new(options.requests_per_second).sharing(options.shares));
     let door = Door {
         listener: listeners.door,
         tls,

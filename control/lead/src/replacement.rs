@@ -15,6 +15,7 @@ pub struct Replacement {
     tokens: Option<SocketAddr>,
     metrics: Option<SocketAddr>,
     oidc: Option<PathBuf>,
+    shares: Vec<crate::Share>,
     /// The other leads, as far as they are known.
     others: BTreeMap<String, SocketAddr>,
 }
@@ -41,6 +42,7 @@ impl Replacement {
             tokens: options.tokens,
             metrics: options.metrics,
             oidc: options.oidc.clone(),
+            shares: options.shares.clone(),
             others,
         }
     }
@@ -72,6 +74,9 @@ impl fmt::Display for Replacement {
         }
         if let Some(tokens) = self.tokens {
             write!(f, " --listen-tokens {tokens}")?;
+        }
+        for share in &self.shares {
+            write!(f, " --share {share}")?;
         }
         if let Some(oidc) = &self.oidc {
             write!(f, " --oidc {}", oidc.display())?;
@@ -115,6 +120,7 @@ mod tests {
             timers: crate::Timers::default(),
             reserve: None,
             requests_per_second: crate::REQUESTS,
+            shares: Vec::new(),
         };
         let members = [("a", 1), ("b", 2), ("c", 3)];
         let members = members.map(|(name, number)| (name.to_owned(), address(number)));

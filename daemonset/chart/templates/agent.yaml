@@ -7,7 +7,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-agent }
 rules:
-  - { apiGroups: [""], resources: [nodes, pods], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
+  - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
+  - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
+  - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
   - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 ---
@@ -17,13 +23,14 @@ metadata: { name: weft-agent }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-agent }
 subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: {{ $namespace }} }]
 ---
-# Its session, so that the leads know its next pod for the same agent.
+# Its session, so that the leads know its next pod for the same agent, and its renewed certificate.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
 rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -40,11 +47,13 @@ rules:
   - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
   - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
+  - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
 {{- range .Values.namespaces }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: { name: weft-services, namespace: {{ . }} }
+metadata: { name: weft-services, namespace: {{ quote . }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-services }
 subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: {{ $namespace }} }]
 {{- end }}
@@ -65,6 +74,8 @@ data:
     facts: {{ .Values.facts | toJson }}
     driver:
       kubernetes:
+        namespaces: {{ .Values.namespaces | toJson }}
+        credentials_secret: weft-agent
         {{- with .Values.multusNetwork }}
         network: {{ . }}
         {{- end }}

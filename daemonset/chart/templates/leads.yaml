@@ -6,9 +6,9 @@ kind: Service
 metadata: { name: weft-leads, namespace: {{ $namespace }} }
 spec:
   selector: { app.kubernetes.io/name: weft-lead }
-  {{- with .Values.leads.nodePort }}
-  type: NodePort
-  ports: [{ name: weft, port: 7000, nodePort: {{ . }} }]
+  type: {{ .Values.leads.expose }}
+  {{- if eq .Values.leads.expose "NodePort" }}
+  ports: [{ name: weft, port: 7000, nodePort: {{ .Values.leads.nodePort }} }]
   {{- else }}
   ports: [{ name: weft, port: 7000 }]
   {{- end }}
@@ -23,6 +23,13 @@ spec:
   selector: { app.kubernetes.io/name: weft-lead }
   ports: [{ name: weft, port: 7000 }]
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: weft-lead, namespace: {{ $namespace }} }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: weft-lead, namespace: {{ $namespace }} }
@@ -31,6 +38,8 @@ spec:
   replicas: {{ .Values.leads.count }}
   # A new group needs all of them at once.
   podManagementPolicy: Parallel
+  # A replaced lead catches up before the next one goes.
+  minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
   template:
     metadata: { labels: { app.kubernetes.io/name: weft-lead } }
@@ -52,12 +61,13 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           env:
             - { name: NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             # For kubectl exec: weft get clusters
             - { name: WEFT_LEAD, value: "127.0.0.1:7000" }
             - { name: WEFT_CREDENTIALS, value: /etc/weft/admin }
             {{- if .Values.leads.addresses }}
             - { name: WEFT_LEADS_OUTSIDE, value: {{ join "," .Values.leads.addresses | quote }} }
-            {{- else if .Values.leads.nodePort }}
+            {{- else if eq .Values.leads.expose "NodePort" }}
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
             - { name: WEFT_LEADS_OUTSIDE, value: "$(HOST):{{ .Values.leads.nodePort }}" }
             {{- end }}
@@ -69,6 +79,12 @@ spec:
             - --credentials=/etc/weft/lead
             - --mesh=/etc/weft/lead/mesh.json
             - --listen=0.0.0.0:7000
+            # Its name may still lead to its last pod.
+            - --advertise=$(POD):7000
+            - --lease={{ .Values.leads.lease }}
+            {{- range ternary .Values.leads.share .Values.namespaces (hasKey .Values.leads "share") }}
+            - --share={{ . }}
+            {{- end }}
             {{- range $number := until (int .Values.leads.count) }}
             - --peer=weft-lead-{{ $number }}=weft-lead-{{ $number }}.weft-lead.{{ $namespace }}.svc:7000
             {{- end }}

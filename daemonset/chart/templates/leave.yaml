@@ -8,12 +8,29 @@ kind: Role
 metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 rules:
   - { apiGroups: [apps], resources: [daemonsets], resourceNames: [weft-netmanager], verbs: [get, patch] }
+  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, list, watch, delete] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-leave }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-withdraw }
+rules:
+  - { apiGroups: [""], resources: [services], verbs: [list, patch, delete] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, delete] }
+  - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, patch] }
+{{- range .Values.namespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-withdraw, namespace: {{ quote . }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-withdraw }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ $.Release.Namespace }} }]
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -32,5 +49,5 @@ spec:
         - name: leave
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}]
+          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ range .Values.namespaces }}, --open={{ . }}{{ end }}]
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

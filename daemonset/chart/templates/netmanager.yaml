@@ -7,6 +7,8 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata: { name: weft-netmanager, namespace: {{ $namespace }} }
 spec:
+  # A version that does not start stops at the first node.
+  minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-netmanager } }
   template:
     metadata: { labels: { app.kubernetes.io/name: weft-netmanager } }
@@ -87,7 +89,7 @@ spec:
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command: [weft-netmanager, tunnels, --socket=/run/weft/tunnels.sock]
-          resources: { requests: { cpu: 50m, memory: 32Mi } }
+          resources: {{ .Values.node.tunnelResources | toJson }}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
             capabilities: { drop: [ALL], add: [NET_ADMIN] }

@@ -321,6 +321,14 @@ impl Credentials {
         self.held.replace(chain, key)
     }
 
+    /// Checks a certificate as [`Credentials::replace`] does, and writes nothing.
+    ///
+    /// # Errors
+    /// When it does not serve, or is another holder's.
+    pub fn check_next(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<(), IdentityError> {
+        self.held.next(chain, key).map(drop)
+    }
+
     /// Whether the authority that signs now, the first in `ca.crt`, vouches for the own certificate.
     #[must_use]
     pub fn is_of_who_signs(&self) -> bool {

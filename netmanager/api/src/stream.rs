@@ -5,7 +5,7 @@
 //! newer one. Every list is complete (a node that was away needs no history), every message may come again.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -80,6 +80,9 @@ pub struct Endpoint {
     pub addr4: Option<Ipv4Addr>,
     /// The instance behind it; `None` is a mere client.
     pub instance: Option<InstanceRef>,
+    /// The UID of its Kubernetes pod; empty where it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub pod: String,
 }
 
 /// What a node measured.
@@ -108,6 +111,17 @@ pub struct DrainingFlows {
     pub flows: u64,
 }
 
+/// The API server's word on one node's pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pods {
+    /// The instances by their pods' UIDs. A pod that is not named is a mere client, whatever it says of itself.
+    #[serde(rename = "pods")]
+    pub instances: BTreeMap<String, InstanceRef>,
+    /// The namespaces whose pods are attached without asking.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub namespaces: BTreeSet<String>,
+}
+
 /// What an agent says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -116,12 +130,8 @@ pub enum ToNode {
     Table(Box<Table>),
     /// Load and coordinates of what the table names, complete.
     Conditions(Conditions),
-    /// The instances behind this node's pods, by the pods' UIDs, complete: a pod that is not named is a mere client,
-    /// whatever it says of itself.
-    Pods {
-        /// The instance of each.
-        pods: BTreeMap<String, InstanceRef>,
-    },
+    /// The API server's word on this node's pods, complete.
+    Pods(Pods),
     /// The certificates of agents and leads that count no more, complete; to who [`hears`](Hello::hears_revoked) it.
     #[cfg(feature = "stream")]
     Revoked(Revoked),

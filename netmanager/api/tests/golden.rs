@@ -189,6 +189,7 @@ fn what_a_node_says_is_written_as_before() {
         "from_node_endpoints",
         &FromNode::Endpoints {
             endpoints: vec![Endpoint {
+                pod: String::new(),
                 number: 7,
                 addr6: "fd12:3456:789a::1:0:7".parse().unwrap(),
                 addr4: Some("10.16.0.7".parse().unwrap()),

@@ -114,6 +114,23 @@ fn the_address_that_rests_the_longest_is_taken_before_an_attachment_fails() {
 }
 
 #[test]
+fn ipv6_alone_serves_where_no_further_block_comes() {
+    let table = table(&["10.16.0.32/27"]);
+    let mut attachments = Attachments::default();
+    let mut addr4 = |name: &str, now| {
+        attachments
+            .reserve(&wish(name), &table, now)
+            .map(|it| it.addr4)
+    };
+    for number in 0..32 {
+        addr4(&format!("c{number}"), NOW).unwrap();
+    }
+    assert!(addr4("late", NOW + BLOCK_WAIT_MS - 1).is_err());
+    assert_eq!(addr4("late", NOW + BLOCK_WAIT_MS), Ok(None));
+    assert_eq!(addr4("next", NOW + BLOCK_WAIT_MS), Ok(None));
+}
+
+#[test]
 fn a_node_without_blocks_gives_ipv6_only() {
     let mut attachments = Attachments::default();
     assert_eq!(

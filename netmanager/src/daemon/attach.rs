@@ -1,15 +1,10 @@
 //! The CNI door's requests, decided.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    error::Error,
-    fs,
-    path::Path,
-};
+use std::{collections::BTreeSet, error::Error, fs, path::Path};
 
 use netmanager_api::{
     cni::{AttachmentKey, Refused, Reply, Request, Reserve, Reserved},
-    stream::InstanceRef,
+    stream::Pods,
 };
 
 use super::{
@@ -66,7 +61,9 @@ impl Node {
         let is_told = self.pods.is_some() || self.parts.settings.enrolment.is_some();
         if is_told && !wish.pod.uid.is_empty() {
             let pods = self.pods.as_ref();
-            wish.instance = pods.and_then(|pods| pods.get(&wish.pod.uid)).cloned();
+            wish.instance = pods
+                .and_then(|pods| pods.instances.get(&wish.pod.uid))
+                .cloned();
         }
         let attachment = next
             .reserve(&wish, &table, wall_ms())
@@ -80,6 +77,9 @@ impl Node {
             link = attachment.host_ifname,
             "reserved an endpoint"
         );
+        if attachment.addr4.is_none() && table.mesh.prefix4.is_some() {
+            tracing::warn!(addr6 = %attachment.addr6, "the leads give this node no further IPv4 block: the endpoint has IPv6 alone");
+        }
         Ok(Reserved {
             endpoint: attachment.number,
             host_ifname: attachment.host_ifname,
@@ -88,7 +88,7 @@ impl Node {
             addr6: attachment.addr6,
             addr4: attachment.addr4,
             gateway6,
-            gateway4,
+            gateway4: gateway4.filter(|_| attachment.addr4.is_some()),
             mesh6: table.mesh.prefix6,
             mesh4: table.mesh.prefix4.filter(|_| attachment.addr4.is_some()),
             mtu: self.parts.mtu,
@@ -96,12 +96,13 @@ impl Node {
     }
 
     /// Takes the agent's word for which instance each pod is.
-    pub(super) async fn take_pods(&mut self, pods: Option<BTreeMap<String, InstanceRef>>) {
+    pub(super) async fn take_pods(&mut self, pods: Option<Pods>) {
         let mut next = self.attachments.clone();
         if let Some(pods) = &pods {
-            next.identify(pods);
+            next.identify(&pods.instances);
         }
         self.pods = pods;
+        self.install_plugin();
         if next == self.attachments {
             return;
         }
@@ -197,7 +198,8 @@ impl Node {
         if self.status().is_err() {
             return;
         }
-        let said = match install.chain(&self.parts.settings.socket) {
+        let namespaces = self.pods.as_ref().map(|pods| &pods.namespaces);
+        let said = match install.chain(&self.parts.settings.socket, namespaces) {
             Ok(true) => {
                 tracing::info!("the plugin stands behind the cluster's own");
                 None

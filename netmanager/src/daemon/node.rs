@@ -10,7 +10,7 @@ use std::{
 use ipnet::IpNet;
 use netmanager_api::{
     conditions::Coordinate,
-    stream::InstanceRef,
+    stream::{InstanceRef, Pods},
     table::{Revision, Table},
 };
 use tokio::sync::watch;
@@ -70,7 +70,7 @@ pub(super) struct Node {
     pub(super) parts: Parts,
     pub(super) attachments: Attachments,
     /// The instances behind pods, by the pods' UIDs, where the agent says who they are.
-    pub(super) pods: Option<BTreeMap<String, InstanceRef>>,
+    pub(super) pods: Option<Pods>,
     /// The table as it came.
     received: Option<Arc<Table>>,
     /// The table as this node forwards by it: without IPv4 where that collides here.

@@ -57,7 +57,7 @@ struct ElementAttr {
 ///
 /// `attr` is laid out as the kernel reads it for `command`; its pointers are to memory of the sizes that the map has and
 /// that lives through the call; its fd is open.
-unsafe fn bpf<A>(command: libc::c_long, attr: &mut A) -> io::Result<()> {
+pub(super) unsafe fn bpf<A>(command: libc::c_long, attr: &mut A) -> io::Result<()> {
     // SAFETY: the caller's promise.
     match unsafe { libc::syscall(libc::SYS_bpf, command, &raw mut *attr, size_of::<A>()) } {
         0.. => Ok(()),

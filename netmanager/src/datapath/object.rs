@@ -112,9 +112,15 @@ pub(super) fn load(
             loader.map_max_entries(name, entries);
         }
     }
-    loader
-        .load(object)
-        .map_err(|source| DatapathError::Load(Box::new(source)))
+    let loaded = loader.load(object);
+    // The loader has parsed the kernel's types, some 15 MiB. They go before the verifier takes its 25 MiB of the same limit.
+    drop(loader);
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, and gives only free pages back to the kernel.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+    loaded.map_err(|source| DatapathError::Load(Box::new(source)))
 }
 
 pub(super) fn program<'a>(

@@ -29,7 +29,6 @@ use std::{
 use aya::{
     Ebpf,
     maps::{MapData, MapInfo, ProgramArray, Queue},
-    programs::loaded_programs,
 };
 use ebpf_common::layout::{CONFIG_HOLD_NEW, CONFIG_HOLD_UNKNOWN, Config, LAYOUT_VERSION};
 use nix::time::{ClockId, clock_gettime};
@@ -46,7 +45,7 @@ use super::{
     },
     places::{FLOWS_DIRECT, Places},
     raw::Raw,
-    splice,
+    running, splice,
     stem::{self, PROGRAMS},
 };
 use crate::follow::chain;
@@ -100,7 +99,7 @@ impl Set {
             }
         }
         if found.len() > 1 {
-            let used = running_maps(bpffs)?;
+            let used = running::maps(bpffs)?;
             let position = found.iter().position(|(_, id)| used.contains(id));
             return Ok(Some(found.swap_remove(position.unwrap_or(0)).0));
         }
@@ -156,23 +155,6 @@ impl Set {
     }
 }
 
-/// The maps that the program of endpoints uses, by their ids.
-fn running_maps(bpffs: &Path) -> Result<Vec<u32>, DatapathError> {
-    let programs: Batch<u32, u32> = Batch::open(PROGRAMS, &stem::programs(bpffs))?;
-    let (_, name, slot) = Hook::Pod.names();
-    let Some(id) = programs.get(&slot)? else {
-        return Ok(Vec::new());
-    };
-    let running = loaded_programs()
-        .filter_map(Result::ok)
-        .find(|program| program.id() == id);
-    match running.map(|program| program.map_ids()) {
-        Some(Ok(Some(maps))) => Ok(maps),
-        Some(Err(source)) => Err(program_error("ask for", name, source)),
-        _ => Ok(Vec::new()),
-    }
-}
-
 /// Puts this version's programs in charge, over maps of `sizes`; gives the folder of the maps, and the object, whose
 /// dispatchers may be needed.
 pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), DatapathError> {
@@ -203,7 +185,7 @@ pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), 
             if source.is_some() {
                 let places = MapInfo::from_pin(own.maps.join(FLOWS_DIRECT))
                     .map_err(|source| map_error(FLOWS_DIRECT, "be asked", source))?;
-                let used = running_maps(bpffs)?;
+                let used = running::maps(bpffs)?;
                 if !used.contains(&places.id()) {
                     let places = Places::open(&own.maps.join(FLOWS_DIRECT))?;
                     // A version that knows no places runs: what stands in them is old. Of nothing that runs nothing is known.
@@ -416,6 +398,7 @@ fn wait_for_programs() {
 
 /// Puts the programs of `object` into their slots.
 fn switch(bpffs: &Path, object: &mut Ebpf) -> Result<(), DatapathError> {
+    let earlier = running::pin(bpffs, program(object, Hook::Pod.names().1)?)?;
     let mut programs: ProgramArray<MapData> = open_map(&stem::programs(bpffs), PROGRAMS)?;
     for hook in Hook::ALL {
         let (_, name, slot) = hook.names();
@@ -425,6 +408,10 @@ fn switch(bpffs: &Path, object: &mut Ebpf) -> Result<(), DatapathError> {
         programs
             .set(slot, fd, 0)
             .map_err(|source| map_error(PROGRAMS, "switch", source))?;
+    }
+    for pin in earlier {
+        // The switch is done; the next one removes a pin that stays.
+        let _ = bpffs::unpin(&pin);
     }
     Ok(())
 }

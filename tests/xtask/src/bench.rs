@@ -21,13 +21,13 @@ pub(crate) struct BenchArgs {
     name: Bench,
     /// One JSON object instead of a table.
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     /// Interleaved rounds.
     #[arg(long, default_value_t = 15)]
-    rounds: u32,
+    pub(crate) rounds: u32,
     /// Fail where a gate is missed.
     #[arg(long)]
-    gate: bool,
+    pub(crate) gate: bool,
     /// How often `control` kills the leader; 3 unless it is said.
     #[arg(long)]
     kills: Option<u32>,
@@ -66,18 +66,12 @@ enum Bench {
     Loss,
     /// 200 changes a second on three leads for an hour: whether what they hold grows.
     Soak,
+    /// A real Kubernetes cluster: a pod's ADD, the containers' memory, 50 Deployments against kubectl alone.
+    Kubernetes,
 }
 
 /// Builds what is measured and what measures, and runs it.
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
-    host::check(match args.name {
-        Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,
-        _ => host::Needs::NETFILTER,
-    })?;
-    let binaries = build::release()?;
-    let bench = build::executables(&["weft-tests"])?
-        .remove("weft-bench")
-        .context("cargo built no weft-bench")?;
     let name = match args.name {
         Bench::Vip => "vip",
         Bench::Datapath => "datapath",
@@ -87,7 +81,16 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Agents => "agents",
         Bench::Loss => "loss",
         Bench::Soak => "soak",
+        Bench::Kubernetes => return crate::kubernetes::bench(args),
     };
+    host::check(match args.name {
+        Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,
+        _ => host::Needs::NETFILTER,
+    })?;
+    let binaries = build::release()?;
+    let bench = build::executables(&["weft-tests"])?
+        .remove("weft-bench")
+        .context("cargo built no weft-bench")?;
     let own = match args.name {
         Bench::Control => control(args, &binaries)?,
         Bench::Agents => on_disk(

@@ -39,6 +39,11 @@ enum Command {
     /// Runs Weft on a real Kubernetes cluster of this machine.
     #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
+    /// Writes the image that the Helm chart installs, as an OCI archive.
+    Image {
+        /// The archive.
+        path: std::path::PathBuf,
+    },
     /// Measures against peers in one run.
     Bench(bench::BenchArgs),
     /// Runs the leads in simulated worlds, each decided by a seed.
@@ -81,6 +86,7 @@ impl Xtask {
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
+            Command::Image { path } => kubernetes::release_image(&path),
             Command::Bench(args) => bench::run(&args),
             Command::Sim(args) => sim::run(&args),
             Command::Faults(args) => faults::run(&args),
@@ -99,6 +105,10 @@ fn test(args: &TestArgs) -> Result<()> {
     tally += check::netns(None)?;
     let ran = software::run(&demo::DemoArgs::default());
     tally += counted("the software", &ran);
+    match kubernetes::is_possible() {
+        Ok(()) => tally += counted("Kubernetes", &kubernetes::Kubernetes::Test.run()),
+        Err(why) => println!("not run: cargo xtask kubernetes test: {why:#}"),
+    }
     if args.demo {
         let shown = demo::run(&demo::DemoArgs::default());
         tally += counted("the demo", &shown);

@@ -53,6 +53,7 @@ impl Needs {
             ("bc", "bc"),
             ("strip", "binutils"),
             ("ps", "procps"),
+            ("nginx", "nginx"),
         ],
     };
     /// Building libFuzzer.

@@ -1,115 +1,87 @@
-//! `cargo xtask kubernetes`: Weft on a real Kubernetes cluster of this machine, installed by its chart.
+//! `cargo xtask kubernetes`: Weft on real Kubernetes clusters of this machine, installed by its chart.
 
 mod cluster;
+mod figures;
 mod image;
+mod manual;
 mod programs;
+mod rendered;
 mod stories;
+mod testbed;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 
-use self::{cluster::Cluster, image::Image, programs::programs};
-use crate::{build, demo::report::Report, host};
-
-/// What the chart installs when nothing else is said.
-const IMAGE: &str = "localhost/weft:1";
+use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbed};
+pub(crate) use self::{figures::bench, programs::is_possible};
+use crate::{build, demo::report::Report};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kubernetes {
-    /// Starts a cluster with Weft in it, and leaves it up.
+    /// Starts two clusters with Weft in them, and leaves them up.
     Up,
-    /// Ends the cluster that `up` has started.
+    /// Ends the clusters.
     Down,
-    /// Installs Weft and checks what its users rely on.
+    /// Runs the commands of docs/kubernetes.md, each claim checked.
+    Demo,
+    /// The demo, and faults.
     Test,
-    /// Writes the image that the chart installs as an OCI archive.
-    Image {
-        /// Where to.
-        path: PathBuf,
-    },
+    /// Writes the chart's CRD and daemonset/install.yaml anew.
+    Render,
 }
 
 impl Kubernetes {
     pub(crate) fn run(&self) -> Result<()> {
         match self {
             Self::Up => {
-                let cluster = up("weft", &Report::new(false))?;
-                println!("export KUBECONFIG={}", cluster.keep().display());
+                let testbed = Testbed::up(&build::debug()?, Report::new(false))?;
+                stories::install(&testbed)?;
+                stories::join(&testbed)?;
+                println!("{}", testbed.keep());
                 Ok(())
             }
             Self::Down => {
-                let cluster = Cluster::found("weft", &programs()?);
-                drop(cluster);
+                for name in testbed::CLUSTERS {
+                    drop(Cluster::found(name, &programs()?));
+                }
                 Ok(())
             }
-            Self::Test => test(),
-            Self::Image { path } => write_image(&programs()?, path),
+            Self::Demo => tell(Scope::Demo),
+            Self::Test => tell(Scope::Faults),
+            Self::Render => rendered::write(&build::debug()?, &programs()?),
         }
     }
 }
 
-/// Runs every story, and fails if one of its claims did not hold.
-fn test() -> Result<()> {
-    let report = Report::new(false);
-    let cluster = up("wefttest", &report)?;
-    if let Err(error) = stories::tell(&cluster, &report) {
-        report.claim(
-            "every story ran to its end",
-            Err::<&str, _>(format!("{error:#}")),
-        );
-        stories::look_back(&cluster);
-    }
-    drop(cluster);
-    report.print();
-    let failed = report.failed();
-    if failed.is_empty() {
-        return Ok(());
-    }
-    bail!("{} claims failed: {}", failed.len(), failed.join("; "))
-}
-
-fn up(name: &str, report: &Report) -> Result<Cluster> {
-    host::check(host::Needs::KUBERNETES)?;
-    let programs = programs()?;
-    let image = image_path();
-    write_image(&programs, &image)?;
-    report.step("a cluster of two nodes");
-    let cluster = Cluster::up(name, 2, &programs)?;
-    cluster.import(&image)?;
-    stories::install(&cluster, report)?;
-    Ok(cluster)
-}
-
-fn image_path() -> PathBuf {
-    build::target().join("weft-image.tar")
-}
-
-/// The product's programs without what is for debuggers only: a node has them several times.
-fn write_image(programs: &Path, path: &Path) -> Result<()> {
+fn tell(scope: Scope) -> Result<()> {
     let built = build::debug()?;
-    let lean = build::target().join("lean");
-    fs::create_dir_all(&lean)?;
-    let mut own = Vec::new();
-    for name in ["weft", "weft-netmanager", "weft-cni"] {
-        let program = lean.join(name);
-        let status = Command::new("strip")
-            .args(["--strip-debug", "-o"])
-            .args([&program, &built.join(name)])
-            .status()
-            .context("failed to start strip")?;
-        ensure!(status.success(), "strip {name}: {status}");
-        own.push(program);
-    }
-    let image = Image {
-        name: IMAGE,
-        busybox: &programs.join("busybox"),
-        programs: &own,
-    };
-    image.write(path)
+    let testbed = Testbed::up(&built, Report::new(false))?;
+    testbed.check("the CRD and install.yaml are up to date", || {
+        rendered::check(&built, &programs()?).map(|()| "")
+    });
+    testbed.check("every story ran to its end", || {
+        stories::tell(&testbed, scope).map(|()| "")
+    });
+    testbed.report.print();
+    verdict(&testbed.report)
+}
+
+fn verdict(report: &Report) -> Result<()> {
+    let failed = report.failed();
+    ensure!(
+        failed.is_empty(),
+        "{} claims failed: {}",
+        failed.len(),
+        failed.join("; ")
+    );
+    Ok(())
+}
+
+/// Writes the image that the chart installs, of the release build.
+pub(crate) fn release_image(path: &Path) -> Result<()> {
+    image::write_built(image::WEFT, &build::release()?, path)?;
+    println!("{} holds {}", path.display(), image::WEFT.0);
+    Ok(())
 }

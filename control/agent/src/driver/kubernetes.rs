@@ -8,9 +8,12 @@
 //!
 //! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. What runs goes on without the agent, and
 //! a new agent finds it by its labels. `manifest.rs` writes the objects.
+//!
+//! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
+//! the leads, and writes their answers back.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs, io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,49 +21,45 @@ use std::{
 };
 
 use control_core::{assignment::Run, name::ServiceName, report::InstanceId};
-use futures::{Stream, StreamExt, stream};
-use k8s_openapi::api::{
-    apps::v1::Deployment,
-    core::v1::{Node, Pod},
-};
-use kube::{
-    Api, Client,
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, Event, watcher},
-    },
-};
-use netmanager_api::stream::InstanceRef;
+use futures::StreamExt;
+use ipnet::IpNet;
+use kube::Client;
 use tokio::{
     sync::{Notify, watch},
     task::AbortHandle,
-    time::{Instant, sleep_until},
 };
 
 use self::{
-    actions::{Actions, Failure},
-    fleet::{Life, Order, Plan, Standing, plan},
-    manifest::{Attach, MANAGED_BY, MANAGER, Manifest, object_name},
-    observed::{Mirror, SeenDeployment, SeenNode, SeenPod},
+    controller::Controller,
+    fleet::Order,
+    manifest::{Attach, Manifest},
+    worker::{Worker, changes},
 };
 use crate::{
     config::KubernetesConfig,
-    driver::{Capacity, Driver, Families, PodInstances, Scheduler, State, Status, Statuses},
+    driver::{Driver, Families, Scheduler, State, Status, Statuses},
 };
 
 mod actions;
+mod annotations;
+mod attach;
+mod backoff;
+mod controller;
+mod exports;
 mod fleet;
+mod goals;
 mod manifest;
 mod observed;
+mod prefixes;
 mod shelf;
+mod worker;
+mod writes;
 
-pub(crate) use shelf::ClusterShelf;
+pub use controller::withdraw;
+pub(crate) use shelf::{ClusterShelf, keep_credentials};
 
 /// How many services are changed at once.
 const AT_ONCE: usize = 16;
-/// The pause after a failure; it doubles up to the longest.
-const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// How long the first lists may take.
 const FIRST_LISTS: Duration = Duration::from_secs(30);
 
@@ -80,8 +79,11 @@ pub enum KubernetesError {
         source: io::Error,
     },
     /// The API server does not answer, or refuses.
-    #[error("the API server did not list pods, Deployments and nodes within {} s", FIRST_LISTS.as_secs())]
+    #[error("the API server did not list pods, Deployments, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
     Lists,
+    /// The cluster's own address ranges are not known.
+    #[error("failed to list the cluster's ServiceCIDRs")]
+    Prefixes(#[source] kube::Error),
 }
 
 /// Runs instances as pods.
@@ -89,7 +91,8 @@ pub enum KubernetesError {
 pub struct KubernetesDriver {
     shared: Arc<Shared>,
     scheduler: Scheduler,
-    worker: AbortHandle,
+    prefixes: Vec<IpNet>,
+    tasks: [AbortHandle; 2],
 }
 
 #[derive(Debug)]
@@ -121,20 +124,8 @@ impl KubernetesDriver {
             ordered: Notify::new(),
             statuses: watch::Sender::new(Statuses::new()),
         });
-        let (nodes, known_nodes) = watch::channel(Capacity::new());
-        let (pods, known_pods) = watch::channel(BTreeMap::new());
-        let mut worker = Worker {
-            shared: shared.clone(),
-            actions: Arc::new(Actions::new(client.clone())),
-            nodes,
-            pods,
-            seen: Seen::default(),
-            served: BTreeSet::new(),
-            lives: BTreeMap::new(),
-            retry: None,
-            pause: PAUSE,
-        };
-        let mut changes = changes(client).boxed();
+        let mut worker = Worker::new(shared.clone(), client.clone());
+        let mut changes = changes(&client).boxed();
         let listed = async {
             while !worker.seen.is_complete() {
                 if let Some(Err(error)) = changes.next().await.map(|change| worker.take(change)) {
@@ -146,22 +137,41 @@ impl KubernetesDriver {
             .await
             .map_err(|_| KubernetesError::Lists)?;
         worker.work().await;
-        let worker = tokio::spawn(worker.run(changes)).abort_handle();
+        let prefixes = prefixes::discover(&client, &worker.seen.nodes).await;
+        let prefixes = prefixes.map_err(KubernetesError::Prefixes)?;
+        let controller = Controller::new(
+            client,
+            config.namespaces.clone(),
+            worker.residents.subscribe(),
+        );
         let scheduler = Scheduler {
-            nodes: known_nodes,
-            pods: known_pods,
+            nodes: worker.nodes.subscribe(),
+            pods: worker.pods.subscribe(),
+            attached: controller.attached.clone(),
+            declared: controller.declarations(),
         };
+        let tasks = [
+            tokio::spawn(worker.run(changes)),
+            tokio::spawn(controller.run()),
+        ];
         Ok(Self {
             shared,
             scheduler,
-            worker,
+            prefixes,
+            tasks: tasks.map(|it| it.abort_handle()),
         })
+    }
+
+    /// The address ranges of the cluster's Services and pods, as they were at the start.
+    #[must_use]
+    pub fn prefixes(&self) -> &[IpNet] {
+        &self.prefixes
     }
 }
 
 impl Drop for KubernetesDriver {
     fn drop(&mut self) {
-        self.worker.abort();
+        self.tasks.iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -271,287 +281,6 @@ impl Shared {
             };
             statuses.insert(id.clone(), next);
             true
-        });
-    }
-}
-
-/// One object that is another than before.
-enum Change {
-    Pod(Event<Pod>),
-    Deployment(Event<Deployment>),
-    Node(Event<Node>),
-}
-
-/// All changes of the cluster, for ever; a watch that breaks begins anew with a list.
-fn changes(client: Client) -> impl Stream<Item = Result<Change, watcher::Error>> + Send {
-    let config = watcher::Config::default;
-    let own = config().labels(&format!("{MANAGED_BY}={MANAGER}"));
-    let pods = watcher(Api::<Pod>::all(client.clone()), config()).default_backoff();
-    let deployments = watcher(Api::<Deployment>::all(client.clone()), own).default_backoff();
-    let nodes = watcher(Api::<Node>::all(client), config()).default_backoff();
-    let pods = pods.map(|event| event.map(Change::Pod)).boxed();
-    let deployments = deployments
-        .map(|event| event.map(Change::Deployment))
-        .boxed();
-    let nodes = nodes.map(|event| event.map(Change::Node)).boxed();
-    stream::select_all([pods, deployments, nodes])
-}
-
-/// What the cluster is known to have.
-#[derive(Debug, Default)]
-struct Seen {
-    pods: Mirror<SeenPod>,
-    deployments: Mirror<SeenDeployment>,
-    nodes: Mirror<SeenNode>,
-}
-
-impl Seen {
-    fn is_complete(&self) -> bool {
-        self.pods.is_complete && self.deployments.is_complete && self.nodes.is_complete
-    }
-}
-
-/// Makes the cluster what was ordered.
-#[derive(Debug)]
-struct Worker {
-    shared: Arc<Shared>,
-    actions: Arc<Actions>,
-    nodes: watch::Sender<Capacity>,
-    pods: watch::Sender<BTreeMap<String, PodInstances>>,
-    seen: Seen,
-    /// Pods that were ready once, by UID.
-    served: BTreeSet<String>,
-    /// The pod and restarts that an instance was last seen in, and how many of these there were.
-    lives: BTreeMap<InstanceId, ((String, u64), u64)>,
-    /// When what failed is tried again.
-    retry: Option<Instant>,
-    pause: Duration,
-}
-
-impl Worker {
-    async fn run(
-        mut self,
-        mut changes: stream::BoxStream<'static, Result<Change, watcher::Error>>,
-    ) {
-        let shared = self.shared.clone();
-        loop {
-            tokio::select! {
-                change = changes.next() => {
-                    let Some(change) = change else { return };
-                    self.note(change);
-                    // Those that wait already are one look.
-                    while let Some(Some(change)) = futures::FutureExt::now_or_never(changes.next()) {
-                        self.note(change);
-                    }
-                }
-                () = shared.ordered.notified() => {}
-                () = sleep_until(self.retry.unwrap_or_else(Instant::now)), if self.retry.is_some() => {}
-            }
-            self.work().await;
-        }
-    }
-
-    fn note(&mut self, change: Result<Change, watcher::Error>) {
-        if let Err(error) = self.take(change) {
-            tracing::warn!(%error, "a watch of the API server broke: what is known stays");
-        }
-    }
-
-    fn take(&mut self, change: Result<Change, watcher::Error>) -> Result<(), watcher::Error> {
-        match change? {
-            Change::Pod(event) => self.seen.pods.take(event, observed::pod),
-            Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
-            Change::Node(event) => self.seen.nodes.take(event, observed::node),
-        }
-        Ok(())
-    }
-
-    /// Compares what there is with what was ordered, acts, and says how it stands.
-    async fn work(&mut self) {
-        self.adopt();
-        let orders = self.shared.orders().clone();
-        let mut services: BTreeMap<ServiceName, BTreeMap<Life, Order>> = BTreeMap::new();
-        for (id, order) in &orders {
-            if let Ok(service) = id.service.parse() {
-                let lives: &mut BTreeMap<_, _> = services.entry(service).or_default();
-                lives.insert((id.instance, id.epoch), order.clone());
-            }
-        }
-        let mut acting = Vec::new();
-        for (service, orders) in services {
-            let plan = self.plan(&service, &orders);
-            acting.push(self.actions.clone().follow(service, plan));
-        }
-        let done: Vec<_> = stream::iter(acting)
-            .buffer_unordered(AT_ONCE)
-            .collect()
-            .await;
-        self.retry = None;
-        let mut has_failed = false;
-        for (service, plan, failure) in done {
-            if let Some(failure) = &failure {
-                has_failed |= matches!(failure, Failure::Passes(_));
-                tracing::warn!(%service, %failure, "a service is not as it should be");
-            }
-            self.publish(&service, &orders, plan, failure.as_ref());
-        }
-        if has_failed {
-            self.retry = Some(Instant::now() + self.pause);
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
-        } else {
-            self.pause = PAUSE;
-        }
-        self.tell();
-    }
-
-    /// Takes over pods that an agent before this one was asked for.
-    fn adopt(&mut self) {
-        let mut orders = self.shared.orders();
-        for pod in self.seen.pods.known.values() {
-            let Some((service, own)) = &pod.own else {
-                continue;
-            };
-            if own.state == State::Serving {
-                self.served.insert(own.uid.clone());
-            }
-            let Some((instance, epoch)) = own.instance.filter(|_| !own.leaves) else {
-                continue;
-            };
-            let id = service.slot(instance).at(epoch);
-            orders
-                .entry(id)
-                .or_insert_with(|| Order::Keep(own.version.clone()));
-        }
-        drop(orders);
-        let known = &self.seen.pods.known;
-        self.served.retain(|uid| known.contains_key(uid));
-    }
-
-    fn plan(&self, service: &ServiceName, orders: &BTreeMap<Life, Order>) -> Plan {
-        let pods = self.seen.pods.known.values();
-        let own = pods.filter_map(|pod| pod.own.as_ref().filter(|(of, _)| of == service));
-        let own: Vec<fleet::Pod> = own
-            .map(|(_, pod)| {
-                let mut pod = pod.clone();
-                if pod.state == State::Starting && self.served.contains(&pod.uid) {
-                    pod.state = State::Silent;
-                }
-                pod
-            })
-            .collect();
-        let key = format!("{}/{}", service.namespace, object_name(service));
-        let deployment = self.seen.deployments.known.get(&key);
-        let deployment = deployment.map(|seen| fleet::Deployment {
-            version: seen.version.clone(),
-            replicas: seen.replicas,
-            is_ours: seen.is_ours,
-            is_untouched: self.actions.applied(&key) == Some(seen.generation),
-        });
-        let foreign = self.actions.is_foreign(&key).then(|| fleet::Deployment {
-            version: String::new(),
-            replicas: 0,
-            is_ours: false,
-            is_untouched: false,
-        });
-        plan(service, orders, &own, deployment.or(foreign).as_ref())
-    }
-
-    /// Says how the instances of a service stand, unless something else was ordered meanwhile.
-    fn publish(
-        &mut self,
-        service: &ServiceName,
-        planned: &BTreeMap<InstanceId, Order>,
-        plan: Plan,
-        failure: Option<&Failure>,
-    ) {
-        for ((instance, epoch), standing) in plan.standings {
-            let id = service.slot(instance).at(epoch);
-            let standing = match failure {
-                Some(Failure::Denied(reason))
-                    if standing.pod.is_none() && standing.state == State::Starting =>
-                {
-                    Standing {
-                        state: State::Refused,
-                        reason: reason.clone(),
-                        ..standing
-                    }
-                }
-                Some(failure) if standing.pod.is_none() => Standing {
-                    reason: failure.to_string(),
-                    ..standing
-                },
-                _ => standing,
-            };
-            let mut orders = self.shared.orders();
-            if orders.get(&id) != planned.get(&id) {
-                continue;
-            }
-            if standing.state == State::Refused {
-                // Nothing of it is to be left; the word stays.
-                orders.insert(id.clone(), Order::Stop);
-                self.shared.ordered.notify_one();
-            }
-            drop(orders);
-            let next = self.status(&id, standing);
-            let have = self.shared.statuses.borrow().get(&id).cloned();
-            let is_refused = have.is_some_and(|it| it.state == State::Refused);
-            if !is_refused {
-                self.shared.publish(&id, next);
-            }
-        }
-    }
-
-    fn status(&mut self, id: &InstanceId, standing: Standing) -> Status {
-        let life = standing.pod.map_or(0, |uid| {
-            let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
-            let now = (uid, restarts);
-            let (seen, life) = self.lives.entry(id.clone()).or_insert((now.clone(), 1));
-            if *seen != now {
-                *seen = now;
-                *life += 1;
-            }
-            *life
-        });
-        if is_over(standing.state) {
-            self.lives.remove(id);
-        }
-        Status {
-            node: standing.node,
-            state: standing.state,
-            life,
-            reason: standing.reason,
-            families: Families::BOTH,
-        }
-    }
-
-    /// Tells of nodes, and which instance each pod is.
-    fn tell(&self) {
-        let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
-        let mut instances: BTreeMap<String, PodInstances> = BTreeMap::new();
-        for (uid, pod) in &self.seen.pods.known {
-            let own = pod.own.as_ref().filter(|_| !pod.node.is_empty());
-            if let Some((service, own)) = own
-                && let Some((instance, epoch)) = own.instance
-            {
-                let instance = InstanceRef {
-                    service: service.to_string(),
-                    instance,
-                    epoch,
-                };
-                let on_node = instances.entry(pod.node.clone()).or_default();
-                on_node.insert(uid.clone(), instance);
-            }
-        }
-        let differs = |have: &mut _, new| {
-            let differs = *have != new;
-            *have = new;
-            differs
-        };
-        self.nodes.send_if_modified(|have| differs(have, capacity));
-        self.pods.send_if_modified(|have| {
-            let differs = *have != instances;
-            *have = instances;
-            differs
         });
     }
 }

@@ -16,6 +16,7 @@ fn with(state: State) -> Scene {
 
 fn attached(mut scene: Scene) -> Scene {
     let endpoints = vec![Endpoint {
+        pod: String::new(),
         number: 2,
         addr6: "fd00::2".parse().unwrap(),
         addr4: Some("10.16.0.2".parse().unwrap()),

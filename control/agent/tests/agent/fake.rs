@@ -92,6 +92,7 @@ impl AgentStream {
             lease_ms,
             takes_changes: true,
             takes_facts: true,
+            takes_declared: true,
             spread_ms: 0,
             goes_on: false,
             orders_stand: false,
@@ -150,6 +151,8 @@ impl AgentStream {
             FromAgent::Hello(_)
             | FromAgent::Changes(_)
             | FromAgent::Conditions(_)
+            | FromAgent::Exports(_)
+            | FromAgent::Goals(_)
             | FromAgent::Facts(_) => None,
         })
         .await

@@ -251,6 +251,7 @@ async fn ready_node(authority: &Authority, door: SocketAddr, name: &str, index: 
 fn attached(epoch: u64) -> FromNode {
     FromNode::Endpoints {
         endpoints: vec![Endpoint {
+            pod: String::new(),
             number: 2,
             addr6: "fd00:1:2::2".parse().unwrap(),
             addr4: None,

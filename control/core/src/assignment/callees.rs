@@ -18,7 +18,7 @@ use std::{
 use super::HostLine;
 use crate::{
     base::{KnowledgeBase, Vip},
-    name::ServiceName,
+    name::{Name, ServiceName},
 };
 
 /// Names of the instance's own loopback.
@@ -32,10 +32,11 @@ pub(super) struct Callees {
 }
 
 impl Callees {
-    /// What an instance of `caller` is told that calls `callees`.
+    /// What an instance of `caller` in `cluster` is told that calls `callees`.
     pub(super) fn of(
         kb: &KnowledgeBase,
         caller: &ServiceName,
+        cluster: &Name,
         callees: &BTreeSet<ServiceName>,
     ) -> Self {
         let mut told = Self {
@@ -48,9 +49,13 @@ impl Callees {
             let is_foreign = callee.namespace != caller.namespace;
             (is_foreign, callee.app() != caller.app())
         });
+        let has_ipv4 = kb
+            .clusters
+            .get(cluster)
+            .is_none_or(|it| it.without_ipv4.is_none());
         for callee in callees {
             let short = short(caller, callee);
-            let by4 = !kb.index().is_reached_by_ipv6_alone(callee);
+            let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
             for (i, vip) in kb.vips(callee).iter().enumerate() {
                 told.name(callee, &short, (vip, by4), i == 0);
             }
@@ -131,7 +136,7 @@ fn short(caller: &ServiceName, callee: &ServiceName) -> String {
 
 /// A service's name in a full variable.
 fn full(callee: &ServiceName) -> String {
-    let part = |name: &crate::name::Name| {
+    let part = |name: &Name| {
         let mut text = String::new();
         let mut dashes = 0;
         for letter in name.as_str().chars() {
@@ -178,7 +183,7 @@ mod tests {
                 .unwrap();
         }
         let callees = callees.iter().map(|it| service(it)).collect();
-        let told = Callees::of(&world.kb, &service(caller), &callees);
+        let told = Callees::of(&world.kb, &service(caller), &Name::least(), &callees);
         (world.kb, told)
     }
 

@@ -161,6 +161,11 @@ impl KnowledgeBase {
             nodes,
         };
         self.clusters.insert(name.clone(), cluster);
+        self.touch_exports(name);
+        if is_other {
+            // Its instances may be told other addresses.
+            self.lookup.touch_cluster(name);
+        }
         self.mark(Thing::Cluster(name.clone()));
         self.touch_tables();
         self.lookup.touch_standing(self.index);
@@ -246,6 +251,7 @@ impl KnowledgeBase {
             }
         }
         self.touch_landmark(name);
+        self.touch_exports(name);
         self.lookup.touch_standing(self.index);
         self.mark(Thing::Cluster(name.clone()));
         self.settle();
@@ -342,6 +348,7 @@ impl KnowledgeBase {
             self.mark(Thing::Cluster(name.clone()));
         }
         self.owed_stops.remove(name);
+        self.prune_declared();
         self.touch_everything();
         Ok(Applied::Changed)
     }

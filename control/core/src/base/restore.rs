@@ -15,6 +15,7 @@ use std::sync::Arc;
 use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, LAST, REST_MS};
 use crate::{
     command::{Applied, Outcome, Refusal},
+    declared::{self, Declared},
     index::Touch,
     name::{Name, Slot},
     placement::grounds,
@@ -70,6 +71,9 @@ impl KnowledgeBase {
         if self.level < quota::LEVEL {
             new.quotas.clear();
         }
+        if self.level < declared::LEVEL {
+            new.declared = Declared::default();
+        }
         if self.level < grounds::LEVEL {
             let services = new.services.values_mut().map(Arc::make_mut);
             for decision in services.flat_map(|service| service.decisions.values_mut()) {
@@ -86,6 +90,7 @@ impl KnowledgeBase {
             new.believe();
         } else {
             new.face(self);
+            new.restore_declared(&self.declared);
         }
         new.reincarnate();
         *self = new;

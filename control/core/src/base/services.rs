@@ -36,7 +36,7 @@ impl KnowledgeBase {
         self.numbered_all(spec).map(|_| ())
     }
 
-    pub(super) fn apply_application(&mut self, spec: &Application) -> Outcome {
+    pub(crate) fn apply_application(&mut self, spec: &Application) -> Outcome {
         spec.check()?;
         let known = self.applications.get(&spec.name);
         if known.is_some_and(|known| known.spec == *spec) {
@@ -70,7 +70,7 @@ impl KnowledgeBase {
         Ok(Applied::Generation(generation))
     }
 
-    pub(super) fn delete_application(&mut self, name: &AppName) -> Outcome {
+    pub(crate) fn delete_application(&mut self, name: &AppName) -> Outcome {
         let Some(state) = self.applications.remove(name) else {
             return Err(Refusal::UnknownApplication(name.clone()));
         };

@@ -45,7 +45,7 @@ pub(super) async fn show(
     shown.map(Json).ok_or_else(missing)
 }
 
-fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Rollout> {
+pub(crate) fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Rollout> {
     let app = base.applications.get(name)?;
     let mut waiting = Vec::new();
     let mut wanted = 0;

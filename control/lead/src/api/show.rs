@@ -95,7 +95,7 @@ fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Applicat
     Application {
         name: name.to_string(),
         generation: app.generation,
-        wanted: app.spec.services.values().map(|it| it.replicas).sum(),
+        wanted: services.iter().map(|it| wanted(base, it)).sum(),
         ready: services.iter().map(|it| ready(base, it)).sum(),
         services: services.iter().map(ToString::to_string).collect(),
         changed_ms: app.changed_ms,
@@ -139,14 +139,22 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     (0..replicas).filter_map(update).collect()
 }
 
-/// How many slots of a service have a live binding that is ready.
+/// The slots of a service, or the pods of an exported one.
+fn wanted(base: &KnowledgeBase, service: &ServiceName) -> u32 {
+    let pods = u32::try_from(base.declared.pods(service).count()).unwrap_or(u32::MAX);
+    base.goal(service).map_or(0, |goal| goal.replicas.max(pods))
+}
+
+/// The ready ones among them.
 fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
     let replicas = base.goal(service).map_or(0, |goal| goal.replicas);
     let is_ready = |instance: &u32| {
         base.live(&service.slot(*instance))
             .is_some_and(|(_, binding)| binding.phase == Phase::Ready)
     };
-    let count = (0..replicas).filter(is_ready).count();
+    let pods = base.declared.pods(service);
+    let pods = pods.filter(|(cluster, pod)| pod.is_ready && !base.is_lost(cluster));
+    let count = (0..replicas).filter(is_ready).count() + pods.count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -157,10 +165,15 @@ pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
 
 fn service(base: &KnowledgeBase, name: &ServiceName, service: &base::Service) -> Service {
     let goal = base.goal(name);
-    let wanted = goal.map_or(0, |goal| goal.replicas);
+    let wanted = wanted(base, name);
     let clusters: BTreeSet<String> = (0..wanted)
         .filter_map(|instance| base.live(&name.slot(instance)))
         .map(|(_, binding)| binding.cluster.to_string())
+        .chain(
+            base.declared
+                .pods(name)
+                .map(|(cluster, _)| cluster.to_string()),
+        )
         .collect();
     let ports = goal.map(|goal| goal.ports.as_slice()).unwrap_or_default();
     Service {

@@ -13,7 +13,7 @@
 //!
 //! Each lead counts for itself. Leads among themselves are not bounded: what they send holds the group together.
 
-use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use axum::response::{IntoResponse, Response};
 use control_api::{
@@ -23,6 +23,7 @@ use control_api::{
 use control_core::name::Name;
 use netmanager_api::identity::{Identity, Role};
 
+use super::shares::Share;
 use crate::problem::Refusal;
 
 /// How many requests a caller may make in a second, unless the operator says otherwise: several times what one lead
@@ -61,6 +62,7 @@ pub(crate) struct Limits {
     calls: Arc<Places<String>>,
     messages: Rates<Name>,
     reports: Rates<Name>,
+    shares: Vec<Share>,
 }
 
 impl Limits {
@@ -74,7 +76,22 @@ impl Limits {
             calls: Places::new(CALLS),
             messages: Rates::new(MESSAGES, FOUR_TIMES),
             reports: Rates::new(REPORTS, FOUR_TIMES),
+            shares: Vec::new(),
         }
+    }
+
+    /// Opens namespaces to the declarations of clusters.
+    pub(crate) fn sharing(self, shares: Vec<Share>) -> Self {
+        Self { shares, ..self }
+    }
+
+    /// The namespaces in which a cluster may declare objects.
+    pub(crate) fn shared_with(&self, cluster: &Name) -> BTreeSet<Name> {
+        self.shares
+            .iter()
+            .filter_map(|it| it.with(cluster))
+            .cloned()
+            .collect()
     }
 
     /// Counts a request; refused where there were too many.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use control_api::{
+    declared::{Addresses, GoalStates},
     http::{Binding, Cluster, List},
     stream::{Assignments, Call, FromAgent, Hello, LeadDoorClient, Reached, ToAgent, Welcome},
 };
@@ -109,6 +110,8 @@ pub(crate) struct TestAgent {
     conditions: Conditions,
     /// Those that it was told of.
     pub(crate) calls: Vec<Call>,
+    pub(crate) addresses: Addresses,
+    pub(crate) goals: GoalStates,
 }
 
 impl TestAgent {
@@ -176,6 +179,8 @@ impl TestAgent {
             reached: None,
             conditions: Conditions::default(),
             calls: Vec::new(),
+            addresses: Addresses::new(),
+            goals: GoalStates::new(),
         };
         match agent.inbound.message().await? {
             Some(ToAgent::Welcome(welcome)) => Ok((agent, welcome)),
@@ -229,6 +234,8 @@ impl TestAgent {
                 ToAgent::Assignments(assignments) => self.assignments = assignments,
                 ToAgent::Conditions(conditions) => self.conditions = conditions,
                 ToAgent::Call(call) => self.calls.push(call),
+                ToAgent::Addresses(addresses) => self.addresses = addresses,
+                ToAgent::GoalStates(goals) => self.goals = goals,
             }
         }
         Ok(())

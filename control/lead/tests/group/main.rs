@@ -6,6 +6,7 @@ mod backup;
 mod calls;
 mod choices;
 mod clusters;
+mod declared;
 mod disk;
 mod doors;
 mod issuer;

@@ -235,6 +235,9 @@ impl TestMesh {
             timers: Timers::default(),
             reserve: self.reserve,
             requests_per_second: self.requests_per_second,
+            shares: ["shop", "bank@cloud"]
+                .map(|it| it.parse().expect("it is a share"))
+                .into(),
         };
         let tokens = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         tokens.set_nonblocking(true).unwrap();

@@ -292,6 +292,11 @@ impl Held {
 
     /// See [`Credentials::replace`](super::Credentials::replace).
     pub(super) fn replace(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<(), IdentityError> {
+        self.next(chain, key)?.replace(&self.dir)
+    }
+
+    /// The files with another certificate of the same holder.
+    pub(super) fn next(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<Files, IdentityError> {
         let files = Files {
             chain,
             key,
@@ -299,7 +304,7 @@ impl Held {
         };
         let is = files.check()?.identity;
         self.check_identity(&is)?;
-        files.replace(&self.dir)
+        Ok(files)
     }
 
     fn check_identity(&self, is: &Identity) -> Result<(), IdentityError> {

@@ -185,6 +185,7 @@ impl AgentHost {
         let (conditions, telling) = watch::channel(Conditions::default());
         let (said, tapped) = mpsc::channel(EVENTS);
         let leads = LeadClient {
+            declared: None,
             leads: (0..self.leads).map(address).collect(),
             lines: Arc::new(ToLeads(self.lines.clone())),
             cluster: name,

@@ -1,7 +1,6 @@
 //! A real Kubernetes cluster on this machine: each node has namespaces of its own (`tests/kubernetes`).
 
 use std::{
-    fs,
     io::Write,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -15,14 +14,16 @@ use serde_json::Value;
 use crate::build;
 
 /// How often something is looked at that is waited for.
-const LOOK: Duration = Duration::from_millis(250);
+const LOOK: Duration = Duration::from_millis(500);
+
+/// The nodes of every cluster.
+pub(super) const NODES: [&str; 2] = ["n1", "n2"];
 
 /// A cluster that is up; it goes down with this value.
 #[derive(Debug)]
 pub(super) struct Cluster {
     name: String,
     programs: PathBuf,
-    nodes: usize,
     keeps: bool,
 }
 
@@ -33,17 +34,12 @@ fn run_dir(name: &str) -> PathBuf {
 
 impl Cluster {
     /// Starts a cluster.
-    pub(super) fn up(name: &str, nodes: usize, programs: &Path) -> Result<Self> {
-        let cluster = Self {
-            name: name.to_owned(),
-            programs: programs.to_owned(),
-            nodes,
-            keeps: false,
-        };
+    pub(super) fn up(name: &str, programs: &Path) -> Result<Self> {
+        let cluster = Self::found(name, programs);
         if run_dir(name).exists() {
             cluster.script("down.sh", &[])?;
         }
-        cluster.script("up.sh", &[&nodes.to_string()])?;
+        cluster.script("up.sh", &[&NODES.len().to_string()])?;
         Ok(cluster)
     }
 
@@ -52,7 +48,6 @@ impl Cluster {
         Self {
             name: name.to_owned(),
             programs: programs.to_owned(),
-            nodes: 0,
             keeps: false,
         }
     }
@@ -61,14 +56,9 @@ impl Cluster {
         &self.name
     }
 
-    pub(super) fn programs(&self) -> &Path {
-        &self.programs
-    }
-
     /// Leaves it up.
-    pub(super) fn keep(mut self) -> PathBuf {
+    pub(super) fn keep(mut self) {
         self.keeps = true;
-        self.kubeconfig()
     }
 
     pub(super) fn kubeconfig(&self) -> PathBuf {
@@ -93,113 +83,79 @@ impl Cluster {
         Ok(())
     }
 
-    fn program(&self, program: &str, args: &[&str]) -> Command {
+    fn program(&self, program: &str, line: &str) -> Command {
         let mut command = Command::new(self.programs.join(program));
-        command.args(args).env("KUBECONFIG", self.kubeconfig());
+        command
+            .args(line.split_whitespace())
+            .env("KUBECONFIG", self.kubeconfig());
         command
     }
 
-    /// What a command says; an error with all of it where it fails.
-    fn said(mut command: Command, input: &str) -> Result<String> {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("failed to start a program")?;
-        let mut stdin = child.stdin.take().expect("standard input is piped");
-        // One that ends without reading says why.
-        let _ = stdin.write_all(input.as_bytes());
-        drop(stdin);
-        let output = child.wait_with_output()?;
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(
-            output.status.success(),
-            "{}{}",
-            text,
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-        Ok(text)
+    /// Runs kubectl with the words of `line`.
+    pub(super) fn kubectl(&self, line: &str) -> Result<String> {
+        self.kubectl_with(line, "")
     }
 
-    pub(super) fn kubectl(&self, args: &[&str]) -> Result<String> {
-        Self::said(self.program("kubectl", args), "")
-            .with_context(|| format!("kubectl {}", args.join(" ")))
+    /// The same, with standard input.
+    pub(super) fn kubectl_with(&self, line: &str, input: &str) -> Result<String> {
+        said(self.program("kubectl", line), input)
+            .with_context(|| format!("{}: kubectl {line}", self.name))
     }
 
-    /// Applies a manifest.
-    pub(super) fn apply(&self, manifest: &str) -> Result<()> {
-        Self::said(self.program("kubectl", &["apply", "-f", "-"]), manifest).map(drop)
+    pub(super) fn apply(&self, manifest: &str) -> Result<String> {
+        self.kubectl_with("apply -f -", manifest)
     }
 
-    /// Objects of a kind, as JSON.
-    pub(super) fn list(&self, namespace: &str, kind: &str) -> Result<Vec<Value>> {
-        let text = self.kubectl(&["-n", namespace, "get", kind, "-o", "json"])?;
-        let list: Value = serde_json::from_str(&text)?;
-        Ok(list["items"].as_array().cloned().unwrap_or_default())
+    /// The JSON of `kubectl get`, in namespace shop unless `what` names another.
+    pub(super) fn get(&self, what: &str) -> Result<Value> {
+        Ok(serde_json::from_str(
+            &self.kubectl(&format!("-n shop get -o json {what}"))?,
+        )?)
     }
 
-    pub(super) fn helm(&self, args: &[&str]) -> Result<String> {
-        Self::said(self.program("helm", args), "")
-            .with_context(|| format!("helm {}", args.join(" ")))
+    /// The same of a list.
+    pub(super) fn list(&self, what: &str) -> Result<Vec<Value>> {
+        Ok(self.get(what)?["items"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default())
+    }
+
+    /// Runs a shell script in a pod, in namespace shop unless `pod` names another.
+    pub(super) fn exec(&self, pod: &str, script: &str) -> Result<String> {
+        let mut command = self.program("kubectl", &format!("-n shop exec {pod} -- sh -c"));
+        command.arg(script);
+        said(command, "").with_context(|| format!("{script} in {pod}"))
+    }
+
+    pub(super) fn helm(&self, line: &str) -> Result<String> {
+        let mut command = self.program("helm", line);
+        command.current_dir(build::root());
+        said(command, "").with_context(|| format!("helm {line}"))
     }
 
     /// Runs `weft` beside a lead, with `input` on its standard input.
-    pub(super) fn weft(&self, args: &[&str], input: &str) -> Result<String> {
-        let lead = [
-            "-n",
-            "weft-system",
-            "exec",
-            "-i",
-            "weft-lead-0",
-            "--",
-            "weft",
-        ];
-        let command = self.program("kubectl", &[&lead, args].concat());
-        Self::said(command, input).with_context(|| format!("weft {}", args.join(" ")))
+    pub(super) fn weft(&self, line: &str, input: &str) -> Result<String> {
+        let attach = if input.is_empty() { "" } else { "-i" };
+        self.kubectl_with(
+            &format!("-n weft-system exec {attach} weft-lead-0 -- weft {line}"),
+            input,
+        )
     }
 
-    /// Gives every node an image.
-    pub(super) fn import(&self, image: &Path) -> Result<()> {
-        let image = image.to_string_lossy();
-        for node in 1..=self.nodes {
-            let node = &format!("n{node}");
-            let import = [
-                "ctr",
-                "-n",
-                "k8s.io",
-                "images",
-                "import",
-                "--no-unpack",
-                &image,
-            ];
-            self.on(node, &import)?;
-        }
-        Ok(())
-    }
-
-    /// What a command says on a node.
-    pub(super) fn on(&self, node: &str, args: &[&str]) -> Result<String> {
+    /// Runs a bash script on a machine, in its own namespaces: `cp`, or one of [`NODES`].
+    pub(super) fn on(&self, machine: &str, script: &str) -> Result<String> {
         let mut command = Command::new(build::root().join("tests/kubernetes/on.sh"));
         command
-            .args([&self.name, node])
-            .args(args)
+            .args([&self.name, machine, "bash", "-ec", script])
             .env("K8S_BIN", &self.programs);
-        Self::said(command, "").with_context(|| format!("{} on {node}", args.join(" ")))
-    }
-
-    /// A file of a node.
-    pub(super) fn read(&self, node: &str, path: &str) -> Result<String> {
-        let path = run_dir(&self.name)
-            .join(node)
-            .join(path.trim_start_matches('/'));
-        fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+        said(command, "").with_context(|| format!("{script} on {machine}"))
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.keeps {
+        if self.keeps || !run_dir(&self.name).exists() {
             return;
         }
         if let Err(error) = self.script("down.sh", &[]) {
@@ -223,4 +179,27 @@ pub(super) fn wait<T>(
             Err(_) => thread::sleep(LOOK),
         }
     }
+}
+
+/// What a command says; an error with all of it where it fails.
+pub(super) fn said(mut command: Command, input: impl AsRef<[u8]>) -> Result<String> {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("failed to start a program")?;
+    let mut stdin = child.stdin.take().expect("standard input is piped");
+    // One that ends without reading says why.
+    let _ = stdin.write_all(input.as_ref());
+    drop(stdin);
+    let output = child.wait_with_output()?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(
+        output.status.success(),
+        "{}{}",
+        text,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(text)
 }

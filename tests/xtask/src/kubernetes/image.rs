@@ -15,7 +15,36 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-use crate::debian::output;
+use super::{cluster::said, programs::busybox};
+use crate::{build, debian::output};
+
+/// The chart's image, and its programs.
+pub(super) const WEFT: (&str, &[&str]) =
+    ("localhost/weft:1", &["weft", "weft-netmanager", "weft-cni"]);
+
+/// Writes an image of programs in the folder `built`, without their symbols: a node holds each several times.
+pub(super) fn write_built(
+    (name, programs): (&str, &[&str]),
+    built: &Path,
+    path: &Path,
+) -> Result<()> {
+    let lean = build::target().join("lean");
+    fs::create_dir_all(&lean)?;
+    for program in programs {
+        output(
+            Command::new("strip")
+                .arg("-o")
+                .args([lean.join(program), built.join(program)]),
+        )?;
+    }
+    let programs: Vec<_> = programs.iter().map(|it| lean.join(it)).collect();
+    Image {
+        name,
+        busybox: &busybox()?,
+        programs: &programs,
+    }
+    .write(path)
+}
 
 /// What an image is made of.
 #[derive(Debug)]
@@ -32,18 +61,18 @@ impl Image<'_> {
     /// Writes the archive.
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let mut blobs = Blobs::default();
-        let layer = blobs.add("layer.v1.tar", self.layer()?);
+        let layer = blobs.add("layer.v1.tar", self.layer()?)?;
         let config = json!({
             "architecture": architecture(), "os": "linux",
             "config": { "Env": ["PATH=/bin:/usr/bin"], "Cmd": ["/bin/sleep", "2147483647"] },
             "rootfs": { "type": "layers", "diff_ids": [layer["digest"]] },
         });
-        let config = blobs.add("config.v1+json", config.to_string().into_bytes());
+        let config = blobs.add("config.v1+json", config.to_string().into_bytes())?;
         let manifest = json!({
             "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
             "config": config, "layers": [layer],
         });
-        let mut manifest = blobs.add("manifest.v1+json", manifest.to_string().into_bytes());
+        let mut manifest = blobs.add("manifest.v1+json", manifest.to_string().into_bytes())?;
         manifest["annotations"] = json!({ "io.containerd.image.name": self.name });
         manifest["platform"] = json!({ "architecture": architecture(), "os": "linux" });
         let file =
@@ -84,9 +113,23 @@ impl Image<'_> {
         special(&mut layer, "tmp", EntryType::Directory, None, 0o1777)?;
         let users = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n";
         put(&mut layer, "etc/passwd", users, 0o644)?;
+        put(
+            &mut layer,
+            "etc/group",
+            b"root:x:0:\nnogroup:x:65534:\n",
+            0o644,
+        )?;
         let mut files = BTreeMap::from([("bin/busybox".to_owned(), self.busybox.to_owned())]);
         for program in self.programs {
             let name = program.file_name().context("a program has no name")?;
+            // Debian's servers expect a folder for their state.
+            special(
+                &mut layer,
+                &format!("var/lib/{}", name.display()),
+                EntryType::Directory,
+                None,
+                0o755,
+            )?;
             files.insert(format!("bin/{}", name.to_string_lossy()), program.clone());
             for library in libraries(program) {
                 files.insert(library.trim_start_matches('/').to_owned(), library.into());
@@ -123,14 +166,16 @@ impl Image<'_> {
 struct Blobs(BTreeMap<String, Vec<u8>>);
 
 impl Blobs {
-    fn add(&mut self, kind: &str, content: Vec<u8>) -> Value {
-        let digest = netmanager_api::identity::fingerprint(&content);
+    fn add(&mut self, kind: &str, content: Vec<u8>) -> Result<Value> {
+        // A crate for it would be built before every command, the demo too.
+        let mut digest = said(Command::new("sha256sum"), &content)?;
+        digest.truncate(64);
         let descriptor = json!({
             "mediaType": format!("application/vnd.oci.image.{kind}"),
             "digest": format!("sha256:{digest}"), "size": content.len(),
         });
         self.0.insert(digest, content);
-        descriptor
+        Ok(descriptor)
     }
 }
 

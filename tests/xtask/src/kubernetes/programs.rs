@@ -63,7 +63,31 @@ pub(super) fn programs() -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Whether they can be got; the way out where not.
+/// Checks that clusters can run on this machine; the error names the way out.
+pub(crate) fn is_possible() -> Result<()> {
+    ensure!(
+        Path::new("/sys/fs/cgroup/cpuset").is_dir(),
+        "the clusters under test need cgroup v1: boot with systemd.unified_cgroup_hierarchy=0"
+    );
+    if env::var_os(OWN).is_some() || cache(FOLDER)?.join("done").exists() {
+        return Ok(());
+    }
+    check()
+}
+
+/// Debian's static busybox, which is in every image.
+pub(super) fn busybox() -> Result<PathBuf> {
+    let folder = cache("image")?.join("busybox");
+    if !folder.exists() {
+        Apt::own().unpack(&["busybox-static"], &folder, "usr/share/doc/busybox-static")?;
+    }
+    let paths = ["bin/busybox", "usr/bin/busybox"].map(|it| folder.join(it));
+    paths
+        .into_iter()
+        .find(|it| it.exists())
+        .context("busybox-static holds no busybox")
+}
+
 fn check() -> Result<()> {
     let asked = Command::new("micromamba")
         .arg("--version")
@@ -72,7 +96,7 @@ fn check() -> Result<()> {
         .status();
     ensure!(
         asked.is_ok_and(|status| status.success()),
-        "micromamba is missing, which gets the programs (https://mamba.readthedocs.io); or name a folder that has them: {OWN}=DIR"
+        "micromamba is missing, which gets the programs: conda install -c conda-forge micromamba, or see https://mamba.readthedocs.io; or name a folder that has them: {OWN}=DIR"
     );
     Ok(())
 }
@@ -99,11 +123,7 @@ fn get(folder: &Path) -> Result<()> {
     ensure!(status.success(), "micromamba: {status}");
     let debian = folder.join("debian");
     if !debian.exists() {
-        Apt::own().unpack(
-            &["containerd", "busybox-static"],
-            &debian,
-            "usr/bin/containerd",
-        )?;
+        Apt::own().unpack(&["containerd"], &debian, "usr/bin/containerd")?;
     }
     let link = |from: PathBuf, name: &str| -> Result<()> {
         let path = folder.join(name);
@@ -116,7 +136,6 @@ fn get(folder: &Path) -> Result<()> {
     for program in ["containerd", "containerd-shim-runc-v2", "ctr"] {
         link(debian.join("usr/bin").join(program), program)?;
     }
-    link(debian.join("bin/busybox"), "busybox")?;
     for folder in [folder.join("cni"), folder.join("images")] {
         fs::create_dir_all(folder)?;
     }
@@ -127,7 +146,7 @@ fn get(folder: &Path) -> Result<()> {
         )
         .with_context(|| format!("conda-forge's cni-plugins has no {plugin}"))?;
     }
-    let busybox = folder.join("busybox");
+    let busybox = busybox()?;
     let coredns = fs::canonicalize(folder.join("coredns"))?;
     for (name, programs) in [
         ("pause", vec![]),

@@ -22,14 +22,15 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     fleet::{INSTANCE, Plan, Step},
-    manifest::{MANAGED_BY, MANAGER, Manifest, object_name},
-    observed::DELETION_COST,
+    manifest::{MANAGER, Manifest, object_name},
+    observed::{self, DELETION_COST},
+    writes::{Kind, Object, Writer},
 };
 
 /// Reason of a refusal that is not the API server's.
 const FOREIGN_NAME: &str = "ForeignName";
 /// How long the API server may take for one call.
-const ANSWER: Duration = Duration::from_secs(10);
+pub(super) const ANSWER: Duration = Duration::from_secs(10);
 /// How long a name counts as somebody else's before it is looked at again.
 const FOREIGN: Duration = Duration::from_secs(30);
 
@@ -47,8 +48,9 @@ pub(super) enum Failure {
 /// The way to the API server, and what was applied there.
 pub(super) struct Actions {
     client: Client,
-    /// The generation that each Deployment had after it was applied.
-    applied: Mutex<BTreeMap<String, i64>>,
+    writer: Writer,
+    /// The UID and generation that each Deployment had after it was applied.
+    applied: Mutex<BTreeMap<String, (String, i64)>>,
     /// Names that others have, and until when that counts.
     foreign: Mutex<BTreeMap<String, Instant>>,
 }
@@ -62,6 +64,7 @@ impl fmt::Debug for Actions {
 impl Actions {
     pub(super) fn new(client: Client) -> Self {
         Self {
+            writer: Writer::new(client.clone()),
             client,
             applied: Mutex::default(),
             foreign: Mutex::default(),
@@ -70,7 +73,9 @@ impl Actions {
 
     /// The generation that a Deployment had after it was applied last.
     pub(super) fn applied(&self, key: &str) -> Option<i64> {
-        lock(&self.applied).get(key).copied()
+        lock(&self.applied)
+            .get(key)
+            .map(|(_, generation)| *generation)
     }
 
     /// Whether somebody else's Deployment has this name.
@@ -135,26 +140,38 @@ impl Actions {
         let (namespace, name) = (service.namespace.as_str(), object_name(service));
         let key = format!("{namespace}/{name}");
         let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
-        if self.applied(&key).is_none()
-            && let Some(found) = deployments.get_metadata_opt(&name).await?
+        // Each time: somebody may have put their own in the place of ours.
+        let found = deployments
+            .get_metadata_opt(&name)
+            .await?
+            .map(|it| it.metadata);
+        if found
+            .as_ref()
+            .is_some_and(|it| observed::service(it).as_ref() != Some(service))
         {
-            let labels = found.metadata.labels.unwrap_or_default();
-            if labels.get(MANAGED_BY).map(String::as_str) != Some(MANAGER) {
-                lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
-                let reason = format!(
-                    "Deployment {namespace}/{name} is there and is not Weft's: delete or rename one of them"
-                );
-                return Err(refusal(reason));
-            }
+            lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
+            return Err(refusal(format!(
+                "Deployment {namespace}/{name} is there and is not Weft's: delete or rename one of them"
+            )));
         }
+        // It counts as applied only with its Secret.
+        let before = lock(&self.applied).remove(&key);
         let wanted = manifest.deployment(service, replicas);
-        let deployment = put(&deployments, &name, &wanted).await?;
-        let generation = deployment.metadata.generation.unwrap_or_default();
-        lock(&self.applied).insert(key, generation);
-        let owner = deployment.metadata.uid.unwrap_or_default();
-        if let Some(secret) = manifest.secret(service, &owner) {
+        let metadata = put(&deployments, &name, &wanted).await?.metadata;
+        let object = Object::of(Kind::Deployment, &metadata);
+        if let Some(secret) = manifest.secret(service, &object.uid) {
             let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
             put(&secrets, &name, &secret).await?;
+        }
+        let now = (object.uid.clone(), metadata.generation.unwrap_or_default());
+        let found = found.and_then(|it| it.uid.zip(it.generation));
+        let is_repair = before.is_some() && found != before && found.as_ref() != Some(&now);
+        lock(&self.applied).insert(key, now);
+        if is_repair {
+            let note = format!(
+                "it was changed or deleted by hand, and is put back: change the goal of {service} instead"
+            );
+            self.writer.warn(&object, "Repaired", &note).await?;
         }
         Ok(())
     }
@@ -165,7 +182,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Server-side apply: fields that others own beside ours stay theirs.
-async fn put<K>(api: &Api<K>, name: &str, wanted: &Value) -> Result<K, Error>
+pub(super) async fn put<K>(api: &Api<K>, name: &str, wanted: &Value) -> Result<K, Error>
 where
     K: Clone + DeserializeOwned + fmt::Debug,
 {
@@ -189,7 +206,7 @@ where
 }
 
 /// What is not there any more needs nothing.
-fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
+pub(super) fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Err(Error::Api(status)) if status.code == 404 => Ok(()),
         other => other,

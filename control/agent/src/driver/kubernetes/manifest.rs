@@ -16,6 +16,8 @@ use control_core::{
 use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
 
+use super::annotations::{ATTACH, NETWORKS};
+
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
 /// `app.kubernetes.io/managed-by` of what is Weft's.
@@ -166,8 +168,8 @@ impl Manifest {
             spec["volumes"] = json!(volumes);
         }
         let (key, value) = match attach {
-            Attach::Chained => ("weft.dev/attach", "true"),
-            Attach::Multus(network) => ("k8s.v1.cni.cncf.io/networks", network.as_str()),
+            Attach::Chained => (ATTACH, "true"),
+            Attach::Multus(network) => (NETWORKS, network.as_str()),
         };
         let mut template = json!({
             "metadata": { "labels": labels(service), "annotations": { key: value } }, "spec": spec
@@ -233,7 +235,8 @@ struct Contents {
 
 impl Contents {
     fn file(&mut self, file: &ConfigFile) -> Value {
-        let key = format!("file-{}", self.items.len());
+        // Another content is another template, whose pods wait for their key.
+        let key = format!("file-{}", &fingerprint(file.content.as_bytes())[..10]);
         let text = BASE64_STANDARD.encode(&file.content);
         self.data.insert(key.clone(), text);
         self.mount(&key, &file.path, file.mode)

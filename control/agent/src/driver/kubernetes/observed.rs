@@ -1,11 +1,13 @@
 //! What the API server says, as far as it counts here: a copy of pods, Deployments and nodes that its watches keep.
 
-use std::{collections::BTreeMap, str::FromStr};
+use std::{collections::BTreeMap, fmt::Debug, str::FromStr, sync::Arc};
 
 use control_core::{
     goal::{Bytes, Cpu, Requests},
     name::ServiceName,
 };
+use futures::{StreamExt, stream::BoxStream};
+use ipnet::IpNet;
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
@@ -13,9 +15,17 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
 };
-use kube::runtime::watcher::Event;
+use kube::{
+    Api, Resource,
+    runtime::{
+        WatchStreamExt,
+        watcher::{self, Event, watcher},
+    },
+};
+use serde::de::DeserializeOwned;
 
 use super::{
+    attach::PodFacts,
     fleet::{self, INSTANCE, Life},
     manifest::{MANAGED_BY, MANAGER, NAME, PART_OF, VERSION},
 };
@@ -24,6 +34,23 @@ use crate::driver::{Capacity, State};
 /// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const GPU: &str = "nvidia.com/gpu";
+
+/// Objects in one page of a list. A parsed pod takes some 30 KiB, and a page is in memory whole.
+const PAGE: u32 = 100;
+
+/// The changes of the objects with these labels, for ever.
+pub(super) fn follow<K, C: 'static>(
+    api: Api<K>,
+    labels: &str,
+    wrap: fn(Event<K>) -> C,
+) -> BoxStream<'static, Result<C, watcher::Error>>
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let config = watcher::Config::default().labels(labels).page_size(PAGE);
+    let events = watcher(api, config).default_backoff();
+    events.map(move |event| event.map(wrap)).boxed()
+}
 
 /// A kind of object, by key.
 #[derive(Debug)]
@@ -64,6 +91,7 @@ impl<V> Mirror<V> {
 /// Any pod of the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct SeenPod {
+    pub(super) facts: Arc<PodFacts>,
     pub(super) node: String,
     /// What it takes of its node; nothing once it is over.
     pub(super) requests: Requests,
@@ -78,13 +106,14 @@ pub(super) struct SeenPod {
 pub(super) struct SeenDeployment {
     pub(super) version: String,
     pub(super) replicas: usize,
-    pub(super) is_ours: bool,
+    pub(super) service: Option<ServiceName>,
     pub(super) generation: i64,
 }
 
 /// A node and what it has for pods.
 #[derive(Clone, Debug)]
 pub(super) struct SeenNode {
+    pub(super) pod_cidrs: Vec<IpNet>,
     allocatable: Requests,
     /// New pods may come.
     is_open: bool,
@@ -130,6 +159,7 @@ pub(super) fn pod(pod: &Pod) -> (String, SeenPod) {
         (service, owned)
     });
     let seen = SeenPod {
+        facts: Arc::new(PodFacts::of(pod)),
         node,
         requests: if is_over {
             Requests::default()
@@ -154,7 +184,7 @@ pub(super) fn deployment(deployment: &Deployment) -> (String, SeenDeployment) {
     let seen = SeenDeployment {
         version: annotation(metadata, VERSION).unwrap_or_default().to_owned(),
         replicas: usize::try_from(replicas).unwrap_or(0),
-        is_ours: service(metadata).is_some(),
+        service: service(metadata),
         generation: metadata.generation.unwrap_or(0),
     };
     (
@@ -171,7 +201,12 @@ pub(super) fn node(node: &Node) -> (String, SeenNode) {
         .as_ref()
         .and_then(|it| it.unschedulable)
         .unwrap_or(false);
+    let cidrs = node
+        .spec
+        .iter()
+        .flat_map(|it| it.pod_cidrs.iter().flatten());
     let seen = SeenNode {
+        pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
         is_open: !cordoned,
     };
@@ -207,7 +242,7 @@ pub(super) fn capacity(nodes: &Mirror<SeenNode>, pods: &Mirror<SeenPod>) -> Capa
 }
 
 /// The service that labels name, where Weft put them.
-fn service(metadata: &ObjectMeta) -> Option<ServiceName> {
+pub(super) fn service(metadata: &ObjectMeta) -> Option<ServiceName> {
     let labels = metadata.labels.as_ref()?;
     if labels.get(MANAGED_BY)? != MANAGER {
         return None;
@@ -219,7 +254,7 @@ fn service(metadata: &ObjectMeta) -> Option<ServiceName> {
     })
 }
 
-fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+pub(super) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::{
     Api, Client,
     api::{Patch, PatchParams},
@@ -72,6 +72,20 @@ impl ClusterShelf {
         *self.kept() = Some(session);
         Ok(())
     }
+}
+
+/// Writes a renewed certificate into the agent's Secret; the kubelet brings it to the mounted files.
+pub(crate) async fn keep_credentials(
+    secret: &str,
+    chain: &str,
+    key: &str,
+) -> Result<(), kube::Error> {
+    let secrets: Api<Secret> = Api::default_namespaced(Client::try_default().await?);
+    let patch = Patch::Merge(json!({ "stringData": { "tls.crt": chain, "tls.key": key } }));
+    secrets
+        .patch(secret, &PatchParams::default(), &patch)
+        .await
+        .map(drop)
 }
 
 /// Of what the leads said the part that makes this agent the same one.

@@ -188,6 +188,7 @@ impl Node {
                 epoch: id.epoch,
             };
             Endpoint {
+                pod: String::new(),
                 number: *number,
                 addr6: space.encode(name).into(),
                 addr4: None,

@@ -104,6 +104,7 @@ impl Agent {
         let (welcomed, welcomes) = watch::channel(Welcomes::default());
         let (unmeasured, conditions) = watch::channel(Default::default());
         let client = LeadClient {
+            declared: None,
             leads: common.leads.clone(),
             lines: Arc::new(TlsLines {
                 tls,

@@ -1,95 +1,155 @@
-//! What goes wrong in a cluster's life, and what people do by hand.
+//! Faults in berlin: parts that die, and changes by hand.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
 use super::{
-    super::cluster::{Cluster, wait},
-    SHOP, SOON, SYSTEM,
-    load::Load,
-    ready_pods, took,
+    chart, goals,
+    load::{self, NGINX, SITE},
+    pods, says,
 };
-use crate::demo::report::Report;
+use crate::kubernetes::testbed::Testbed;
 
-pub(super) fn show(cluster: &Cluster, report: &Report, load: &Load<'_>) -> Result<()> {
-    by_hand(cluster, report, load)?;
-    killed(cluster, report, load)
+const LATE: &str = "app.kubernetes.io/part-of=late";
+
+pub(super) fn show(bed: &Testbed) -> Result<()> {
+    bed.report.step("parts die, under load");
+    load::under(bed, &[(SITE, 20), (NGINX, 20)], || killed(bed))?;
+    bed.report
+        .step("the API server is away for a minute, in the middle of an apply");
+    load::under(bed, &[(SITE, 20), (NGINX, 20)], || api_server(bed))?;
+    by_hand(bed)
 }
 
-/// A Deployment of Weft's is scaled and deleted by hand.
-fn by_hand(cluster: &Cluster, report: &Report, load: &Load<'_>) -> Result<()> {
-    report.step("changes by hand");
-    let three = || {
-        // One that is still leaving is a fault of its own, if the agent goes before it has said so.
-        let (ready, all) = (
-            ready_pods(cluster)?.len(),
-            cluster.list(SHOP, "pods")?.len(),
-        );
-        ensure!((ready, all) == (3, 3), "{ready} of {all} pods are ready");
-        Ok(())
+fn killed(bed: &Testbed) -> Result<()> {
+    let berlin = &bed.berlin;
+    let is_back = |part: &str, count| {
+        pods::ready(
+            berlin,
+            &format!("app.kubernetes.io/name=weft-{part} -n weft-system"),
+            count,
+        )?;
+        chart::is_in_mesh(bed, berlin)
     };
-    cluster.kubectl(&["-n", SHOP, "scale", "deployment/web-back", "--replicas=4"])?;
-    let scaled = wait(SOON, || {
-        let back = cluster.kubectl(&[
-            "-n",
-            SHOP,
-            "get",
-            "deployment/web-back",
-            "-o",
-            "jsonpath={.spec.replicas}",
-        ])?;
-        ensure!(back == "2", "it has {back} replicas");
-        three()
+    for (part, count) in [("agent", 1), ("netmanager", 2)] {
+        let first = || {
+            anyhow::Ok(
+                berlin.get(&format!(
+                    "pods -n weft-system -l app.kubernetes.io/name=weft-{part}"
+                ))?["items"][0]
+                    .take(),
+            )
+        };
+        let pod = first()?;
+        let container = pod["status"]["containerStatuses"][0]["containerID"].to_string();
+        let kill = format!(
+            "ctr -n k8s.io tasks kill -s KILL {}",
+            container.replace("containerd://", "")
+        );
+        berlin.on(pod["spec"]["nodeName"].as_str().unwrap_or_default(), &kill)?;
+        bed.soon(&format!("a killed {part} is back"), || {
+            says(
+                &first()?["status"]["containerStatuses"][0]["lastState"].to_string(),
+                &container,
+            )?;
+            is_back(part, count)
+        })?;
+    }
+    for name in pods::ready(
+        berlin,
+        "app.kubernetes.io/name=weft-netmanager -n weft-system",
+        2,
+    )? {
+        let eviction =
+            json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
+        berlin.kubectl_with(
+            &format!("create --raw /api/v1/namespaces/weft-system/pods/{name}/eviction -f -"),
+            &eviction.to_string(),
+        )?;
+    }
+    bed.soon("evicted NetManagers are back", || is_back("netmanager", 2))?;
+    berlin.kubectl("-n weft-system delete pods -l app.kubernetes.io/name=weft-lead --now")?;
+    bed.soon("all three leads serve again, at other addresses", || {
+        is_back("lead", 3)
+    })?;
+    berlin.on("n2", "pkill -x containerd")?;
+    pods::start(berlin, &[pods::idle("after", "n2")])?;
+    bed.soon(
+        "a node whose containerd was restarted attaches pods",
+        || pods::answers(berlin, "after", "nginx-balanced").map(drop),
+    )
+}
+
+fn api_server(bed: &Testbed) -> Result<()> {
+    let berlin = &bed.berlin;
+    berlin.weft(
+        "apply -f -",
+        &goals::small(
+            "shop",
+            "late",
+            "replicas: 2, files: [{ path: /etc/late, content: x }],",
+        ),
+    )?;
+    // With leader election the controllers would end by themselves meanwhile. Both are started again.
+    berlin.on(
+        "cp",
+        "pids=$(pgrep 'kube-(api|controller)'); kill -STOP $pids; sleep 60; kill -KILL $pids",
+    )?;
+    bed.soon("the apply comes to its end", || {
+        pods::ready(berlin, LATE, 2)?;
+        let applications = bed.listed("applications")?;
+        ensure!(
+            applications
+                .iter()
+                .any(|it| it["name"] == "shop/late" && it["ready"] == 2),
+            "the leads do not know it"
+        );
+        Ok(())
+    })?;
+    bed.check("the agent has backed off meanwhile", || {
+        let log = berlin.kubectl("-n weft-system logs deployment/weft-agent")?;
+        let tries = log.lines().filter(|it| it.contains("API server")).count();
+        // Seven watches and one service, each some ten times.
+        ensure!(tries < 100, "{tries} failed calls");
+        Ok(format!("{tries} failed calls"))
     });
-    report.claim(
-        "a Deployment that was scaled has its size again",
-        took(&scaled),
-    );
-    let front = ready_pods(cluster)?;
-    let front = front.iter().find(|pod| pod.starts_with("web-back"));
-    if let Some(pod) = front {
-        cluster.kubectl(&["-n", SHOP, "delete", "pod", pod, "--wait=false"])?;
-    }
-    let replaced = wait(SOON, three);
-    report.claim("a deleted pod has a successor", took(&replaced));
-    if replaced.is_err() {
-        super::look_back(cluster);
-    }
-    // The one that it was answering, and one that was sent before its caller's node knew.
-    report.claim("only what it was answering failed", load.lost(2));
     Ok(())
 }
 
-/// Parts of Weft die.
-fn killed(cluster: &Cluster, report: &Report, load: &Load<'_>) -> Result<()> {
-    report.step("parts of Weft die, under load");
-    for part in ["weft-agent", "weft-netmanager", "weft-lead"] {
-        let label = format!("app.kubernetes.io/name={part}");
-        cluster.kubectl(&[
-            "-n",
-            SYSTEM,
-            "delete",
-            "pod",
-            "-l",
-            &label,
-            "--grace-period=0",
-            "--force",
-        ])?;
-        let back = wait(SOON, || {
-            let nodes = super::weft(cluster, &["get", "nodes"])?;
-            let ready = nodes.iter().filter(|node| node["ready"] == true).count();
-            ensure!(ready == 2, "{ready} of 2 nodes are ready in the mesh");
-            let pods = cluster.list(SYSTEM, "pods")?;
-            let own = pods
-                .iter()
-                .filter(|pod| pod["metadata"]["labels"]["app.kubernetes.io/name"] == part);
-            let ready = own
-                .filter(|pod| pod["status"]["containerStatuses"][0]["ready"] == true)
-                .count();
-            ensure!(ready > 0, "no pod of {part} is ready");
-            Ok(())
-        });
-        report.claim(&format!("{part} is back"), took(&back));
-        report.claim("no request failed meanwhile", load.failed_since());
+fn by_hand(bed: &Testbed) -> Result<()> {
+    bed.report.step("changes by hand");
+    let berlin = &bed.berlin;
+    let spec = || anyhow::Ok(berlin.get("deployment late-one")?["spec"].take());
+    let repairs = || {
+        anyhow::Ok(
+            berlin
+                .list("events --field-selector reason=Repaired")?
+                .len(),
+        )
+    };
+    let wanted = spec()?;
+    for (what, line) in [
+        ("scaled", "scale deployment/late-one --replicas=4"),
+        (
+            "edited",
+            "set image deployment/late-one one=localhost/busybox:1",
+        ),
+        ("deleted", "delete deployment/late-one"),
+    ] {
+        let before = repairs()?;
+        berlin.kubectl(&format!("-n shop {line}"))?;
+        bed.soon(
+            &format!("a Deployment that was {what} is put back, with an event"),
+            || {
+                ensure!(repairs()? > before, "there is no event");
+                ensure!(spec()? == wanted, "it differs");
+                pods::ready(berlin, LATE, 2).map(drop)
+            },
+        )?;
     }
-    Ok(())
+    berlin.kubectl(&format!("-n shop delete pods -l {}", goals::SITE_PODS))?;
+    bed.soon("a deleted pod has a successor that serves", || {
+        goals::serves(bed, SITE)
+    })?;
+    berlin.weft("delete shop/late", "").map(drop)
 }

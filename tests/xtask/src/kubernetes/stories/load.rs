@@ -1,68 +1,79 @@
-//! Requests from one pod, one after the other, all the time.
+//! Requests at a fixed rate from the pod `client` in berlin, each on a connection of its own.
 
-use std::cell::Cell;
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
-use anyhow::Result;
+use crate::{
+    demo::mesh::vip,
+    kubernetes::{
+        cluster::wait,
+        testbed::{PATIENCE, Testbed},
+    },
+};
 
-use super::{super::cluster::Cluster, SHOP};
+pub(super) const NGINX: &str = "shop/kubernetes/nginx";
+pub(super) const SITE: &str = "shop/site/web";
+pub(super) const BOOKS: &str = "shop/bookinfo/productpage";
 
-/// Twenty requests a second; what failed is in the pod's `/tmp/failed`, a line each.
-const SCRIPT: &str = "cd /tmp; : >failed; : >all; rm -f stop
-(while [ ! -e stop ]; do
-  page=$(timeout 3 wget -qO- http://back 2>&1) && echo >>all || echo \"$(date +%T) $page\" >>failed
-  sleep 0.05
-done) >/dev/null 2>&1 &";
-
-/// Runs until it is stopped.
-pub(super) struct Load<'a> {
-    cluster: &'a Cluster,
-    pod: String,
-    /// Lines of `failed` that were told.
-    told: Cell<usize>,
+/// The `balanced` IPv4 VIP of a service, with its port.
+pub(super) fn address(bed: &Testbed, service: &str) -> Result<String> {
+    let port = if service == BOOKS {
+        "9080/productpage?"
+    } else {
+        "80"
+    };
+    Ok(format!(
+        "{}:{port}",
+        vip(&bed.listed("services")?, service, "balanced", 4)?
+    ))
 }
 
-impl<'a> Load<'a> {
-    pub(super) fn start(cluster: &'a Cluster, pod: &str) -> Result<Self> {
-        let load = Self {
-            cluster,
-            pod: pod.to_owned(),
-            told: Cell::new(0),
+/// Runs `story` while each service gets so many requests a second, and claims that none failed.
+pub(super) fn under(
+    bed: &Testbed,
+    loads: &[(&str, u32)],
+    story: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let mut pids = Vec::new();
+    for (number, (service, rate)) in loads.iter().enumerate() {
+        let form = if *service == BOOKS {
+            "bookinfo"
+        } else {
+            "text"
         };
-        load.inside(SCRIPT)?;
-        Ok(load)
+        // In the background: it outlives the API server and containerd.
+        let script = format!(
+            "bookinfo load --answers {form} --rate {rate} --within 10 --seconds 900 'http://{}' >/tmp/load{number} 2>&1 & echo $!",
+            address(bed, service)?
+        );
+        pids.push(bed.berlin.exec("client", &script)?.trim().to_owned());
     }
-
-    fn inside(&self, script: &str) -> Result<String> {
-        let exec = ["-n", SHOP, "exec", &self.pod, "--", "sh", "-c", script];
-        self.cluster.kubectl(&exec)
+    story()?;
+    bed.berlin
+        .exec("client", &format!("kill {}", pids.join(" ")))?;
+    for (number, (service, rate)) in loads.iter().enumerate() {
+        bed.check(
+            &format!("no request to {service} failed, at {rate} a second"),
+            || {
+                let (line, _) = wait(PATIENCE, || {
+                    bed.berlin
+                        .exec("client", &format!("grep '\"sum\"' /tmp/load{number}"))
+                })?;
+                let sum =
+                    serde_json::from_str::<Value>(&line).context("the load's sum")?["sum"].take();
+                ensure!(
+                    sum["failed"] == 0 && sum["ok"] != 0,
+                    "{} of them: {}, first {}",
+                    sum["failed"],
+                    sum["failures"],
+                    sum["first_failures"][0]
+                );
+                Ok(format!(
+                    "{} answered, the slowest in {} ms",
+                    sum["ok"], sum["slowest_ms"]
+                ))
+            },
+        );
     }
-
-    /// What failed since this was asked last; fails where anything did.
-    pub(super) fn failed_since(&self) -> Result<String, String> {
-        self.lost(0)
-    }
-
-    /// The same where so many may fail.
-    pub(super) fn lost(&self, most: usize) -> Result<String, String> {
-        let read = |file: &str| self.inside(&format!("cat /tmp/{file}"));
-        let (all, failed) = match (read("all"), read("failed")) {
-            (Ok(all), Ok(failed)) => (all, failed),
-            (all, failed) => {
-                let error = all.and(failed).expect_err("one of them is an error");
-                return Err(format!("{error:#}"));
-            }
-        };
-        let lines: Vec<_> = failed.lines().collect();
-        let new = &lines[self.told.replace(lines.len()).min(lines.len())..];
-        match new {
-            [] => Ok(format!("{} answered so far", all.lines().count())),
-            some if some.len() <= most => Ok(format!("{} failed", some.len())),
-            [first, ..] => Err(format!("{} failed, first: {first}", new.len())),
-        }
-    }
-
-    /// Ends it.
-    pub(super) fn stop(&self) -> Result<()> {
-        self.inside("touch /tmp/stop").map(drop)
-    }
+    Ok(())
 }

@@ -1,0 +1,181 @@
+//! The annotations that people write, and the words for their mistakes.
+
+use std::{collections::BTreeSet, str::FromStr};
+
+use control_core::{declared::Export, goal::PolicyName, name::Name};
+use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+
+use super::{
+    fleet::INSTANCE,
+    manifest::VERSION,
+    observed::annotation,
+    writes::{Kind, Object},
+};
+
+/// On a pod or a namespace: its pods get an interface in the mesh.
+pub(super) const ATTACH: &str = "weft.dev/attach";
+/// Multus' annotation for the same.
+pub(super) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
+/// On a Service: it is exported, with a VIP for each of these policies.
+pub(super) const POLICIES: &str = "weft.dev/policies";
+const ALLOW_NAMESPACES: &str = "weft.dev/allow-namespaces";
+const ALLOW_HOSTS: &str = "weft.dev/allow-hosts";
+/// The prefix of the annotations in which Weft writes a Service's VIPs.
+pub(super) const VIP: &str = "weft.dev/vip.";
+
+/// A namespace, as far as it counts here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NamespaceFacts {
+    pub(super) object: Object,
+    pub(super) attaches: bool,
+    pub(super) mistake: Option<String>,
+}
+
+/// A namespace by its name.
+pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
+    let object = Object::of(Kind::Namespace, &namespace.metadata);
+    let (attaches, mistake) = attach(&namespace.metadata);
+    (
+        object.name.clone(),
+        NamespaceFacts {
+            object,
+            attaches: attaches == Some(true),
+            mistake,
+        },
+    )
+}
+
+/// The wish of a pod or namespace as the CNI plugin reads it, and a mistake in its annotations.
+pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
+    let checked = check_keys(metadata, &[ATTACH]).and(flag(metadata, ATTACH));
+    (
+        annotation(metadata, ATTACH).map(|it| it == "true"),
+        checked.err(),
+    )
+}
+
+/// The export that a Service asks for, without ports and pods.
+pub(super) fn export(metadata: &ObjectMeta) -> Result<Option<Export>, String> {
+    check_keys(metadata, &[POLICIES, ALLOW_NAMESPACES, ALLOW_HOSTS])?;
+    let Some(policies) = annotation(metadata, POLICIES) else {
+        return Ok(None);
+    };
+    let wrong = |word: &str| {
+        format!(
+            "{POLICIES}: {word:?} is no policy of a Service: write some of balanced, closest, least_loaded, greenest, sticky"
+        )
+    };
+    let policy = |word: &str| {
+        let policy = PolicyName::try_from(word.replace('-', "_")).ok();
+        policy
+            .filter(|_| word != "instance")
+            .ok_or_else(|| wrong(word))
+    };
+    let policies: BTreeSet<_> = words(policies).map(policy).collect::<Result<_, _>>()?;
+    if policies.is_empty() {
+        return Err(wrong(""));
+    }
+    let namespaces = words(annotation(metadata, ALLOW_NAMESPACES).unwrap_or_default());
+    let namespaces: Result<_, _> = namespaces.map(Name::from_str).collect();
+    Ok(Some(Export {
+        policies,
+        namespaces: namespaces.map_err(|error| format!("{ALLOW_NAMESPACES}: {error}"))?,
+        hosts: flag(metadata, ALLOW_HOSTS)?,
+        ..Export::default()
+    }))
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|it: char| it == ',' || it.is_whitespace())
+        .filter(|it| !it.is_empty())
+}
+
+fn flag(metadata: &ObjectMeta, key: &str) -> Result<bool, String> {
+    let text = annotation(metadata, key).unwrap_or("false");
+    text.parse()
+        .map_err(|_| format!("{key}: {text:?} is neither \"true\" nor \"false\""))
+}
+
+/// Refuses keys of Weft's domain that mean nothing on this object.
+fn check_keys(metadata: &ObjectMeta, known: &[&str]) -> Result<(), String> {
+    let is_written = |key: &str| key.starts_with(VIP) || [INSTANCE, VERSION].contains(&key);
+    let mut keys = metadata
+        .annotations
+        .iter()
+        .flatten()
+        .map(|(key, _)| key.as_str());
+    if let Some(key) =
+        keys.find(|it| it.starts_with("weft.dev/") && !known.contains(it) && !is_written(it))
+    {
+        return Err(format!(
+            "{key} means nothing here: write {}",
+            known.join(" or ")
+        ));
+    }
+    let mut labels = metadata
+        .labels
+        .iter()
+        .flatten()
+        .map(|(key, _)| key.as_str());
+    match labels.find(|it| known.contains(it) && annotation(metadata, it).is_none()) {
+        Some(key) => Err(format!("{key} is a label: write it as an annotation")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn read(metadata: Value) -> Result<Option<Export>, String> {
+        export(&serde_json::from_value(metadata).unwrap())
+    }
+
+    #[test]
+    fn policies_are_read_as_people_type_them() {
+        for text in [
+            "closest,least_loaded",
+            " closest, least-loaded,\n",
+            "closest\u{a0}least_loaded",
+        ] {
+            let export = read(json!({ "annotations": { POLICIES: text } }));
+            assert_eq!(export.unwrap().unwrap().policies.len(), 2, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_the_way_out() {
+        for (metadata, wanted) in [
+            (
+                json!({ "annotations": { POLICIES: "closet" } }),
+                "\"closet\" is no policy",
+            ),
+            (
+                json!({ "annotations": { POLICIES: "instance" } }),
+                "is no policy",
+            ),
+            (json!({ "annotations": { POLICIES: "" } }), "is no policy"),
+            (
+                json!({ "annotations": { "weft.dev/policy": "closest" } }),
+                "write weft.dev/policies",
+            ),
+            (
+                json!({ "annotations": { POLICIES: "sticky", ALLOW_HOSTS: "yes" } }),
+                "\"yes\" is neither",
+            ),
+            (
+                json!({ "annotations": { POLICIES: "sticky", ALLOW_NAMESPACES: "*" } }),
+                "is not a name",
+            ),
+            (
+                json!({ "labels": { POLICIES: "sticky" } }),
+                "as an annotation",
+            ),
+        ] {
+            let error = read(metadata).unwrap_err();
+            assert!(error.contains(wanted), "{error}");
+        }
+    }
+}

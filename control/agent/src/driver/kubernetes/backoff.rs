@@ -1,0 +1,29 @@
+//! Exponential back-off for calls to the API server.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const FIRST: Duration = Duration::from_secs(1);
+const LONGEST: Duration = Duration::from_secs(30);
+
+/// The time of the next try.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backoff {
+    pub(super) due: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(super) fn new(due: Instant) -> Self {
+        Self { due, pause: FIRST }
+    }
+
+    /// The back-off after a try that ended at `now`.
+    pub(super) fn next(self, now: Instant) -> Self {
+        Self {
+            due: now + self.pause,
+            pause: (self.pause * 2).min(LONGEST),
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The loop that declares the cluster's own objects to the leads and writes their answers back.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use control_api::{
+    declared::{Addresses, Exports, Goals, MAX_OBJECTS},
+    stream::MESSAGE_LIMIT,
+};
+use futures::{StreamExt, stream};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use kube::{
+    Api, Client,
+    api::{DynamicObject, ListParams},
+    runtime::watcher::Event,
+};
+use serde::Serialize;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    attach::Residents,
+    exports::{self, Services},
+    goals::{self, SeenGoal},
+    observed::{Mirror, follow},
+    writes::{Kind, Write, WriteQueue, Writer},
+};
+use crate::{
+    declared::{Answers, Declarations},
+    driver::{Attached, update},
+};
+
+/// The least time between two rounds; changes within it make one.
+const PACE: Duration = Duration::from_millis(100);
+/// The most bytes of all exports, and of all goals: a message beyond the stream's limit would end the cluster's lease.
+const BUDGET: usize = MESSAGE_LIMIT / 2;
+
+/// Lets objects of one kind pass to the leads. Callers offer the oldest first, so that a new one displaces none.
+pub(super) struct Admission<'a> {
+    open: &'a BTreeSet<String>,
+    objects: usize,
+    bytes: usize,
+}
+
+impl<'a> Admission<'a> {
+    pub(super) fn new(open: &'a BTreeSet<String>) -> Self {
+        Self {
+            open,
+            objects: 0,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn admit(&mut self, namespace: &str, object: &impl Serialize) -> Result<(), String> {
+        if !self.open.contains(namespace) {
+            return Err(format!(
+                "namespace {namespace} is not open to Weft: add it to the chart's value namespaces"
+            ));
+        }
+        let bytes = self.bytes
+            + serde_json::to_vec(object)
+                .expect("wire types are JSON")
+                .len();
+        if self.objects >= MAX_OBJECTS || bytes > BUDGET {
+            return Err(format!(
+                "a cluster declares at most {MAX_OBJECTS} objects of this kind, of {} MiB together: remove some",
+                BUDGET >> 20
+            ));
+        }
+        (self.objects, self.bytes) = (self.objects + 1, bytes);
+        Ok(())
+    }
+}
+
+enum Change {
+    Service(Box<Event<Service>>),
+    Slice(Box<Event<EndpointSlice>>),
+    Goal(Box<Event<DynamicObject>>),
+}
+
+pub(super) struct Controller {
+    client: Client,
+    open: BTreeSet<String>,
+    residents: watch::Receiver<Residents>,
+    pub(super) attached: watch::Sender<Option<Attached>>,
+    answers: watch::Sender<Answers>,
+    exports: watch::Sender<Option<Exports>>,
+    goals: watch::Sender<Option<Goals>>,
+    services: Services,
+    applications: Mirror<SeenGoal>,
+}
+
+impl Controller {
+    pub(super) fn new(
+        client: Client,
+        open: BTreeSet<String>,
+        residents: watch::Receiver<Residents>,
+    ) -> Self {
+        Self {
+            client,
+            open,
+            residents,
+            attached: watch::Sender::default(),
+            answers: watch::Sender::default(),
+            exports: watch::Sender::default(),
+            goals: watch::Sender::default(),
+            services: Services::default(),
+            applications: Mirror::default(),
+        }
+    }
+
+    pub(super) fn declarations(&self) -> Declarations {
+        Declarations {
+            exports: self.exports.subscribe(),
+            goals: self.goals.subscribe(),
+            answers: self.answers.clone(),
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        let client = || self.client.clone();
+        let mut changes = stream::select_all([
+            follow(Api::all(client()), "", |it| Change::Service(Box::new(it))),
+            follow(Api::all(client()), "", |it| Change::Slice(Box::new(it))),
+            follow(
+                Api::all_with(client(), &Kind::MeshApplication.resource()),
+                "",
+                |it| Change::Goal(Box::new(it)),
+            ),
+        ]);
+        let (writer, mut queue) = (Writer::new(client()), WriteQueue::default());
+        let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
+        let (mut due, mut earliest) = (None, Instant::now());
+        loop {
+            tokio::select! {
+                Some(change) = changes.next() => match change {
+                    Ok(change) => self.take(change),
+                    Err(error) => tracing::warn!(%error, "a watch of the API server broke: what is known stays"),
+                },
+                Ok(()) = self.residents.changed() => {}
+                _ = attached.changed() => {}
+                _ = answers.changed() => {}
+                () = sleep_until(due.unwrap_or(earliest).max(earliest)), if due.is_some() => {
+                    queue.set(self.round(), Instant::now());
+                    queue.flush(&writer).await;
+                    (due, earliest) = (queue.next_due(), Instant::now() + PACE);
+                    continue;
+                }
+            }
+            due = Some(earliest);
+        }
+    }
+
+    fn take(&mut self, change: Change) {
+        match change {
+            Change::Service(event) => self.services.services.take(*event, exports::service),
+            Change::Slice(event) => self.services.slices.take(*event, exports::slice),
+            Change::Goal(event) => self.applications.take(*event, goals::goal),
+        }
+    }
+
+    /// Declares what is completely known: a part would withdraw the rest.
+    fn round(&self) -> Vec<Write> {
+        let (residents, answers) = (self.residents.borrow(), self.answers.borrow());
+        let admission = || Admission::new(&self.open);
+        let mut writes = Vec::new();
+        if self.applications.is_complete {
+            let goals =
+                goals::declare(&self.applications, &answers.goals, admission(), &mut writes);
+            update(&self.goals, Some(goals));
+        }
+        if let Some(attached) = &*self.attached.borrow()
+            && self.services.is_complete()
+        {
+            residents.review(attached, &mut writes);
+            let services = self
+                .services
+                .declare(&residents, attached, admission(), &mut writes);
+            self.services
+                .publish(&services, &answers.addresses, &mut writes);
+            update(
+                &self.exports,
+                Some(Exports {
+                    services,
+                    clients: residents.clients(attached),
+                }),
+            );
+        }
+        writes
+    }
+}
+
+/// Removes the annotations, DNS names and finalizers that the agent wrote in a namespace. The agent must have ended.
+///
+/// # Errors
+/// The first of what the API server refused; the rest is done.
+pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Error> {
+    let (all, mut seen, mut writes) = (ListParams::default(), Services::default(), Vec::new());
+    let services = Api::namespaced(client.clone(), namespace)
+        .list(&all)
+        .await?;
+    seen.services
+        .known
+        .extend(services.iter().map(exports::service));
+    let slices = Api::namespaced(client.clone(), namespace)
+        .list(&all)
+        .await?;
+    seen.slices.known.extend(slices.iter().map(exports::slice));
+    seen.publish(&BTreeMap::new(), &Addresses::new(), &mut writes);
+    let resource = Kind::MeshApplication.resource();
+    let applications = Api::namespaced_with(client.clone(), namespace, &resource)
+        .list(&all)
+        .await?;
+    writes.extend(
+        applications
+            .iter()
+            .filter_map(|it| goals::goal(it).1.release()),
+    );
+    let (writer, mut result) = (Writer::new(client.clone()), Ok(()));
+    for write in &writes {
+        result = result.and(writer.write(write).await);
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_that_would_break_the_stream_is_refused_and_the_next_one_passes() {
+        let open = ["shop".to_owned()].into();
+        let mut admission = Admission::new(&open);
+        assert!(admission.admit("shop", &"x".repeat(BUDGET)).is_err());
+        assert!(admission.admit("bank", &"x").is_err());
+        let passed = (0..=MAX_OBJECTS).filter(|it| admission.admit("shop", it).is_ok());
+        assert_eq!(passed.count(), MAX_OBJECTS);
+    }
+}

@@ -1,0 +1,360 @@
+//! The loop that makes Deployments and pods what was ordered, and tells how they stand.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_core::{name::ServiceName, report::InstanceId};
+use futures::{Stream, StreamExt, stream};
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    core::v1::{Namespace, Node, Pod},
+};
+use kube::{
+    Api, Client,
+    runtime::watcher::{self, Event},
+};
+use netmanager_api::stream::{InstanceRef, Pods};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    AT_ONCE, Shared,
+    actions::{Actions, Failure},
+    annotations::{self, NamespaceFacts},
+    attach::Residents,
+    backoff::Backoff,
+    fleet::{self, Life, Order, Plan, Standing, Step, plan},
+    is_over,
+    manifest::{MANAGED_BY, MANAGER, object_name},
+    observed::{self, Mirror, SeenDeployment, SeenNode, SeenPod, follow},
+};
+use crate::driver::{Capacity, Families, State, Status, update};
+
+/// One object that is another than before.
+pub(super) enum Change {
+    Namespace(Event<Namespace>),
+    Pod(Event<Pod>),
+    Deployment(Event<Deployment>),
+    Node(Event<Node>),
+}
+
+/// All changes of the cluster, for ever; a watch that breaks begins anew with a list.
+pub(super) fn changes(
+    client: &Client,
+) -> impl Stream<Item = Result<Change, watcher::Error>> + Send + use<> {
+    let own = format!("{MANAGED_BY}={MANAGER}");
+    stream::select_all([
+        follow(Api::all(client.clone()), "", Change::Pod),
+        follow(Api::all(client.clone()), &own, Change::Deployment),
+        follow(Api::all(client.clone()), "", Change::Node),
+        follow(Api::all(client.clone()), "", Change::Namespace),
+    ])
+}
+
+/// What the cluster is known to have.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    namespaces: Mirror<NamespaceFacts>,
+    pods: Mirror<SeenPod>,
+    deployments: Mirror<SeenDeployment>,
+    pub(super) nodes: Mirror<SeenNode>,
+}
+
+impl Seen {
+    pub(super) fn is_complete(&self) -> bool {
+        self.pods.is_complete
+            && self.deployments.is_complete
+            && self.nodes.is_complete
+            && self.namespaces.is_complete
+    }
+}
+
+/// Makes the cluster what was ordered.
+#[derive(Debug)]
+pub(super) struct Worker {
+    shared: Arc<Shared>,
+    actions: Arc<Actions>,
+    pub(super) nodes: watch::Sender<Capacity>,
+    pub(super) pods: watch::Sender<BTreeMap<String, Pods>>,
+    pub(super) residents: watch::Sender<Residents>,
+    pub(super) seen: Seen,
+    /// Pods that were ready once, by UID.
+    served: BTreeSet<String>,
+    /// The pod and restarts that an instance was last seen in, and how many of these there were.
+    lives: BTreeMap<InstanceId, ((String, u64), u64)>,
+    /// The steps that failed last. The same ones wait for their back-off, whatever else changes.
+    failed: BTreeMap<ServiceName, (Vec<Step>, Failure, Backoff)>,
+}
+
+impl Worker {
+    pub(super) fn new(shared: Arc<Shared>, client: Client) -> Self {
+        Self {
+            shared,
+            actions: Arc::new(Actions::new(client)),
+            nodes: watch::Sender::default(),
+            pods: watch::Sender::default(),
+            residents: watch::Sender::default(),
+            seen: Seen::default(),
+            served: BTreeSet::new(),
+            lives: BTreeMap::new(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut changes: stream::BoxStream<'static, Result<Change, watcher::Error>>,
+    ) {
+        let shared = self.shared.clone();
+        loop {
+            let retry = self.failed.values().map(|(_, _, it)| it.due).min();
+            tokio::select! {
+                change = changes.next() => {
+                    let Some(change) = change else { return };
+                    self.note(change);
+                    // Those that wait already are one look.
+                    while let Some(Some(change)) = futures::FutureExt::now_or_never(changes.next()) {
+                        self.note(change);
+                    }
+                }
+                () = shared.ordered.notified() => {}
+                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
+            }
+            self.work().await;
+        }
+    }
+
+    fn note(&mut self, change: Result<Change, watcher::Error>) {
+        if let Err(error) = self.take(change) {
+            tracing::warn!(%error, "a watch of the API server broke: what is known stays");
+        }
+    }
+
+    pub(super) fn take(
+        &mut self,
+        change: Result<Change, watcher::Error>,
+    ) -> Result<(), watcher::Error> {
+        match change? {
+            Change::Namespace(event) => self.seen.namespaces.take(event, annotations::namespace),
+            Change::Pod(event) => self.seen.pods.take(event, observed::pod),
+            Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
+            Change::Node(event) => self.seen.nodes.take(event, observed::node),
+        }
+        Ok(())
+    }
+
+    /// Compares what there is with what was ordered, acts, and says how it stands.
+    pub(super) async fn work(&mut self) {
+        self.adopt();
+        self.tell();
+        let orders = self.shared.orders().clone();
+        let mut services: BTreeMap<ServiceName, BTreeMap<Life, Order>> = BTreeMap::new();
+        for (id, order) in &orders {
+            if let Ok(service) = id.service.parse() {
+                let lives: &mut BTreeMap<_, _> = services.entry(service).or_default();
+                lives.insert((id.instance, id.epoch), order.clone());
+            }
+        }
+        let mut pods = self.own_pods();
+        let mut failed = std::mem::take(&mut self.failed);
+        let mut acting = Vec::new();
+        for (service, lives) in services {
+            let plan = self.plan(&service, &lives, &pods.remove(&service).unwrap_or_default());
+            match failed.get(&service) {
+                Some(last @ (steps, failure, backoff))
+                    if *steps == plan.steps && Instant::now() < backoff.due =>
+                {
+                    self.publish(&service, &orders, plan, Some(failure));
+                    self.failed.insert(service, last.clone());
+                }
+                _ => acting.push(self.actions.clone().follow(service, plan)),
+            }
+        }
+        let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
+        while let Some((service, plan, failure)) = done.next().await {
+            if let Some(failure) = &failure {
+                tracing::warn!(%service, %failure, "a service is not as it should be");
+                let now = Instant::now();
+                let backoff = failed.remove(&service).map_or(Backoff::new(now), |it| it.2);
+                let last = (plan.steps.clone(), failure.clone(), backoff.next(now));
+                self.failed.insert(service.clone(), last);
+            }
+            self.publish(&service, &orders, plan, failure.as_ref());
+        }
+    }
+
+    /// Takes over pods that an agent before this one was asked for.
+    fn adopt(&mut self) {
+        let mut orders = self.shared.orders();
+        for pod in self.seen.pods.known.values() {
+            let Some((service, own)) = &pod.own else {
+                continue;
+            };
+            if own.state == State::Serving {
+                self.served.insert(own.uid.clone());
+            }
+            let Some((instance, epoch)) = own.instance.filter(|_| !own.leaves) else {
+                continue;
+            };
+            let id = service.slot(instance).at(epoch);
+            orders
+                .entry(id)
+                .or_insert_with(|| Order::Keep(own.version.clone()));
+        }
+        drop(orders);
+        let known = &self.seen.pods.known;
+        self.served.retain(|uid| known.contains_key(uid));
+    }
+
+    fn own_pods(&self) -> BTreeMap<ServiceName, Vec<fleet::Pod>> {
+        let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (service, mut pod) in self
+            .seen
+            .pods
+            .known
+            .values()
+            .filter_map(|it| it.own.clone())
+        {
+            if pod.state == State::Starting && self.served.contains(&pod.uid) {
+                pod.state = State::Silent;
+            }
+            own.entry(service).or_default().push(pod);
+        }
+        own
+    }
+
+    fn plan(
+        &self,
+        service: &ServiceName,
+        orders: &BTreeMap<Life, Order>,
+        own: &[fleet::Pod],
+    ) -> Plan {
+        let key = format!("{}/{}", service.namespace, object_name(service));
+        let deployment = self.seen.deployments.known.get(&key);
+        let deployment = deployment.map(|seen| fleet::Deployment {
+            version: seen.version.clone(),
+            replicas: seen.replicas,
+            // Service b-c of application a has the same name as service c of a-b.
+            is_ours: seen.service.as_ref() == Some(service),
+            is_untouched: self.actions.applied(&key) == Some(seen.generation),
+        });
+        let foreign = self.actions.is_foreign(&key).then(|| fleet::Deployment {
+            version: String::new(),
+            replicas: 0,
+            is_ours: false,
+            is_untouched: false,
+        });
+        plan(service, orders, own, deployment.or(foreign).as_ref())
+    }
+
+    /// Says how the instances of a service stand, unless something else was ordered meanwhile.
+    fn publish(
+        &mut self,
+        service: &ServiceName,
+        planned: &BTreeMap<InstanceId, Order>,
+        plan: Plan,
+        failure: Option<&Failure>,
+    ) {
+        for ((instance, epoch), standing) in plan.standings {
+            let id = service.slot(instance).at(epoch);
+            let standing = match failure {
+                Some(Failure::Denied(reason))
+                    if standing.pod.is_none() && standing.state == State::Starting =>
+                {
+                    Standing {
+                        state: State::Refused,
+                        reason: reason.clone(),
+                        ..standing
+                    }
+                }
+                Some(failure) if standing.pod.is_none() => Standing {
+                    reason: failure.to_string(),
+                    ..standing
+                },
+                _ => standing,
+            };
+            let mut orders = self.shared.orders();
+            if orders.get(&id) != planned.get(&id) {
+                continue;
+            }
+            if standing.state == State::Refused {
+                // Nothing of it is to be left; the word stays.
+                orders.insert(id.clone(), Order::Stop);
+                self.shared.ordered.notify_one();
+            }
+            drop(orders);
+            let next = self.status(&id, standing);
+            let have = self.shared.statuses.borrow().get(&id).cloned();
+            let is_refused = have.is_some_and(|it| it.state == State::Refused);
+            if !is_refused {
+                self.shared.publish(&id, next);
+            }
+        }
+    }
+
+    fn status(&mut self, id: &InstanceId, standing: Standing) -> Status {
+        let life = standing.pod.map_or(0, |uid| {
+            let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
+            let now = (uid, restarts);
+            let (seen, life) = self.lives.entry(id.clone()).or_insert((now.clone(), 1));
+            if *seen != now {
+                *seen = now;
+                *life += 1;
+            }
+            *life
+        });
+        if is_over(standing.state) {
+            self.lives.remove(id);
+        }
+        Status {
+            node: standing.node,
+            state: standing.state,
+            life,
+            reason: standing.reason,
+            families: Families::BOTH,
+        }
+    }
+
+    /// Tells of nodes, and which instance each pod is.
+    fn tell(&self) {
+        let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
+        let namespaces = &self.seen.namespaces.known;
+        let attached = namespaces.iter().filter(|(_, it)| it.attaches);
+        let none = Pods {
+            instances: BTreeMap::new(),
+            namespaces: attached.map(|(name, _)| name.clone()).collect(),
+        };
+        let mut instances: BTreeMap<_, _> = capacity
+            .keys()
+            .map(|node| (node.clone(), none.clone()))
+            .collect();
+        for (uid, pod) in &self.seen.pods.known {
+            let own = pod.own.as_ref().filter(|_| !pod.node.is_empty());
+            if let Some((service, own)) = own
+                && let Some((instance, epoch)) = own.instance
+            {
+                let instance = InstanceRef {
+                    service: service.to_string(),
+                    instance,
+                    epoch,
+                };
+                let on_node = instances.entry(pod.node.clone()).or_default();
+                on_node.instances.insert(uid.clone(), instance);
+            }
+        }
+        update(&self.pods, instances);
+        update(&self.nodes, capacity);
+        let pods = self.seen.pods.known.iter();
+        let residents = Residents {
+            pods: pods
+                .map(|(uid, it)| (uid.clone(), it.facts.clone()))
+                .collect(),
+            namespaces: namespaces.clone(),
+        };
+        update(&self.residents, residents);
+    }
+}

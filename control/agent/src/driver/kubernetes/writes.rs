@@ -1,0 +1,282 @@
+//! Writes to the API server as data, and the queue that carries them out.
+//!
+//! The controller names every write that is still wanted, in each round. One that stays wanted, because it failed or the
+//! watch has not shown it yet, waits for its back-off.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control_core::goal::{KIND, crd};
+use futures::{StreamExt, stream};
+use k8s_openapi::{
+    api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta, jiff::Timestamp,
+};
+use kube::{
+    Api, Client, Error,
+    api::{
+        ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams,
+        Preconditions,
+    },
+    runtime::events::{Event, EventType, Recorder},
+};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    AT_ONCE,
+    actions::{ANSWER, gone_is_done, put},
+    backoff::Backoff,
+    manifest::MANAGER,
+};
+use crate::lead::chain;
+
+/// The interval of a warning whose cause lasts: the API server keeps events for an hour.
+const REMINDER: Duration = Duration::from_secs(30 * 60);
+/// The API server's limit for the note of an event, bytes.
+const NOTE: usize = 1_024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Deployment,
+    EndpointSlice,
+    MeshApplication,
+    Namespace,
+    Pod,
+    Service,
+}
+
+impl Kind {
+    pub(super) fn resource(self) -> ApiResource {
+        let (group, version, kind) = match self {
+            Self::Deployment => ("apps", "v1", "Deployment"),
+            Self::EndpointSlice => ("discovery.k8s.io", "v1", "EndpointSlice"),
+            Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
+            Self::Namespace => ("", "v1", "Namespace"),
+            Self::Pod => ("", "v1", "Pod"),
+            Self::Service => ("", "v1", "Service"),
+        };
+        ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
+    }
+}
+
+/// A reference to an object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Object {
+    pub(super) kind: Kind,
+    pub(super) namespace: String,
+    pub(super) name: String,
+    /// Empty for one that is yet to be made.
+    pub(super) uid: String,
+}
+
+impl Object {
+    pub(super) fn of(kind: Kind, metadata: &ObjectMeta) -> Self {
+        Self {
+            kind,
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            uid: metadata.uid.clone().unwrap_or_default(),
+        }
+    }
+
+    /// `NAMESPACE/NAME`.
+    pub(super) fn key(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    pub(super) fn write(&self, op: Op) -> Write {
+        Write {
+            object: self.clone(),
+            op,
+            delay: Duration::ZERO,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Op {
+    /// Server-side apply of the whole object.
+    Apply(Value),
+    /// A merge patch of its metadata.
+    Metadata(Value),
+    /// A condition without a time of transition gets the time of the write.
+    Status(crd::Status),
+    Delete,
+    /// An event with reason and note.
+    Warn(&'static str, String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Write {
+    pub(super) object: Object,
+    pub(super) op: Op,
+    /// The time for which it must have been wanted: its cause may pass by itself.
+    pub(super) delay: Duration,
+}
+
+impl Write {
+    pub(super) fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+}
+
+/// Carries out single writes.
+pub(super) struct Writer {
+    client: Client,
+}
+
+impl Writer {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client }
+    }
+
+    pub(super) async fn write(&self, Write { object, op, .. }: &Write) -> Result<(), Error> {
+        let api: Api<DynamicObject> = Api::namespaced_with(
+            self.client.clone(),
+            &object.namespace,
+            &object.kind.resource(),
+        );
+        let name = &object.name;
+        let params = PatchParams {
+            field_manager: Some(MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        gone_is_done(match op {
+            Op::Apply(wanted) => put(&api, name, wanted).await.map(drop),
+            Op::Metadata(metadata) => {
+                let patch = Patch::Merge(json!({ "metadata": metadata }));
+                api.patch(name, &params, &patch).await.map(drop)
+            }
+            Op::Status(status) => {
+                let mut status = status.clone();
+                for it in status
+                    .conditions
+                    .iter_mut()
+                    .filter(|it| it.last_transition_time.is_empty())
+                {
+                    it.last_transition_time = format!("{:.0}", Timestamp::now());
+                }
+                let patch = Patch::Merge(json!({ "status": status }));
+                api.patch_status(name, &params, &patch).await.map(drop)
+            }
+            Op::Delete => {
+                let same = Preconditions {
+                    uid: Some(object.uid.clone()),
+                    resource_version: None,
+                };
+                api.delete(name, &DeleteParams::default().preconditions(same))
+                    .await
+                    .map(drop)
+            }
+            Op::Warn(reason, note) => self.warn(object, reason, note).await,
+        })
+    }
+
+    pub(super) async fn warn(
+        &self,
+        object: &Object,
+        reason: &str,
+        note: &str,
+    ) -> Result<(), Error> {
+        let resource = object.kind.resource();
+        let regarding = ObjectReference {
+            api_version: Some(resource.api_version),
+            kind: Some(resource.kind),
+            namespace: Some(object.namespace.clone()).filter(|it| !it.is_empty()),
+            name: Some(object.name.clone()),
+            uid: Some(object.uid.clone()),
+            ..ObjectReference::default()
+        };
+        let event = Event {
+            type_: EventType::Warning,
+            reason: reason.to_owned(),
+            note: Some(note[..note.floor_char_boundary(NOTE)].to_owned()),
+            action: "Reconcile".to_owned(),
+            secondary: None,
+        };
+        // A recorder that is kept would count a new note as a repetition of the last.
+        Recorder::new(self.client.clone(), "weft-agent".into())
+            .publish(&event, &regarding)
+            .await
+    }
+}
+
+/// The writes that are wanted, by object.
+#[derive(Debug, Default)]
+pub(super) struct WriteQueue(BTreeMap<Object, Vec<(Write, Backoff)>>);
+
+impl WriteQueue {
+    /// Takes the complete list of wanted writes.
+    pub(super) fn set(&mut self, writes: Vec<Write>, now: Instant) {
+        let before = std::mem::take(&mut self.0);
+        for write in writes {
+            let known = before
+                .get(&write.object)
+                .into_iter()
+                .flatten()
+                .find(|(it, _)| *it == write);
+            let backoff = known.map_or(Backoff::new(now + write.delay), |(_, it)| *it);
+            self.0
+                .entry(write.object.clone())
+                .or_default()
+                .push((write, backoff));
+        }
+    }
+
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.0.values().flatten().map(|(_, it)| it.due).min()
+    }
+
+    /// Carries out one batch of the due writes: the next round does not wait for a long queue.
+    pub(super) async fn flush(&mut self, writer: &Writer) {
+        let now = Instant::now();
+        let mut due: Vec<_> = self
+            .0
+            .values_mut()
+            .flatten()
+            .filter(|(_, it)| it.due <= now)
+            .collect();
+        due.sort_by_key(|(_, it)| it.due);
+        let mut writing = stream::FuturesUnordered::new();
+        for (write, backoff) in due.into_iter().take(AT_ONCE) {
+            writing.push(attempt(writer, write, backoff));
+        }
+        while writing.next().await.is_some() {}
+    }
+}
+
+async fn attempt(writer: &Writer, write: &Write, backoff: &mut Backoff) {
+    let result = match timeout(ANSWER, writer.write(write)).await {
+        Ok(result) => result.map_err(|error| chain(&error)),
+        Err(error) => Err(error.to_string()),
+    };
+    *backoff = backoff.next(Instant::now());
+    match result {
+        Ok(()) if matches!(write.op, Op::Warn(..)) => backoff.due += REMINDER,
+        Ok(()) => {}
+        Err(error) => {
+            let (kind, name) = (write.object.kind, write.object.key());
+            tracing::warn!(?kind, name, error, "failed to write an object");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_only_while_it_stays_wanted() {
+        let (start, delay) = (Instant::now(), Duration::from_secs(10));
+        let write = Object::of(Kind::Pod, &ObjectMeta::default())
+            .write(Op::Delete)
+            .after(delay);
+        let mut queue = WriteQueue::default();
+        queue.set(vec![write.clone()], start);
+        queue.set(vec![write.clone()], start + delay / 2);
+        assert_eq!(queue.next_due(), Some(start + delay));
+        queue.set(Vec::new(), start + delay / 2);
+        assert_eq!(queue.next_due(), None);
+        queue.set(vec![write], start + delay);
+        assert_eq!(queue.next_due(), Some(start + delay * 2));
+    }
+}

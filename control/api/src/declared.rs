@@ -1,0 +1,82 @@
+//! The part of the agent stream in which a Kubernetes cluster declares its own objects.
+//!
+//! ```text
+//!  agent -> lead   Exports   annotated Services and attached pods     lead -> agent   Addresses
+//!                  Goals     MeshApplications                                         GoalStates
+//! ```
+//!
+//! Each message is complete. The lead logs the difference to the Knowledge Base, and answers whenever the result changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_core::{
+    base::Vip,
+    declared::Export,
+    name::{AppName, Atom, Name, ServiceName},
+};
+use serde::{Deserialize, Serialize};
+
+/// The most exports, and the most goals, of one cluster.
+pub const MAX_OBJECTS: usize = 2_000;
+
+/// The Services that a cluster exports, and its attached pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exports {
+    /// An export without policies is of a Service whose annotations cannot be read: only its pods count.
+    pub services: BTreeMap<ServiceName, Export>,
+    /// The nodes with attached pods that are no instances, by namespace.
+    pub clients: BTreeMap<Name, BTreeSet<Atom>>,
+}
+
+/// The VIPs of each export, or the reason for its refusal.
+pub type Addresses = BTreeMap<ServiceName, Result<Vec<Vip>, String>>;
+
+/// The MeshApplications of a cluster.
+pub type Goals = BTreeMap<AppName, Goal>;
+
+/// One MeshApplication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Goal {
+    /// Names the object and its generation; comes back in [`GoalState::version`].
+    pub version: String,
+    /// The goal file; `None` once the object is being deleted.
+    pub document: Option<String>,
+}
+
+/// The state of each MeshApplication.
+pub type GoalStates = BTreeMap<AppName, GoalState>;
+
+/// The state of one MeshApplication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GoalState {
+    /// The [`Goal::version`] that it answers.
+    pub version: String,
+    /// Its phase.
+    pub phase: GoalPhase,
+    /// The reason for the phase, for people.
+    pub message: String,
+    /// Instances that are ready and up to date.
+    pub ready: u32,
+    /// Instances that the goal asks for.
+    pub wanted: u32,
+    /// The clusters with instances of it.
+    pub clusters: BTreeSet<Name>,
+}
+
+/// The phase of a MeshApplication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GoalPhase {
+    /// The leads do not take this generation; an earlier one goes on.
+    Refused,
+    /// Instances start or are replaced.
+    Progressing,
+    /// An instance waits until somebody changes something.
+    Stalled,
+    /// All instances run as the goal says.
+    Running,
+    /// Instances are still ending.
+    Deleting,
+    /// Nothing of it is left.
+    Deleted,
+}

@@ -1,0 +1,66 @@
+//! The limits of what a cluster may declare. The leads share namespace shop with all clusters, and bank with another one.
+
+use std::net::Ipv6Addr;
+
+use control_api::{declared::GoalPhase, stream::FromAgent};
+use serde_json::{from_value, json};
+
+use crate::{
+    GOAL,
+    agents::{TestAgent, report},
+    mesh::TestMesh,
+    stopwatch::undisturbed,
+};
+
+async fn edge(mesh: &TestMesh) -> Result<TestAgent, String> {
+    let (mut agent, _) = TestAgent::follow(mesh, "a", "edge", None).await.unwrap();
+    agent.stay_alive();
+    agent.say(report(Vec::new())).await?;
+    agent
+        .hear("its table", |it| it.tables.contains_key("n1"))
+        .await?;
+    Ok(agent)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_exports_only_its_own_pods_and_only_in_shared_namespaces() {
+    undisturbed(async || {
+        let mesh = TestMesh::start(&["a"]).await;
+        let mut agent = edge(&mesh).await?;
+        let table = &agent.tables["n1"];
+        let on = |node| Ipv6Addr::from_bits(table.mesh.prefix6.addr().to_bits() | u128::from(node) << 32 | 9);
+        let (own, foreign) = (on(table.node.number), on(table.node.number + 1));
+        let pods = [own, foreign].map(|it| json!({ "node": "n1", "endpoint": { "addr6": it }, "is_ready": true }));
+        let export = json!({ "ports": [], "policies": ["balanced"], "namespaces": ["shop"], "hosts": false, "pods": pods });
+        let exports = json!({ "services": { "bank/kubernetes/web": export, "shop/kubernetes/web": export }, "clients": {} });
+        agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+        let is_exported = |it: &TestAgent| it.addresses.values().any(Result::is_ok) && !it.tables["n1"].services.is_empty();
+        agent.hear("the export", is_exported).await?;
+
+        let refusal = agent.addresses.pop_first().unwrap().1.unwrap_err();
+        assert!(refusal.contains("do not share namespace bank"), "{refusal}");
+        let backends = agent.tables["n1"].services.iter().flat_map(|it| &it.backends);
+        assert_eq!(backends.map(|it| it.addr6).collect::<Vec<_>>(), [own]);
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_applies_goals_only_in_shared_namespaces_whatever_it_calls_them() {
+    undisturbed(async || {
+        let mesh = TestMesh::start(&["a"]).await;
+        let mut agent = edge(&mesh).await?;
+        let goal = |namespace, name| json!({ "version": "1", "document": GOAL.replace("shop", namespace).replace("NAME", name) });
+        let goals = json!({ "bank/a": goal("bank", "a"), "shop/b": goal("bank", "b"), "shop/c": goal("shop", "c") });
+        agent.say(FromAgent::Goals(from_value(goals).unwrap())).await?;
+        let is_placed = |it: &TestAgent| it.goals.values().any(|it| !it.clusters.is_empty());
+        agent.hear("a placement", is_placed).await?;
+        let phases: Vec<_> = agent.goals.values().map(|it| it.phase).collect();
+        assert_eq!(phases, [GoalPhase::Refused, GoalPhase::Refused, GoalPhase::Progressing]);
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}

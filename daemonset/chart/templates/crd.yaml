@@ -1,0 +1,680 @@
+# Made by cargo xtask kubernetes render.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: meshapplications.weft.dev
+spec:
+  group: weft.dev
+  names:
+    kind: MeshApplication
+    plural: meshapplications
+    shortNames:
+    - meshapp
+    singular: meshapplication
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Status
+      type: string
+    - jsonPath: .status.instances
+      name: Instances
+      type: string
+    - jsonPath: .status.clusters
+      name: Clusters
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        properties:
+          spec:
+            description: What is wanted of an application.
+            properties:
+              grants:
+                description: Who else may call.
+                items:
+                  description: "Permission to call without a link: to a namespace, or to the hosts of a cluster."
+                  properties:
+                    service:
+                      description: >-
+                        The service that may be called; all of them when neither this nor `services` is
+                        given.
+                      x-kubernetes-int-or-string: true
+                    services:
+                      description: The services that may be called.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    toHostsOf:
+                      description: To processes on the hosts of this cluster.
+                      x-kubernetes-int-or-string: true
+                    toNamespace:
+                      description: To all instances of this namespace.
+                      x-kubernetes-int-or-string: true
+                  type: object
+                type: array
+              links:
+                description: Who calls whom; a link is also what allows it.
+                items:
+                  description: One service calls another.
+                  properties:
+                    bandwidth:
+                      description: "Traffic in both directions together: `5Mbps`."
+                      x-kubernetes-int-or-string: true
+                    from:
+                      description: The caller, a service of this application.
+                      x-kubernetes-int-or-string: true
+                    maxLatency:
+                      description: "Round-trip time that must not be exceeded: `20ms`."
+                      x-kubernetes-int-or-string: true
+                    rate:
+                      description: Calls per second; 1 when it is left out.
+                      type: integer
+                    to:
+                      description: "The called one: a service of this application, or `namespace/application/service`."
+                      x-kubernetes-int-or-string: true
+                  required:
+                  - from
+                  - to
+                  type: object
+                type: array
+              services:
+                description: Its services.
+                items:
+                  description: One service.
+                  properties:
+                    command:
+                      description: Program and arguments.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    constraints:
+                      description: Where it may run.
+                      properties:
+                        gpu:
+                          description: GPUs that one instance needs; the same as `requests.gpu`.
+                          type: integer
+                        labels:
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                          description: Labels that the cluster must have.
+                          type: object
+                        residency:
+                          description: Any of these regions.
+                          items:
+                            x-kubernetes-int-or-string: true
+                          type: array
+                        tier:
+                          description: Any of these tiers.
+                          items:
+                            description: Where in the continuum a cluster stands.
+                            x-kubernetes-int-or-string: true
+                          type: array
+                      type: object
+                    env:
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                      description: Environment of its instances.
+                      type: object
+                    files:
+                      description: Files that are written before an instance starts.
+                      items:
+                        description: A file that is written before an instance starts.
+                        properties:
+                          content:
+                            description: Its text.
+                            x-kubernetes-int-or-string: true
+                          mode:
+                            description: Its permissions, octal; `0644` when it is left out.
+                            x-kubernetes-int-or-string: true
+                          path:
+                            description: Where an instance finds it.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - path
+                        - content
+                        type: object
+                      type: array
+                    image:
+                      description: Container image.
+                      x-kubernetes-int-or-string: true
+                    ingress:
+                      description: Where its users call from.
+                      items:
+                        description: Calls of users from outside the application.
+                        properties:
+                          cluster:
+                            description: The cluster in which they enter.
+                            x-kubernetes-int-or-string: true
+                          rate:
+                            description: Calls per second.
+                            type: integer
+                        required:
+                        - cluster
+                        - rate
+                        type: object
+                      type: array
+                    limits:
+                      description: The most that one instance gets.
+                      properties:
+                        cpu:
+                          description: "Processing power: `500m`, `2`; as much as is free when it is left out."
+                          x-kubernetes-preserve-unknown-fields: true
+                        memory:
+                          description: "Memory: `512Mi`; `requests.memory` when it is left out."
+                          x-kubernetes-int-or-string: true
+                      type: object
+                    liveness:
+                      description: "Whether its process is restarted: looked at once it was ready."
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    livenessProbe:
+                      description: "Whether its process is restarted: looked at once it was ready."
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    name:
+                      description: An RFC 1123 label, unique in the application.
+                      x-kubernetes-int-or-string: true
+                    pinned:
+                      description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
+                      type: boolean
+                    policies:
+                      description: >-
+                        The policies for which it has addresses; `balanced` and `closest` when it is
+                        left out.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    ports:
+                      description: The ports that its addresses answer.
+                      items:
+                        description: A declared port.
+                        properties:
+                          follow:
+                            description: "UDP only: flows move to another instance at once when theirs drains or dies, instead of being drained."
+                            type: boolean
+                          name:
+                            description: An RFC 1123 label, unique in the service.
+                            x-kubernetes-int-or-string: true
+                          port:
+                            description: The port of its addresses.
+                            type: integer
+                          protocol:
+                            description: TCP when it is left out.
+                            x-kubernetes-int-or-string: true
+                          targetPort:
+                            description: The port on which instances listen; `port` when it is left out.
+                            type: integer
+                        required:
+                        - name
+                        - port
+                        type: object
+                      type: array
+                    readiness:
+                      description: >-
+                        Whether an instance takes traffic; without it, one does that listens on every
+                        declared TCP port.
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    readinessProbe:
+                      description: >-
+                        Whether an instance takes traffic; without it, one does that listens on every
+                        declared TCP port.
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    replicas:
+                      description: How many instances; 1 when it is left out.
+                      type: integer
+                    requests:
+                      description: What one instance needs.
+                      properties:
+                        cpu:
+                          description: "Processing power: `250m`, `2`."
+                          x-kubernetes-preserve-unknown-fields: true
+                        gpu:
+                          description: GPUs.
+                          type: integer
+                        memory:
+                          description: "Memory: `64Mi`."
+                          x-kubernetes-int-or-string: true
+                      type: object
+                    secrets:
+                      description: Secrets of the namespace (`weft secret set`) that an instance is given.
+                      items:
+                        description: A secret, as a variable, a file or both.
+                        properties:
+                          env:
+                            description: The variable that holds it.
+                            x-kubernetes-int-or-string: true
+                          name:
+                            description: The name by which `weft secret set` knows it.
+                            x-kubernetes-int-or-string: true
+                          path:
+                            description: The file that holds it.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - name
+                        type: object
+                      type: array
+                    splice:
+                      description: |-
+                        Let its connections to services on the same node that set it too bypass TCP: faster for requests and answers,
+                        but only for programs that wait in poll or epoll (a blocking recv may say EAGAIN) and use neither splice(2) out
+                        of a connection (Go's io.Copy between two does: what it forwards is lost), MSG_WAITALL, SO_RCVLOWAT,
+                        MSG_ZEROCOPY, urgent data nor TLS of the kernel. Nothing is spliced unless the operator of the nodes names a
+                        cgroup. See docs/datapath.md, Splice.
+                      type: boolean
+                    startupSeconds:
+                      description: How long an instance may take to get ready; 30 when it is left out.
+                      type: integer
+                    stopSignal:
+                      description: The signal that asks an instance to end; SIGTERM when it is left out.
+                      x-kubernetes-int-or-string: true
+                    terminationGracePeriodSeconds:
+                      description: "From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease."
+                      type: integer
+                    user:
+                      description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
+                      x-kubernetes-int-or-string: true
+                    vips:
+                      description: Particular addresses asked for.
+                      items:
+                        description: A particular address asked for.
+                        properties:
+                          address:
+                            description: The address, IPv4 or IPv6.
+                            x-kubernetes-int-or-string: true
+                          policy:
+                            description: The policy; the address must be one of that policy's.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - policy
+                        - address
+                        type: object
+                      type: array
+                    volumes:
+                      description: Directories that outlive an instance.
+                      items:
+                        description: A directory that outlives an instance.
+                        properties:
+                          hostPath:
+                            description: >-
+                              The host's directory; when it is left out, each slot has one of its own on the
+                              machine where it runs.
+                            x-kubernetes-int-or-string: true
+                          mountPath:
+                            description: Where an instance finds it.
+                            x-kubernetes-int-or-string: true
+                          name:
+                            description: An RFC 1123 label, unique in the service.
+                            x-kubernetes-int-or-string: true
+                          readOnly:
+                            description: Instances may not write to it.
+                            type: boolean
+                        required:
+                        - name
+                        - mountPath
+                        type: object
+                      type: array
+                    workingDir:
+                      description: Working directory.
+                      x-kubernetes-int-or-string: true
+                    writers:
+                      description: "`one`: never two copies of an instance at a time; `many` when it is left out."
+                      x-kubernetes-int-or-string: true
+                  required:
+                  - name
+                  type: object
+                type: array
+              weights:
+                description: What matters how much; all alike when it is left out.
+                properties:
+                  cost:
+                    description: Money.
+                    type: number
+                  energy:
+                    description: Carbon of the power drawn.
+                    type: number
+                  latency:
+                    description: Time that calls spend on the way.
+                    type: number
+                  performance:
+                    description: Room to breathe.
+                    type: number
+                type: object
+            required:
+            - services
+            type: object
+          status:
+            description: The state of an application in the mesh.
+            properties:
+              clusters:
+                description: The clusters in which it runs, with commas between them.
+                type: string
+              conditions:
+                description: "`Ready`, with the reason where it is not."
+                items:
+                  description: A condition in the form of Kubernetes' API conventions.
+                  properties:
+                    lastTransitionTime:
+                      description: The last change of `status`, RFC 3339.
+                      type: string
+                    message:
+                      description: A sentence for people.
+                      type: string
+                    observedGeneration:
+                      description: The generation that this condition is about.
+                      type: integer
+                    reason:
+                      description: One word for programs.
+                      type: string
+                    status:
+                      description: "`True`, `False`, or `Unknown` while no lead answers."
+                      type: string
+                    type:
+                      description: "`Ready`."
+                      type: string
+                  type: object
+                type: array
+              instances:
+                description: "Instances that are ready and up to date, of those wanted: `2/3`."
+                type: string
+              observedGeneration:
+                description: The generation that this status is about.
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}

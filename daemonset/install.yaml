@@ -1,0 +1,1134 @@
+# Made by cargo xtask kubernetes render.
+apiVersion: v1
+kind: Namespace
+metadata: { name: weft-system }
+---
+# Source: weft/templates/leads.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: weft-lead, namespace: weft-system }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
+---
+# Source: weft/templates/agent.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-agent, namespace: weft-system }
+---
+# Source: weft/templates/init.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-init, namespace: weft-system }
+---
+# Source: weft/templates/leave.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-leave, namespace: weft-system }
+---
+# Source: weft/templates/netmanager.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-netmanager, namespace: weft-system }
+---
+# Source: weft/templates/agent.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: weft-agent, namespace: weft-system }
+data:
+  agent.yaml: |
+    cluster: first
+    facts: {"carbon_g_kwh":0,"cpu_power_mw":0,"cpu_price_ueur_h":0,"region":"","tier":"cloud"}
+    driver:
+      kubernetes:
+        namespaces: ["default"]
+        credentials_secret: weft-agent
+        enrolment: { listen: "0.0.0.0:7101", service_account: weft-system/weft-netmanager }
+---
+# Source: weft/templates/crd.yaml
+# Made by cargo xtask kubernetes render.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: meshapplications.weft.dev
+spec:
+  group: weft.dev
+  names:
+    kind: MeshApplication
+    plural: meshapplications
+    shortNames:
+    - meshapp
+    singular: meshapplication
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Status
+      type: string
+    - jsonPath: .status.instances
+      name: Instances
+      type: string
+    - jsonPath: .status.clusters
+      name: Clusters
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        properties:
+          spec:
+            description: What is wanted of an application.
+            properties:
+              grants:
+                description: Who else may call.
+                items:
+                  description: "Permission to call without a link: to a namespace, or to the hosts of a cluster."
+                  properties:
+                    service:
+                      description: >-
+                        The service that may be called; all of them when neither this nor `services` is
+                        given.
+                      x-kubernetes-int-or-string: true
+                    services:
+                      description: The services that may be called.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    toHostsOf:
+                      description: To processes on the hosts of this cluster.
+                      x-kubernetes-int-or-string: true
+                    toNamespace:
+                      description: To all instances of this namespace.
+                      x-kubernetes-int-or-string: true
+                  type: object
+                type: array
+              links:
+                description: Who calls whom; a link is also what allows it.
+                items:
+                  description: One service calls another.
+                  properties:
+                    bandwidth:
+                      description: "Traffic in both directions together: `5Mbps`."
+                      x-kubernetes-int-or-string: true
+                    from:
+                      description: The caller, a service of this application.
+                      x-kubernetes-int-or-string: true
+                    maxLatency:
+                      description: "Round-trip time that must not be exceeded: `20ms`."
+                      x-kubernetes-int-or-string: true
+                    rate:
+                      description: Calls per second; 1 when it is left out.
+                      type: integer
+                    to:
+                      description: "The called one: a service of this application, or `namespace/application/service`."
+                      x-kubernetes-int-or-string: true
+                  required:
+                  - from
+                  - to
+                  type: object
+                type: array
+              services:
+                description: Its services.
+                items:
+                  description: One service.
+                  properties:
+                    command:
+                      description: Program and arguments.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    constraints:
+                      description: Where it may run.
+                      properties:
+                        gpu:
+                          description: GPUs that one instance needs; the same as `requests.gpu`.
+                          type: integer
+                        labels:
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                          description: Labels that the cluster must have.
+                          type: object
+                        residency:
+                          description: Any of these regions.
+                          items:
+                            x-kubernetes-int-or-string: true
+                          type: array
+                        tier:
+                          description: Any of these tiers.
+                          items:
+                            description: Where in the continuum a cluster stands.
+                            x-kubernetes-int-or-string: true
+                          type: array
+                      type: object
+                    env:
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                      description: Environment of its instances.
+                      type: object
+                    files:
+                      description: Files that are written before an instance starts.
+                      items:
+                        description: A file that is written before an instance starts.
+                        properties:
+                          content:
+                            description: Its text.
+                            x-kubernetes-int-or-string: true
+                          mode:
+                            description: Its permissions, octal; `0644` when it is left out.
+                            x-kubernetes-int-or-string: true
+                          path:
+                            description: Where an instance finds it.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - path
+                        - content
+                        type: object
+                      type: array
+                    image:
+                      description: Container image.
+                      x-kubernetes-int-or-string: true
+                    ingress:
+                      description: Where its users call from.
+                      items:
+                        description: Calls of users from outside the application.
+                        properties:
+                          cluster:
+                            description: The cluster in which they enter.
+                            x-kubernetes-int-or-string: true
+                          rate:
+                            description: Calls per second.
+                            type: integer
+                        required:
+                        - cluster
+                        - rate
+                        type: object
+                      type: array
+                    limits:
+                      description: The most that one instance gets.
+                      properties:
+                        cpu:
+                          description: "Processing power: `500m`, `2`; as much as is free when it is left out."
+                          x-kubernetes-preserve-unknown-fields: true
+                        memory:
+                          description: "Memory: `512Mi`; `requests.memory` when it is left out."
+                          x-kubernetes-int-or-string: true
+                      type: object
+                    liveness:
+                      description: "Whether its process is restarted: looked at once it was ready."
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    livenessProbe:
+                      description: "Whether its process is restarted: looked at once it was ready."
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    name:
+                      description: An RFC 1123 label, unique in the application.
+                      x-kubernetes-int-or-string: true
+                    pinned:
+                      description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
+                      type: boolean
+                    policies:
+                      description: >-
+                        The policies for which it has addresses; `balanced` and `closest` when it is
+                        left out.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    ports:
+                      description: The ports that its addresses answer.
+                      items:
+                        description: A declared port.
+                        properties:
+                          follow:
+                            description: "UDP only: flows move to another instance at once when theirs drains or dies, instead of being drained."
+                            type: boolean
+                          name:
+                            description: An RFC 1123 label, unique in the service.
+                            x-kubernetes-int-or-string: true
+                          port:
+                            description: The port of its addresses.
+                            type: integer
+                          protocol:
+                            description: TCP when it is left out.
+                            x-kubernetes-int-or-string: true
+                          targetPort:
+                            description: The port on which instances listen; `port` when it is left out.
+                            type: integer
+                        required:
+                        - name
+                        - port
+                        type: object
+                      type: array
+                    readiness:
+                      description: >-
+                        Whether an instance takes traffic; without it, one does that listens on every
+                        declared TCP port.
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    readinessProbe:
+                      description: >-
+                        Whether an instance takes traffic; without it, one does that listens on every
+                        declared TCP port.
+                      properties:
+                        exec:
+                          description: A command inside the instance that exits with 0.
+                          properties:
+                            command:
+                              description: Program and arguments.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          required:
+                          - command
+                          type: object
+                        failureThreshold:
+                          description: Failures in a row that count; 3 when it is left out.
+                          type: integer
+                        http:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        httpGet:
+                          description: A GET that is answered with a status from 200 to 399.
+                          properties:
+                            path:
+                              description: Path and query; `/` when it is left out.
+                              x-kubernetes-int-or-string: true
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        initialDelaySeconds:
+                          description: From the start of the process to the first check; 0 when it is left out.
+                          type: integer
+                        periodSeconds:
+                          description: >-
+                            From one check to the next, more often while it is not ready yet; 10 when it is
+                            left out.
+                          type: integer
+                        successThreshold:
+                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          type: integer
+                        tcp:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        tcpSocket:
+                          description: A connection that is taken.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
+                        timeoutSeconds:
+                          description: When a check has failed; 1 when it is left out.
+                          type: integer
+                      type: object
+                    replicas:
+                      description: How many instances; 1 when it is left out.
+                      type: integer
+                    requests:
+                      description: What one instance needs.
+                      properties:
+                        cpu:
+                          description: "Processing power: `250m`, `2`."
+                          x-kubernetes-preserve-unknown-fields: true
+                        gpu:
+                          description: GPUs.
+                          type: integer
+                        memory:
+                          description: "Memory: `64Mi`."
+                          x-kubernetes-int-or-string: true
+                      type: object
+                    secrets:
+                      description: Secrets of the namespace (`weft secret set`) that an instance is given.
+                      items:
+                        description: A secret, as a variable, a file or both.
+                        properties:
+                          env:
+                            description: The variable that holds it.
+                            x-kubernetes-int-or-string: true
+                          name:
+                            description: The name by which `weft secret set` knows it.
+                            x-kubernetes-int-or-string: true
+                          path:
+                            description: The file that holds it.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - name
+                        type: object
+                      type: array
+                    splice:
+                      description: |-
+                        Let its connections to services on the same node that set it too bypass TCP: faster for requests and answers,
+                        but only for programs that wait in poll or epoll (a blocking recv may say EAGAIN) and use neither splice(2) out
+                        of a connection (Go's io.Copy between two does: what it forwards is lost), MSG_WAITALL, SO_RCVLOWAT,
+                        MSG_ZEROCOPY, urgent data nor TLS of the kernel. Nothing is spliced unless the operator of the nodes names a
+                        cgroup. See docs/datapath.md, Splice.
+                      type: boolean
+                    startupSeconds:
+                      description: How long an instance may take to get ready; 30 when it is left out.
+                      type: integer
+                    stopSignal:
+                      description: The signal that asks an instance to end; SIGTERM when it is left out.
+                      x-kubernetes-int-or-string: true
+                    terminationGracePeriodSeconds:
+                      description: "From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease."
+                      type: integer
+                    user:
+                      description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
+                      x-kubernetes-int-or-string: true
+                    vips:
+                      description: Particular addresses asked for.
+                      items:
+                        description: A particular address asked for.
+                        properties:
+                          address:
+                            description: The address, IPv4 or IPv6.
+                            x-kubernetes-int-or-string: true
+                          policy:
+                            description: The policy; the address must be one of that policy's.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - policy
+                        - address
+                        type: object
+                      type: array
+                    volumes:
+                      description: Directories that outlive an instance.
+                      items:
+                        description: A directory that outlives an instance.
+                        properties:
+                          hostPath:
+                            description: >-
+                              The host's directory; when it is left out, each slot has one of its own on the
+                              machine where it runs.
+                            x-kubernetes-int-or-string: true
+                          mountPath:
+                            description: Where an instance finds it.
+                            x-kubernetes-int-or-string: true
+                          name:
+                            description: An RFC 1123 label, unique in the service.
+                            x-kubernetes-int-or-string: true
+                          readOnly:
+                            description: Instances may not write to it.
+                            type: boolean
+                        required:
+                        - name
+                        - mountPath
+                        type: object
+                      type: array
+                    workingDir:
+                      description: Working directory.
+                      x-kubernetes-int-or-string: true
+                    writers:
+                      description: "`one`: never two copies of an instance at a time; `many` when it is left out."
+                      x-kubernetes-int-or-string: true
+                  required:
+                  - name
+                  type: object
+                type: array
+              weights:
+                description: What matters how much; all alike when it is left out.
+                properties:
+                  cost:
+                    description: Money.
+                    type: number
+                  energy:
+                    description: Carbon of the power drawn.
+                    type: number
+                  latency:
+                    description: Time that calls spend on the way.
+                    type: number
+                  performance:
+                    description: Room to breathe.
+                    type: number
+                type: object
+            required:
+            - services
+            type: object
+          status:
+            description: The state of an application in the mesh.
+            properties:
+              clusters:
+                description: The clusters in which it runs, with commas between them.
+                type: string
+              conditions:
+                description: "`Ready`, with the reason where it is not."
+                items:
+                  description: A condition in the form of Kubernetes' API conventions.
+                  properties:
+                    lastTransitionTime:
+                      description: The last change of `status`, RFC 3339.
+                      type: string
+                    message:
+                      description: A sentence for people.
+                      type: string
+                    observedGeneration:
+                      description: The generation that this condition is about.
+                      type: integer
+                    reason:
+                      description: One word for programs.
+                      type: string
+                    status:
+                      description: "`True`, `False`, or `Unknown` while no lead answers."
+                      type: string
+                    type:
+                      description: "`Ready`."
+                      type: string
+                  type: object
+                type: array
+              instances:
+                description: "Instances that are ready and up to date, of those wanted: `2/3`."
+                type: string
+              observedGeneration:
+                description: The generation that this status is about.
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+
+---
+# Source: weft/templates/agent.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-agent }
+rules:
+  - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
+  - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
+  - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
+  - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
+  - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
+  - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+---
+# Source: weft/templates/agent.yaml
+# What Weft writes, in the namespaces alone that are open to it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-services }
+rules:
+  - { apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete] }
+  - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
+  - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
+  - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
+  - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
+---
+# Source: weft/templates/leave.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-withdraw }
+rules:
+  - { apiGroups: [""], resources: [services], verbs: [list, patch, delete] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, delete] }
+  - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, patch] }
+---
+# Source: weft/templates/agent.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: weft-agent }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-agent }
+subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: weft-system }]
+---
+# Source: weft/templates/agent.yaml
+# Its session, so that the leads know its next pod for the same agent, and its renewed certificate.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: weft-agent, namespace: weft-system }
+rules:
+  - { apiGroups: [""], resources: [configmaps], verbs: [create] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
+---
+# Source: weft/templates/init.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: weft-init, namespace: weft-system }
+rules:
+  - { apiGroups: [""], resources: [secrets, configmaps], verbs: [get, create] }
+---
+# Source: weft/templates/leave.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: weft-leave, namespace: weft-system }
+rules:
+  - { apiGroups: [apps], resources: [daemonsets], resourceNames: [weft-netmanager], verbs: [get, patch] }
+  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, list, watch, delete] }
+---
+# Source: weft/templates/agent.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-agent, namespace: weft-system }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-agent }
+subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: weft-system }]
+---
+# Source: weft/templates/agent.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-services, namespace: "default" }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-services }
+subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: weft-system }]
+---
+# Source: weft/templates/init.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-init, namespace: weft-system }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-init }
+subjects: [{ kind: ServiceAccount, name: weft-init, namespace: weft-system }]
+---
+# Source: weft/templates/leave.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-leave, namespace: weft-system }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-leave }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: weft-system }]
+---
+# Source: weft/templates/leave.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-withdraw, namespace: "default" }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-withdraw }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: weft-system }]
+---
+# Source: weft/templates/agent.yaml
+apiVersion: v1
+kind: Service
+metadata: { name: weft-agent, namespace: weft-system }
+spec:
+  selector: { app.kubernetes.io/name: weft-agent }
+  ports: [{ name: nodes, port: 7100 }, { name: enrolment, port: 7101 }]
+---
+# Source: weft/templates/leads.yaml
+# Any lead, for agents and users.
+apiVersion: v1
+kind: Service
+metadata: { name: weft-leads, namespace: weft-system }
+spec:
+  selector: { app.kubernetes.io/name: weft-lead }
+  type: NodePort
+  ports: [{ name: weft, port: 7000, nodePort: 30700 }]
+---
+# Source: weft/templates/leads.yaml
+# Each lead by its name, also before it is ready: they find each other so.
+apiVersion: v1
+kind: Service
+metadata: { name: weft-lead, namespace: weft-system }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: weft-lead }
+  ports: [{ name: weft, port: 7000 }]
+---
+# Source: weft/templates/netmanager.yaml
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: { name: weft-netmanager, namespace: weft-system }
+spec:
+  # A version that does not start stops at the first node.
+  minReadySeconds: 5
+  selector: { matchLabels: { app.kubernetes.io/name: weft-netmanager } }
+  template:
+    metadata: { labels: { app.kubernetes.io/name: weft-netmanager } }
+    spec:
+      serviceAccountName: weft-netmanager
+      automountServiceAccountToken: false
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      terminationGracePeriodSeconds: 5
+      tolerations: [{ operator: Exists }]
+      containers:
+        - name: netmanager
+          image: localhost/weft:1
+          imagePullPolicy: IfNotPresent
+          env: [{ name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
+          command:
+            - weft-netmanager
+            - run
+            - --node=$(NODE)
+            - --agent=$(WEFT_AGENT_SERVICE_HOST):7100
+            - --enrol=$(WEFT_AGENT_SERVICE_HOST):7101
+            - --token=/var/run/secrets/weft/token
+            - --authority=/etc/weft/ca.crt
+            - --credentials=/var/lib/weft/credentials
+            - --state=/var/lib/weft/node
+            - --tunnel-port=27460
+            - --tunnels=/run/weft/tunnels.sock
+            - --cni-bin=/host/cni/bin
+            - --cni-conf=/host/cni/net.d
+          resources: {"limits":{"memory":"256Mi"},"requests":{"cpu":"50m","memory":"64Mi"}}
+          securityContext:
+            seccompProfile: { type: RuntimeDefault }
+            # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so.
+            capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW] }
+          volumeMounts:
+            - { name: token, mountPath: /var/run/secrets/weft, readOnly: true }
+            - { name: authority, mountPath: /etc/weft, readOnly: true }
+            - { name: state, mountPath: /var/lib/weft }
+            - { name: run, mountPath: /run/weft }
+            - { name: run, mountPath: /var/run/wireguard, subPath: wireguard }
+            - { name: bpf, mountPath: /sys/fs/bpf }
+            - { name: tun, mountPath: /dev/net/tun }
+            - { name: sysctl, mountPath: /host/sys/net }
+            - { name: cni-bin, mountPath: /host/cni/bin }
+            - { name: cni-conf, mountPath: /host/cni/net.d }
+      volumes:
+        - name: token
+          projected: { sources: [{ serviceAccountToken: { audience: weft, expirationSeconds: 3600, path: token } }] }
+        - { name: authority, configMap: { name: weft-authority } }
+        - { name: state, hostPath: { path: /var/lib/weft, type: DirectoryOrCreate } }
+        - { name: run, hostPath: { path: /run/weft, type: DirectoryOrCreate } }
+        - { name: bpf, hostPath: { path: /sys/fs/bpf, type: Directory } }
+        - { name: tun, hostPath: { path: /dev/net/tun, type: CharDevice } }
+        - { name: sysctl, hostPath: { path: /proc/sys/net, type: Directory } }
+        - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: DirectoryOrCreate } }
+        - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
+---
+# Source: weft/templates/netmanager.yaml
+# Userspace tunnels, for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so that it cuts no
+# connection; delete them one by one to take their new version.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: { name: weft-tunnels, namespace: weft-system }
+spec:
+  updateStrategy: { type: OnDelete }
+  selector: { matchLabels: { app.kubernetes.io/name: weft-tunnels } }
+  template:
+    metadata: { labels: { app.kubernetes.io/name: weft-tunnels } }
+    spec:
+      automountServiceAccountToken: false
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      terminationGracePeriodSeconds: 5
+      tolerations: [{ operator: Exists }]
+      containers:
+        - name: tunnels
+          image: localhost/weft:1
+          imagePullPolicy: IfNotPresent
+          command: [weft-netmanager, tunnels, --socket=/run/weft/tunnels.sock]
+          resources: {"requests":{"cpu":"200m","memory":"32Mi"}}
+          securityContext:
+            seccompProfile: { type: RuntimeDefault }
+            capabilities: { drop: [ALL], add: [NET_ADMIN] }
+          volumeMounts:
+            - { name: state, mountPath: /var/lib/weft }
+            - { name: run, mountPath: /run/weft }
+            - { name: run, mountPath: /var/run/wireguard, subPath: wireguard }
+            - { name: tun, mountPath: /dev/net/tun }
+            - { name: sysctl, mountPath: /host/sys/net }
+      volumes:
+        - { name: state, hostPath: { path: /var/lib/weft, type: DirectoryOrCreate } }
+        - { name: run, hostPath: { path: /run/weft, type: DirectoryOrCreate } }
+        - { name: tun, hostPath: { path: /dev/net/tun, type: CharDevice } }
+        - { name: sysctl, hostPath: { path: /proc/sys/net, type: Directory } }
+
+---
+# Source: weft/templates/agent.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: weft-agent, namespace: weft-system }
+spec:
+  # There is one for a cluster.
+  replicas: 1
+  strategy: { type: Recreate }
+  selector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: weft-agent }
+      annotations: { weft.dev/configuration: c58ad32fff }
+    spec:
+      serviceAccountName: weft-agent
+      priorityClassName: system-cluster-critical
+      terminationGracePeriodSeconds: 5
+      containers:
+        - name: agent
+          image: localhost/weft:1
+          imagePullPolicy: IfNotPresent
+          command:
+            - weft
+            - agent
+            - --config=/etc/weft/agent/agent.yaml
+            - --credentials=/etc/weft/credentials
+            - --listen=0.0.0.0:7100
+            - --state=/var/lib/weft
+            - --lead=$(WEFT_LEADS_SERVICE_HOST):7000
+          ports: [{ name: nodes, containerPort: 7100 }, { name: enrolment, containerPort: 7101 }]
+          readinessProbe: { tcpSocket: { port: nodes }, periodSeconds: 2 }
+          resources: { requests: { cpu: 50m, memory: 48Mi } }
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+          volumeMounts:
+            - { name: configuration, mountPath: /etc/weft/agent, readOnly: true }
+            - { name: credentials, mountPath: /etc/weft/credentials, readOnly: true }
+            - { name: state, mountPath: /var/lib/weft }
+            - { name: run, mountPath: /run/weft }
+      volumes:
+        - { name: configuration, configMap: { name: weft-agent } }
+        - { name: credentials, secret: { secretName: weft-agent, defaultMode: 0400 } }
+        # What runs is in the API server; the leads tell the rest again.
+        - { name: state, emptyDir: {} }
+        - { name: run, emptyDir: {} }
+
+---
+# Source: weft/templates/leads.yaml
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: weft-lead, namespace: weft-system }
+spec:
+  serviceName: weft-lead
+  replicas: 3
+  # A new group needs all of them at once.
+  podManagementPolicy: Parallel
+  # A replaced lead catches up before the next one goes.
+  minReadySeconds: 5
+  selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
+  template:
+    metadata: { labels: { app.kubernetes.io/name: weft-lead } }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      priorityClassName: system-cluster-critical
+      terminationGracePeriodSeconds: 30
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 1
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
+      containers:
+        - name: lead
+          image: localhost/weft:1
+          imagePullPolicy: IfNotPresent
+          env:
+            - { name: NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            # For kubectl exec: weft get clusters
+            - { name: WEFT_LEAD, value: "127.0.0.1:7000" }
+            - { name: WEFT_CREDENTIALS, value: /etc/weft/admin }
+            - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: WEFT_LEADS_OUTSIDE, value: "$(HOST):30700" }
+          command:
+            - weft
+            - lead
+            - --name=$(NAME)
+            - --data=/var/lib/weft
+            - --credentials=/etc/weft/lead
+            - --mesh=/etc/weft/lead/mesh.json
+            - --listen=0.0.0.0:7000
+            # Its name may still lead to its last pod.
+            - --advertise=$(POD):7000
+            - --lease=30s
+            - --share=default
+            - --peer=weft-lead-0=weft-lead-0.weft-lead.weft-system.svc:7000
+            - --peer=weft-lead-1=weft-lead-1.weft-lead.weft-system.svc:7000
+            - --peer=weft-lead-2=weft-lead-2.weft-lead.weft-system.svc:7000
+          ports: [{ name: weft, containerPort: 7000 }]
+          readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
+          resources: { requests: { cpu: 100m, memory: 128Mi } }
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/weft }
+            - { name: credentials, mountPath: /etc/weft/lead, subPathExpr: $(NAME), readOnly: true }
+            - { name: admin, mountPath: /etc/weft/admin, readOnly: true }
+      volumes:
+        - name: credentials
+          secret:
+            secretName: weft-leads
+            defaultMode: 0400
+            items:
+              - { key: weft-lead-0.tls.crt, path: weft-lead-0/tls.crt }
+              - { key: weft-lead-0.tls.key, path: weft-lead-0/tls.key }
+              - { key: weft-lead-0.issuer.crt, path: weft-lead-0/issuer.crt }
+              - { key: weft-lead-0.issuer.key, path: weft-lead-0/issuer.key }
+              - { key: ca.crt, path: weft-lead-0/ca.crt }
+              - { key: mesh.json, path: weft-lead-0/mesh.json }
+              - { key: weft-lead-1.tls.crt, path: weft-lead-1/tls.crt }
+              - { key: weft-lead-1.tls.key, path: weft-lead-1/tls.key }
+              - { key: weft-lead-1.issuer.crt, path: weft-lead-1/issuer.crt }
+              - { key: weft-lead-1.issuer.key, path: weft-lead-1/issuer.key }
+              - { key: ca.crt, path: weft-lead-1/ca.crt }
+              - { key: mesh.json, path: weft-lead-1/mesh.json }
+              - { key: weft-lead-2.tls.crt, path: weft-lead-2/tls.crt }
+              - { key: weft-lead-2.tls.key, path: weft-lead-2/tls.key }
+              - { key: weft-lead-2.issuer.crt, path: weft-lead-2/issuer.crt }
+              - { key: weft-lead-2.issuer.key, path: weft-lead-2/issuer.key }
+              - { key: ca.crt, path: weft-lead-2/ca.crt }
+              - { key: mesh.json, path: weft-lead-2/mesh.json }
+        - { name: admin, secret: { secretName: weft-admin, defaultMode: 0400 } }
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: 1Gi } }
+
+---
+# Source: weft/templates/init.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: weft-init-1
+  namespace: weft-system
+  labels: { app.kubernetes.io/name: weft-init }
+spec:
+  backoffLimit: 20
+  template:
+    metadata: { labels: { app.kubernetes.io/name: weft-init } }
+    spec:
+      restartPolicy: OnFailure
+      serviceAccountName: weft-init
+      containers:
+        - name: init
+          image: localhost/weft:1
+          imagePullPolicy: IfNotPresent
+          command:
+            - weft
+            - kubernetes
+            - init
+            - --cluster=first
+            - --prefix4=10.16.0.0/12
+            - --lead=weft-lead-0
+            - --lead=weft-lead-1
+            - --lead=weft-lead-2
+            - --namespace=weft-system
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

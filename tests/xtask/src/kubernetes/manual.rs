@@ -1,0 +1,39 @@
+//! The command blocks of docs/kubernetes.md, which the stories run as they stand.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+
+use crate::build;
+
+/// The blocks that have not run yet, each with its heading.
+#[derive(Debug)]
+pub(super) struct Manual(Vec<(String, String)>);
+
+impl Manual {
+    pub(super) fn read() -> Result<Self> {
+        let page = fs::read_to_string(build::root().join("docs/kubernetes.md"))?;
+        let mut blocks = Vec::new();
+        for section in page.split("\n## ") {
+            let heading = section.lines().next().unwrap_or_default();
+            let scripts = section
+                .split("```")
+                .filter_map(|it| it.strip_prefix("sh\n"));
+            blocks.extend(scripts.map(|it| (heading.to_owned(), it.to_owned())));
+        }
+        Ok(Self(blocks))
+    }
+
+    /// Takes the next block under a heading.
+    pub(super) fn take(&mut self, heading: &str) -> Result<String> {
+        let place = self.0.iter().position(|(it, _)| it == heading);
+        Ok(self
+            .0
+            .remove(place.with_context(|| format!("no commands are left under {heading}"))?)
+            .1)
+    }
+
+    pub(super) fn left(&self) -> Vec<&str> {
+        self.0.iter().map(|(heading, _)| heading.as_str()).collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! Paris is cut off, and comes back.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::{annotated, chart, goals, load::BOOKS, pods};
+use crate::{
+    demo::report::seconds,
+    kubernetes::{cluster::wait, testbed::Testbed},
+};
+
+const LONG: Duration = Duration::from_secs(300);
+
+pub(super) struct Partition {
+    since: Instant,
+}
+
+impl Partition {
+    pub(super) fn begin(bed: &Testbed) -> Result<Self> {
+        bed.report.step("paris is lost");
+        bed.berlin.apply(&goals::small(
+            "shop",
+            "french",
+            "constraints: { residency: [fr] },",
+        ))?;
+        bed.soon("two applications have instances there", || {
+            pods::ready(&bed.paris, "app.kubernetes.io/name=details", 1)?;
+            goals::shows(&bed.berlin, "french", &["Running"])
+        })?;
+        bed.berlin.on("cp", "ip link set dev far down")?;
+        let since = Instant::now();
+        bed.soon(
+            "its service of Bookinfo runs in berlin, and the page is served",
+            || {
+                pods::ready(&bed.berlin, "app.kubernetes.io/name=details", 1)?;
+                goals::serves(bed, BOOKS)
+            },
+        )?;
+        bed.soon("nginx-balanced leads to berlin's pod alone", || {
+            let answers = pods::answers(&bed.berlin, "client", "nginx-balanced")?;
+            ensure!(
+                answers == pods::ready(&bed.berlin, "app=nginx", 1)?,
+                "{answers:?}"
+            );
+            Ok(())
+        })?;
+        bed.soon("paris says that no lead answers", || {
+            goals::shows(&bed.paris, "bookinfo", &["Unknown", "NoLead"])
+        })?;
+        bed.berlin
+            .kubectl("-n shop delete meshapplication french --wait=false")?;
+        bed.soon("a deletion waits for the instance there", || {
+            goals::shows(&bed.berlin, "french", &["ending in cluster paris"])
+        })?;
+        bed.check("the wait can be abandoned", || {
+            bed.berlin
+                .kubectl("-n shop annotate meshapplication french weft.dev/abandon=true")?;
+            bed.berlin
+                .kubectl("-n shop wait --for=delete meshapplication/french")
+                .map(|_| "")
+        });
+        Ok(Self { since })
+    }
+
+    /// Lets it last for five minutes.
+    pub(super) fn last(&self, bed: &Testbed) -> Result<()> {
+        wait(LONG, || {
+            ensure!(self.since.elapsed() >= LONG, "it lasts");
+            Ok(())
+        })?;
+        bed.check(
+            "paris, cut off for five minutes, still reaches its own nginx by the VIP",
+            || {
+                pods::start(&bed.paris, &[pods::idle("island", "n1")])?;
+                bed.paris
+                    .exec(
+                        "deployment/nginx",
+                        "timeout 10 wget -qO- http://nginx-balanced",
+                    )
+                    .map(|_| "")
+            },
+        );
+        Ok(())
+    }
+
+    pub(super) fn heal(self, bed: &Testbed) -> Result<()> {
+        bed.report.step(&format!(
+            "paris is back after {}",
+            seconds(self.since.elapsed())
+        ));
+        bed.berlin.on("cp", "ip link set dev far up")?;
+        bed.soon(
+            "its stale pods end, and its nginx takes requests again",
+            || {
+                chart::is_in_mesh(bed, &bed.paris)?;
+                pods::ready(&bed.paris, "app.kubernetes.io/managed-by=weft", 0)?;
+                goals::shows(&bed.paris, "bookinfo", &["Running"])?;
+                annotated::both_answer(bed)
+            },
+        )
+    }
+}

@@ -1,0 +1,81 @@
+//! Pods that the stories start, count and ask.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::says;
+use crate::{
+    demo::mesh::text,
+    kubernetes::{cluster::Cluster, testbed::BOOKINFO},
+};
+
+/// An idle pod of namespace shop on a node.
+pub(super) fn idle(name: &str, node: &str) -> Value {
+    json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": "shop", "labels": { "run": name } },
+        "spec": { "nodeName": node, "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
+            "containers": [{ "name": "idle", "image": BOOKINFO, "command": ["bookinfo", "idle"],
+                "resources": { "requests": { "cpu": "10m" } } }] } })
+}
+
+/// Starts pods and waits until they are ready.
+pub(super) fn start(cluster: &Cluster, pods: &[Value]) -> Result<()> {
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string();
+    cluster.apply(&list)?;
+    cluster
+        .kubectl_with("wait --for=condition=Ready --timeout=150s -f -", &list)
+        .map(drop)
+}
+
+/// Fails unless exactly so many pods have these labels, and all are ready; returns their names.
+pub(in crate::kubernetes) fn ready(
+    cluster: &Cluster,
+    labels: &str,
+    count: usize,
+) -> Result<BTreeSet<String>> {
+    let pods = cluster.list(&format!("pods -l {labels}"))?;
+    let ready = pods.iter().filter(|it| {
+        it["status"]["containerStatuses"][0]["ready"] == true
+            && it["metadata"]["deletionTimestamp"].is_null()
+    });
+    let names: BTreeSet<_> = ready
+        .map(|it| text(&it["metadata"], "name").to_owned())
+        .collect();
+    ensure!(
+        (names.len(), pods.len()) == (count, count),
+        "{}: {} of {} pods with {labels} are ready, {count} wanted",
+        cluster.name(),
+        names.len(),
+        pods.len()
+    );
+    Ok(names)
+}
+
+/// The different answers to 30 requests from a pod; fails where one of them does.
+pub(super) fn answers(cluster: &Cluster, pod: &str, host: &str) -> Result<BTreeSet<String>> {
+    let ask = |count| format!("bookinfo client --answers text --count {count} http://{host}/");
+    // The first spares 30 time-outs.
+    let script = format!(
+        "first=$({}); case $first in *'\"ok\":1'*) {};; *) echo \"$first\";; esac",
+        ask(1),
+        ask(30)
+    );
+    let summary: Value = serde_json::from_str(&cluster.exec(pod, &script)?)?;
+    ensure!(summary["failed"] == 0, "{}", summary["failures"]);
+    Ok(summary["served"]
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.keys().cloned())
+        .collect())
+}
+
+/// Fails unless an event about the object of this name says `wanted`.
+pub(super) fn event(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
+    says(
+        &cluster.kubectl(&format!(
+            "get events -A --field-selector involvedObject.name={name}"
+        ))?,
+        wanted,
+    )
+}

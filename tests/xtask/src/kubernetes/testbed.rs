@@ -1,0 +1,208 @@
+//! Two clusters with joined underlays and all images, and the claims that are made about them.
+
+use std::{
+    cell::RefCell,
+    env, fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::{
+    cluster::{Cluster, NODES, said, wait},
+    image::{self, WEFT},
+    manual::Manual,
+    programs::{is_possible, programs},
+};
+use crate::{
+    build,
+    demo::report::{Report, seconds},
+    host,
+};
+
+pub(super) const CLUSTERS: [&str; 2] = ["berlin", "paris"];
+/// The sample application, which is also the tests' client.
+pub(super) const BOOKINFO: &str = "localhost/bookinfo:1";
+/// The same programs as the chart's image, for an upgrade.
+pub(super) const NEXT_IMAGE: &str = "localhost/weft:2";
+/// The longest wait for anything, on a machine that is busy.
+pub(super) const PATIENCE: Duration = Duration::from_secs(150);
+
+pub(super) struct Testbed {
+    /// The leads' cluster.
+    pub(super) berlin: Cluster,
+    pub(super) paris: Cluster,
+    pub(super) report: Report,
+    pub(super) manual: RefCell<Manual>,
+    programs: PathBuf,
+    /// The working directory of the manual's commands.
+    folder: PathBuf,
+}
+
+impl Testbed {
+    /// Starts the clusters, with images of the programs in `built`.
+    pub(super) fn up(built: &Path, report: Report) -> Result<Self> {
+        host::check(host::Needs::KUBERNETES)?;
+        is_possible()?;
+        let (programs, folder) = (programs()?, build::target().join("kubernetes"));
+        if folder.exists() {
+            fs::remove_dir_all(&folder)?;
+        }
+        fs::create_dir_all(&folder)?;
+        for name in ["daemonset", "examples"] {
+            symlink(build::root().join(name), folder.join(name))?;
+        }
+        report.step("two clusters of two nodes");
+        image::write_built(WEFT, built, &folder.join("weft.tar"))?;
+        image::write_built(
+            (BOOKINFO, &["bookinfo"]),
+            built,
+            &folder.join("bookinfo.tar"),
+        )?;
+        // Debian's nginx under the name that the examples use: nothing is pulled.
+        image::write_built(
+            ("docker.io/library/nginx:1.22", &["nginx"]),
+            Path::new("/usr/sbin"),
+            &folder.join("nginx.tar"),
+        )?;
+        let [berlin, paris] = thread::scope(|scope| {
+            let (programs, folder) = (&programs, &folder);
+            let starts = CLUSTERS.map(|name| scope.spawn(move || start(name, programs, folder)));
+            starts.map(|it| it.join().expect("the thread returns its errors"))
+        });
+        let testbed = Self {
+            berlin: berlin?,
+            paris: paris?,
+            report,
+            manual: RefCell::new(Manual::read()?),
+            programs,
+            folder,
+        };
+        testbed.shell(
+            "ip -n k8s-berlin-cp link add name far type veth peer name far netns k8s-paris-cp",
+        )?;
+        for cluster in testbed.clusters() {
+            cluster.on("cp", "ip link set dev far master eth0 up")?;
+        }
+        // The clusters have no provisioner of volumes.
+        for (number, node) in ["n1", "n2", "n1"].into_iter().enumerate() {
+            let there =
+                json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
+            let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": format!("lead-{number}") }, "spec": {
+                "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"],
+                "hostPath": { "path": format!("/var/lib/containerd/lead-{number}"), "type": "DirectoryOrCreate" },
+                "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [there] }] } },
+            }});
+            testbed.berlin.apply(&volume.to_string())?;
+        }
+        Ok(testbed)
+    }
+
+    pub(super) fn clusters(&self) -> [&Cluster; 2] {
+        [&self.berlin, &self.paris]
+    }
+
+    fn kubeconfig(&self) -> String {
+        self.clusters()
+            .map(|it| it.kubeconfig().display().to_string())
+            .join(":")
+    }
+
+    /// Leaves the clusters up; returns the line that lets a shell use them.
+    pub(super) fn keep(self) -> String {
+        let line = format!(
+            "export KUBECONFIG={} PATH={}:$PATH",
+            self.kubeconfig(),
+            self.programs.display()
+        );
+        self.berlin.keep();
+        self.paris.keep();
+        line
+    }
+
+    /// Runs a script as a reader of the manual would.
+    pub(super) fn shell(&self, script: &str) -> Result<String> {
+        let mut command = Command::new("bash");
+        command
+            .args(["-euc", script])
+            .current_dir(&self.folder)
+            .env(
+                "PATH",
+                format!("{}:{}", self.programs.display(), env::var("PATH")?),
+            )
+            .env("KUBECONFIG", self.kubeconfig())
+            .envs([("IMAGE", WEFT.0), ("NEXT_IMAGE", NEXT_IMAGE)]);
+        said(command, "")
+    }
+
+    /// Runs the manual's next block under a heading.
+    pub(super) fn follow(&self, heading: &str) -> Result<String> {
+        let script = self.manual.borrow_mut().take(heading)?;
+        script
+            .lines()
+            .for_each(|line| self.report.say(&format!("$ {line}")));
+        self.shell(&script)
+    }
+
+    /// The items of `weft get`.
+    pub(super) fn listed(&self, kind: &str) -> Result<Vec<Value>> {
+        let list: Value =
+            serde_json::from_str(&self.berlin.weft(&format!("get {kind} -o json"), "")?)?;
+        Ok(list["items"].as_array().cloned().unwrap_or_default())
+    }
+
+    /// Claims something that must hold now; the stories go on either way.
+    pub(super) fn check<T: ToString>(&self, claim: &str, look: impl FnOnce() -> Result<T>) {
+        let seen = look().map_err(|error| format!("{error:#}"));
+        let is_first_failure = seen.is_err() && self.report.failed().is_empty();
+        self.report.claim(claim, seen);
+        if is_first_failure {
+            self.look_back();
+        }
+    }
+
+    /// Claims something that must come to hold; the stories end where it does not.
+    pub(super) fn soon(&self, claim: &str, look: impl FnMut() -> Result<()>) -> Result<()> {
+        let waited = wait(PATIENCE, look);
+        let has_held = waited.is_ok();
+        self.check(claim, || waited.map(|((), took)| seconds(took)));
+        ensure!(has_held, "the rest builds on this: {claim}");
+        Ok(())
+    }
+
+    /// Shows the state of both clusters and the last words of Weft's parts.
+    fn look_back(&self) {
+        for cluster in self.clusters() {
+            for line in [
+                "get pods,meshapplications -A -o wide",
+                "get events -A --field-selector type=Warning --sort-by=.lastTimestamp",
+                "-n weft-system logs -l app.kubernetes.io/name --prefix --tail=25 --ignore-errors",
+            ] {
+                let text = cluster.kubectl(&format!("{line} --request-timeout=10s"));
+                eprintln!(
+                    "{}: kubectl {line}\n{}",
+                    cluster.name(),
+                    text.unwrap_or_else(|error| format!("{error:#}"))
+                );
+            }
+        }
+    }
+}
+
+fn start(name: &str, programs: &Path, images: &Path) -> Result<Cluster> {
+    let cluster = Cluster::up(name, programs)?;
+    let import = format!(
+        "for image in '{}'/*.tar; do ctr -n k8s.io images import \"$image\"; done; ctr -n k8s.io images tag {} {NEXT_IMAGE}",
+        images.display(),
+        WEFT.0
+    );
+    for node in NODES {
+        cluster.on(node, &import)?;
+    }
+    Ok(cluster)
+}
