@@ -976,7 +976,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { weft.dev/configuration: c58ad32fff }
+      annotations: { checksum/configuration: c58ad32fff }
     spec:
       serviceAccountName: weft-agent
       priorityClassName: system-cluster-critical

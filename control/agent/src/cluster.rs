@@ -179,7 +179,13 @@ impl Cluster {
                 )
             });
             NodePods {
-                is_current: node.standing(now) == Standing::Ready,
+                // An older NetManager names no pods.
+                is_current: node.standing(now) == Standing::Ready
+                    && node
+                        .known
+                        .endpoints
+                        .iter()
+                        .all(|it| it.instance.is_none() || !it.pod.is_empty()),
                 endpoints: endpoints.collect(),
             }
         };

@@ -22,10 +22,13 @@ pub const MAX_OBJECTS: usize = 2_000;
 /// The Services that a cluster exports, and its attached pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exports {
-    /// An export without policies is of a Service whose annotations cannot be read: only its pods count.
+    /// An export without policies keeps its known ones: its annotation cannot be read.
     pub services: BTreeMap<ServiceName, Export>,
     /// The nodes with attached pods that are no instances, by namespace.
     pub clients: BTreeMap<Name, BTreeSet<Atom>>,
+    /// Nodes that have not listed their endpoints to this agent yet. They forward all the same, so their known pods stay.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unlisted: BTreeSet<Atom>,
 }
 
 /// The VIPs of each export, or the reason for its refusal.

@@ -186,6 +186,15 @@ impl Declared {
         parts.flat_map(|(cluster, export)| export.pods.iter().map(move |pod| (cluster, pod)))
     }
 
+    /// True for an exported service that has pods, and none with an IPv4 address.
+    #[must_use]
+    pub fn has_ipv6_alone(&self, service: &ServiceName) -> bool {
+        self.pods(service)
+            .map(|(_, it)| it.endpoint.addr4.is_some())
+            .max()
+            == Some(false)
+    }
+
     /// Every name that may have [`Declared::places`].
     pub(crate) fn placed(&self) -> impl Iterator<Item = ServiceName> {
         let clients = self.clients.keys().map(clients_of);
@@ -440,9 +449,13 @@ impl KnowledgeBase {
         }
     }
 
-    /// Takes the pods of the present into a restored state: those of a backup are long gone.
+    /// Takes the pods and owners of the present into a restored state: those of a backup are long gone.
     pub(crate) fn restore_declared(&mut self, present: &Declared) {
         self.declared.clients.clone_from(&present.clients);
+        self.declared.owners.clone_from(&present.owners);
+        self.declared
+            .owners
+            .retain(|app, _| self.applications.contains_key(app));
         for (service, parts) in &mut self.declared.exports {
             for (cluster, export) in parts {
                 let pods = present.export(service, cluster).map(|it| it.pods.clone());

@@ -345,6 +345,9 @@ impl Index {
             }
         }
         for service in kb.declared.placed() {
+            if kb.declared.has_ipv6_alone(&service) {
+                self.only6.insert(service.clone());
+            }
             self.put_places(&service, Bound::of(kb, &service).places);
         }
         for name in kb.applications.keys() {
@@ -544,6 +547,9 @@ impl Bound {
                 bound.calls.extend(binding.template.calls.iter().cloned());
                 last = Some(&binding.template.calls);
             }
+        }
+        if kb.declared.has_ipv6_alone(service) {
+            bound.families = Some(Families::Only6);
         }
         for place in kb.declared.places(service) {
             bound.places.entry(place).or_default();

@@ -92,7 +92,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { weft.dev/configuration: {{ .Values | toJson | sha256sum | trunc 10 }} }
+      annotations: { checksum/configuration: {{ .Values | toJson | sha256sum | trunc 10 }} }
     spec:
       serviceAccountName: weft-agent
       priorityClassName: system-cluster-critical

@@ -99,6 +99,8 @@ fn attached_pods_of_its_namespace_reach_an_export_in_all_clusters() {
     );
     assert_eq!(table(&world).peers.len(), 3);
 
+    assert!(world.kb.index().is_reached_by_ipv6_alone(&service(WEB)));
+
     attach(&mut world, "shop", &[]);
     assert_eq!(table(&world).services, []);
 }

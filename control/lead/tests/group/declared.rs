@@ -41,6 +41,15 @@ async fn a_cluster_exports_only_its_own_pods_and_only_in_shared_namespaces() {
         assert!(refusal.contains("do not share namespace bank"), "{refusal}");
         let backends = agent.tables["n1"].services.iter().flat_map(|it| &it.backends);
         assert_eq!(backends.map(|it| it.addr6).collect::<Vec<_>>(), [own]);
+
+        // The next agent has not heard of the node yet, and the annotation has a typo.
+        let export = json!({ "ports": [], "policies": [], "namespaces": [], "hosts": true, "pods": [] });
+        let exports = json!({ "services": { "shop/kubernetes/web": export }, "clients": {}, "unlisted": ["n1"] });
+        agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+        let is_open = |it: &TestAgent| it.tables["n1"].services[0].callers.as_ref().unwrap().hosts;
+        agent.hear("the grant", is_open).await?;
+        let web = &agent.tables["n1"].services[0];
+        assert_eq!((web.backends.len(), web.vips.len()), (1, 1));
         mesh.end().await;
         Ok(())
     })

@@ -23,6 +23,9 @@ const ALLOW_HOSTS: &str = "weft.dev/allow-hosts";
 /// The prefix of the annotations in which Weft writes a Service's VIPs.
 pub(super) const VIP: &str = "weft.dev/vip.";
 
+/// The most namespaces that one Service allows.
+const MAX_ALLOWED: usize = 256;
+
 /// A namespace, as far as it counts here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamespaceFacts {
@@ -54,12 +57,40 @@ pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
     )
 }
 
-/// The export that a Service asks for, without ports and pods.
-pub(super) fn export(metadata: &ObjectMeta) -> Result<Option<Export>, String> {
-    check_keys(metadata, &[POLICIES, ALLOW_NAMESPACES, ALLOW_HOSTS])?;
-    let Some(policies) = annotation(metadata, POLICIES) else {
-        return Ok(None);
+/// The export that a Service asks for, without ports and pods, and the first mistake in its annotations.
+///
+/// A mistake spoils only its own annotation: it must not keep a permission alive that another one has taken away.
+pub(super) fn export(metadata: &ObjectMeta) -> (Option<Export>, Option<String>) {
+    let mistake = check_keys(metadata, &[POLICIES, ALLOW_NAMESPACES, ALLOW_HOSTS]).err();
+    let Some(policies) = annotation(metadata, POLICIES).map(policies) else {
+        return (None, mistake);
     };
+    let listed =
+        || words(annotation(metadata, ALLOW_NAMESPACES).unwrap_or_default()).map(Name::from_str);
+    let hosts = flag(metadata, ALLOW_HOSTS);
+    let export = Export {
+        policies: policies.clone().unwrap_or_default(),
+        namespaces: listed().take(MAX_ALLOWED).flatten().collect(),
+        hosts: hosts == Ok(true),
+        ..Export::default()
+    };
+    let wrong = listed()
+        .find_map(Result::err)
+        .map(|error| format!("{ALLOW_NAMESPACES}: {error}"));
+    let many = listed()
+        .nth(MAX_ALLOWED)
+        .map(|_| format!("{ALLOW_NAMESPACES}: only the first {MAX_ALLOWED} count"));
+    (
+        Some(export),
+        mistake
+            .or(policies.err())
+            .or(hosts.err())
+            .or(wrong)
+            .or(many),
+    )
+}
+
+fn policies(policies: &str) -> Result<BTreeSet<PolicyName>, String> {
     let wrong = |word: &str| {
         format!(
             "{POLICIES}: {word:?} is no policy of a Service: write some of balanced, closest, least_loaded, greenest, sticky"
@@ -75,14 +106,7 @@ pub(super) fn export(metadata: &ObjectMeta) -> Result<Option<Export>, String> {
     if policies.is_empty() {
         return Err(wrong(""));
     }
-    let namespaces = words(annotation(metadata, ALLOW_NAMESPACES).unwrap_or_default());
-    let namespaces: Result<_, _> = namespaces.map(Name::from_str).collect();
-    Ok(Some(Export {
-        policies,
-        namespaces: namespaces.map_err(|error| format!("{ALLOW_NAMESPACES}: {error}"))?,
-        hosts: flag(metadata, ALLOW_HOSTS)?,
-        ..Export::default()
-    }))
+    Ok(policies)
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -129,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    fn read(metadata: Value) -> Result<Option<Export>, String> {
+    fn read(metadata: Value) -> (Option<Export>, Option<String>) {
         export(&serde_json::from_value(metadata).unwrap())
     }
 
@@ -141,7 +165,7 @@ mod tests {
             "closest\u{a0}least_loaded",
         ] {
             let export = read(json!({ "annotations": { POLICIES: text } }));
-            assert_eq!(export.unwrap().unwrap().policies.len(), 2, "{text:?}");
+            assert_eq!(export.0.unwrap().policies.len(), 2, "{text:?}");
         }
     }
 
@@ -174,7 +198,7 @@ mod tests {
                 "as an annotation",
             ),
         ] {
-            let error = read(metadata).unwrap_err();
+            let error = read(metadata).1.unwrap();
             assert!(error.contains(wanted), "{error}");
         }
     }

@@ -87,6 +87,15 @@ impl Residents {
         clients
     }
 
+    /// The nodes with pods whose endpoints are not known.
+    pub(super) fn unlisted(&self, attached: &Attached) -> BTreeSet<Atom> {
+        let running = self
+            .pods
+            .values()
+            .filter(|it| it.has_sandbox && !attached.contains_key(&it.node));
+        running.map(|it| it.node.as_str().into()).collect()
+    }
+
     fn asks(&self, pod: &PodFacts) -> bool {
         let inherited = || {
             self.namespaces

@@ -39,7 +39,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// The most bytes of all exports, and of all goals: a message beyond the stream's limit would end the cluster's lease.
 const BUDGET: usize = MESSAGE_LIMIT / 2;
 
-/// Lets objects of one kind pass to the leads. Callers offer the oldest first, so that a new one displaces none.
+/// Lets objects of one kind pass to the leads. Callers offer those first that passed before, so that a new one displaces none.
 pub(super) struct Admission<'a> {
     open: &'a BTreeSet<String>,
     objects: usize,
@@ -188,6 +188,7 @@ impl Controller {
                 Some(Exports {
                     services,
                     clients: residents.clients(attached),
+                    unlisted: residents.unlisted(attached),
                 }),
             );
         }

@@ -46,7 +46,8 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(super) struct SeenService {
     object: Object,
     created_s: i64,
-    wish: Result<Option<Export>, String>,
+    wish: Option<Export>,
+    mistake: Option<String>,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
     has_ipv6: bool,
@@ -77,13 +78,15 @@ pub(super) fn service(service: &Service) -> (String, SeenService) {
     let (metadata, spec) = (&service.metadata, service.spec.clone().unwrap_or_default());
     let mut vips = metadata.annotations.clone().unwrap_or_default();
     vips.retain(|key, _| key.starts_with(VIP));
+    let (wish, mistake) = annotations::export(metadata);
     let seen = SeenService {
         object: Object::of(Kind::Service, metadata),
         created_s: metadata
             .creation_timestamp
             .as_ref()
             .map_or(0, |it| it.0.as_second()),
-        wish: annotations::export(metadata),
+        wish,
+        mistake,
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
         vips,
@@ -172,24 +175,25 @@ impl Services {
             .services
             .known
             .values()
-            .filter(|it| it.wish != Ok(None))
+            .filter(|it| it.wish.is_some() || it.mistake.is_some())
             .collect();
-        asking.sort_by_key(|it| it.created_s);
+        asking.sort_by_key(|it| (it.vips.is_empty(), it.created_s));
         let mut exports = BTreeMap::new();
         for service in asking {
             let object = &service.object;
             let warn = |reason, note| object.write(Op::Warn(reason, note));
             writes.extend(
                 service
-                    .wish
+                    .mistake
                     .clone()
-                    .err()
                     .map(|it| warn("InvalidAnnotation", it)),
             );
             let slices = slices
                 .remove(&(&object.namespace, &object.name))
                 .unwrap_or_default();
-            let mut export = service.wish.clone().ok().flatten().unwrap_or_default();
+            let Some(mut export) = service.wish.clone() else {
+                continue;
+            };
             export.ports = service.ports.iter().map(|(_, it)| it.clone()).collect();
             export.pods = service.pods(&slices, residents, attached);
             if export.ports.is_empty() {

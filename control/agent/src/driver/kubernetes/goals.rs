@@ -82,7 +82,7 @@ pub(super) fn declare(
     writes: &mut Vec<Write>,
 ) -> Goals {
     let mut all: Vec<_> = seen.known.values().collect();
-    all.sort_by_key(|it| it.created_s);
+    all.sort_by_key(|it| (!it.is_held(), it.created_s));
     let mut goals = Goals::new();
     for seen in all {
         let admitted = seen
@@ -142,7 +142,8 @@ impl SeenGoal {
         };
         let condition = match state.phase {
             GoalPhase::Deleted => return self.release(),
-            _ if is_abandoned => return self.release(),
+            // Until then the deletion is not in the log.
+            GoalPhase::Deleting | GoalPhase::Refused if is_abandoned => return self.release(),
             GoalPhase::Running => ("True", "Running"),
             GoalPhase::Progressing => ("False", "Progressing"),
             GoalPhase::Stalled => ("False", "Stalled"),

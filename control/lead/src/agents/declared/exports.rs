@@ -6,7 +6,7 @@ use control_api::declared::{Addresses, Exports};
 use control_core::{
     base::Vip,
     declared::{Declaration, Export},
-    name::ServiceName,
+    name::{Atom, ServiceName},
 };
 
 use super::Round;
@@ -19,7 +19,8 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     let has_ipv4 = own.is_some_and(|it| it.without_ipv4.is_none());
     let mut addresses = Addresses::new();
     for (service, export) in &exports.services {
-        let answer = declare(round, service, export).map(|()| {
+        let has_ipv4 = has_ipv4 && !base.declared.has_ipv6_alone(service);
+        let answer = declare(round, service, export, &exports.unlisted).map(|()| {
             let vips = base.vips(service).into_iter();
             vips.map(|vip| Vip {
                 addr4: vip.addr4.filter(|_| has_ipv4),
@@ -44,12 +45,20 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
             .get(namespace)
             .filter(|_| round.admit(namespace).is_ok());
         let mut nodes = said.cloned().unwrap_or_default();
-        nodes.retain(|node| own.is_some_and(|it| it.nodes.contains_key(node)));
         let known = base
             .declared
             .clients
             .get(namespace)
             .and_then(|it| it.get(cluster));
+        if round.admit(namespace).is_ok() {
+            nodes.extend(
+                known
+                    .iter()
+                    .flat_map(|it| it.intersection(&exports.unlisted))
+                    .cloned(),
+            );
+        }
+        nodes.retain(|node| own.is_some_and(|it| it.nodes.contains_key(node)));
         if !known.into_iter().flatten().eq(&nodes) {
             let _ = round.propose(Declaration::Clients(namespace.clone(), nodes));
         }
@@ -57,7 +66,12 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     addresses
 }
 
-fn declare(round: &mut Round<'_>, service: &ServiceName, said: &Export) -> Result<(), String> {
+fn declare(
+    round: &mut Round<'_>,
+    service: &ServiceName,
+    said: &Export,
+    unlisted: &BTreeSet<Atom>,
+) -> Result<(), String> {
     round.admit(&service.namespace)?;
     let (base, cluster) = (round.base, round.cluster);
     let known = base.declared.export(service, cluster);
@@ -65,12 +79,13 @@ fn declare(round: &mut Round<'_>, service: &ServiceName, said: &Export) -> Resul
     if export.policies.is_empty() {
         // A typo in an annotation takes nothing away.
         let Some(known) = known else { return Ok(()) };
-        export = Export {
-            ports: export.ports,
-            pods: export.pods,
-            ..known.clone()
-        };
+        export.policies.clone_from(&known.policies);
     }
+    let before = known.iter().flat_map(|it| &it.pods);
+    export.pods.retain(|it| !unlisted.contains(&it.node));
+    export
+        .pods
+        .extend(before.filter(|it| unlisted.contains(&it.node)).cloned());
     export.pods.retain_mut(|pod| {
         if !claims::is_own(base, cluster, pod) {
             // Its node may have lost its IPv4 blocks.
@@ -81,5 +96,26 @@ fn declare(round: &mut Round<'_>, service: &ServiceName, said: &Export) -> Resul
     if known == Some(&export) {
         return Ok(());
     }
-    round.propose(Declaration::Export(service.clone(), Some(export)))
+    let proposed = round.propose(Declaration::Export(service.clone(), Some(export.clone())));
+    if let Some(known) = known.filter(|_| proposed.is_err()) {
+        // The known ports and policies go on, with the pods of now.
+        for pod in &mut export.pods {
+            let ports = pod.ports.get_or_insert_with(|| export.ports.clone());
+            ports.retain(|own| {
+                known
+                    .ports
+                    .iter()
+                    .any(|it| (it.protocol, it.port) == (own.protocol, own.port))
+            });
+        }
+        let export = Export {
+            ports: known.ports.clone(),
+            policies: known.policies.clone(),
+            ..export
+        };
+        if export != *known {
+            round.propose(Declaration::Export(service.clone(), Some(export)))?;
+        }
+    }
+    proposed
 }

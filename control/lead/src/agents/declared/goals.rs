@@ -135,7 +135,10 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
     if base.declared.owners.get(name) == Some(round.cluster) {
         round.admit(&name.namespace)?;
         round.propose(Declaration::Delete(name.clone()))?;
-        return Ok((GoalPhase::Deleting, "the leads are taking it".to_owned()));
+        return Ok((
+            GoalPhase::Progressing,
+            "the leads are deleting it".to_owned(),
+        ));
     }
     // An application of that name is somebody else's.
     let is_foreign = base.applications.contains_key(name) || round.admit(&name.namespace).is_err();
