@@ -16,7 +16,7 @@ use netmanager_api::{
         Backend as TraceBackend, Filter, FlowEvent, FlowsRequest, Outcome, Place, Request as Ask,
         Said, Trace, TraceRequest, Verdict, Way,
     },
-    stream::{DrainingFlows, Endpoint, FromNode, Hello, InstanceRef, Measured, ToNode},
+    stream::{DrainingFlows, Endpoint, FromNode, Hello, InstanceRef, Measured, Pods, ToNode},
     table::{
         Backend, BackendState, Callers, Mesh, Node, Peer, PolicyName, Port, Protocol, Revision,
         Service, Table, Vip,
@@ -168,7 +168,13 @@ fn the_table_is_written_as_before() {
     };
     let uid = "0b6e9a3e-9d5c-4d0f-8f6e-2f4f1f0b7a11".to_owned();
     let pods = BTreeMap::from([(uid, instance)]);
-    golden("to_node_pods", &ToNode::Pods { pods });
+    golden(
+        "to_node_pods",
+        &ToNode::Pods(Pods {
+            instances: pods,
+            ..Pods::default()
+        }),
+    );
 }
 
 #[test]

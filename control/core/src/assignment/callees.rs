@@ -160,7 +160,7 @@ fn full(callee: &ServiceName) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::{World, service};
+    use crate::world::{SHOP, World, service};
 
     /// What `caller` is told of `callees`, which have the policies `balanced` and `instance`.
     fn told(caller: &str, callees: &[&str]) -> (KnowledgeBase, Callees) {
@@ -295,7 +295,12 @@ mod tests {
             let vip = world.kb.vips(&service(store)).remove(0);
             let [addr4, addr6] = [vip.addr4.unwrap().to_string(), vip.addr6.to_string()];
             let callees = [service(store)].into();
-            let told = Callees::of(&world.kb, &service("default/shop/web"), &callees);
+            let told = Callees::of(
+                &world.kb,
+                &service("default/shop/web"),
+                &Name::least(),
+                &callees,
+            );
             let value = |end: &str| &told.env[&format!("WEFT_STORE_BALANCED_ADDR{end}")];
             assert_eq!([value("4"), value("6")], [&addr4, &addr6]);
             let (any, names) = match by4 {
@@ -305,6 +310,31 @@ mod tests {
             assert_eq!(value(""), any);
             assert_eq!(named(&told, "store"), names);
         }
+    }
+
+    #[test]
+    fn a_caller_in_a_cluster_without_ipv4_is_told_ipv6() {
+        let mut world = World::new();
+        for agent in world.agents.values_mut() {
+            agent.by4.insert("default/shop/front".to_owned());
+        }
+        world.apply(SHOP).unwrap();
+        world.settle();
+        world.agent("edge").facts.prefixes =
+            vec![world.kb.mesh.as_ref().unwrap().prefix4.unwrap().into()];
+        world.register("edge");
+        let (client, front) = (
+            service("default/shop/client"),
+            service("default/shop/front"),
+        );
+        let addr6 = world.kb.vips(&front)[0].addr6.to_string();
+        let told = Callees::of(
+            &world.kb,
+            &client,
+            &"edge".parse().unwrap(),
+            &[front].into(),
+        );
+        assert_eq!(named(&told, "front"), [addr6]);
     }
 
     #[test]

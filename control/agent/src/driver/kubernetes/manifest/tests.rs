@@ -79,7 +79,10 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
         assert!(!format!("{manifest:?}").contains(hidden));
     }
     let secret = manifest.secret(&service(), "uid").unwrap();
-    assert_eq!(secret["data"]["file-0"], BASE64_STANDARD.encode("quiet"));
+    assert_eq!(
+        secret["data"]["file-008f0747f4"],
+        BASE64_STANDARD.encode("quiet")
+    );
     assert_eq!(secret["data"]["secret-key"], BASE64_STANDARD.encode("hush"));
     // Another value is no other template: a hash of it would tell who guesses it.
     let other = control_core::secret::Value::new(b"other");
