@@ -2,18 +2,27 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
     goal_file,
-    mesh::{Mesh, text},
+    mesh::{Mesh, text, wait},
     report::{Report, seconds},
 };
 
 /// Applies the shop, says for each service where it runs and why, and waits until all of it is ready.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     report.step("a. weft apply -f examples/bookinfo/bookinfo.yaml");
+    // Without round trips the latency limits would keep everything beside the visitor.
+    wait("round trips are measured", Duration::from_secs(30), || {
+        let nodes = mesh.get("nodes")?;
+        for node in &nodes {
+            let peers = node["rtt_us"].as_object().map_or(0, |it| it.len());
+            ensure!(peers + 1 >= nodes.len(), "{} has {peers}", node["name"]);
+        }
+        Ok(())
+    })?;
     let file = goal_file();
     let file = file.to_str().context("the goal file's path is not UTF-8")?;
     let answer = mesh.cli(&["apply", "-f", file])?;
