@@ -1,7 +1,7 @@
 //! The pod's end: DESIGN section 4, "A pod's wiring", as data and as netlink.
 //!
 //! ```text
-//!  IFNAME: IPv4 /32, IPv6 /128 nodad, accept_ra 0, rp_filter 2, no link-local address
+//!  IFNAME: IPv4 /32, IPv6 /128 nodad, accept_ra 0, rp_filter never strict, no link-local address
 //!  10.16.0.0/12        via NODE-ENDPOINT dev IFNAME onlink src ADDRESS metric 10
 //!  unreachable 10.16.0.0/12                                      metric 4294967295
 //!  NODE-ENDPOINT dev IFNAME lladdr HOST-SIDE nud permanent         (and the same for IPv6)
@@ -246,10 +246,20 @@ async fn add_address(netlink: &Handle, index: u32, address: IpNet) -> Result<(),
         .map_err(Error::kernel(format!("set the address {address}")))
 }
 
-/// Up, with `rp_filter` 2 (by netlink, so that a read-only /proc/sys does not matter) and no link-local address.
+/// The link's `rp_filter`. The larger of it and `all` counts, so only loose (2) overrides a strict pod. A pod without a filter
+/// gets none: the programs have checked every source, and the filter's route look-ups cost 1 % of a new connection.
+fn reverse_path_filter(name: &str) -> i32 {
+    let is_off = |scope| {
+        let value = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter"));
+        value.is_ok_and(|value| value.trim() == "0")
+    };
+    if is_off("all") && is_off(name) { 0 } else { 2 }
+}
+
+/// Up, with its `rp_filter` (by netlink, so that a read-only /proc/sys does not matter) and no link-local address.
 async fn set_up(netlink: &Handle, index: u32, name: &str) -> Result<(), Error> {
     let mut conf = InetDevConf::default();
-    conf.rp_filter = 2;
+    conf.rp_filter = reverse_path_filter(name);
     let settings = LinkAttribute::AfSpecUnspec(vec![
         AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(conf)]),
         AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]),

@@ -105,7 +105,6 @@ fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
         assert!(neighbours.contains(&line), "{line} in {neighbours}");
     }
     for (setting, value) in [
-        ("ipv4/conf/net1/rp_filter", "2"),
         ("ipv6/conf/net1/accept_ra", "0"),
         ("ipv6/conf/net1/disable_ipv6", "0"),
     ] {
@@ -327,9 +326,22 @@ fn a_read_only_proc_sys_is_named_unless_the_settings_are_right_already() {
     assert_eq!(pod.snapshot(), pod_before);
     let default = "/proc/sys/net/ipv6/conf/default/accept_ra";
     pod.exec(&["sh", "-c", &format!("echo 0 >{default}")]);
+    pod.exec(&["sh", "-c", "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter"]);
     add.succeed();
     let rp_filter = pod.exec(&["cat", "/proc/sys/net/ipv4/conf/net1/rp_filter"]);
     assert_eq!(rp_filter.trim(), "2", "set by netlink");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_pod_without_a_reverse_path_filter_gets_none() {
+    let (host, pod) = (Netns::new("host"), Netns::new("pod"));
+    let off = "echo 0 | tee /proc/sys/net/ipv4/conf/all/rp_filter /proc/sys/net/ipv4/conf/default/rp_filter";
+    pod.exec(&["sh", "-c", off]);
+    let door = FakeDoor::open();
+    Plugin::new("ADD", &door).on(&host, &pod).succeed();
+    let rp_filter = pod.exec(&["cat", "/proc/sys/net/ipv4/conf/net1/rp_filter"]);
+    assert_eq!(rp_filter.trim(), "0");
 }
 
 #[test]
