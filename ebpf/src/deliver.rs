@@ -1,17 +1,22 @@
 //! The last step: into a local endpoint, or into the tunnel.
 
 use ebpf_common::{
-    layout::{Addr, Config, ENDPOINT_PLAIN_REDIRECT, Endpoint, PATH_FLOOR, PATH_PORT},
+    layout::{Addr, Config, ENDPOINT_PLAIN_REDIRECT, Endpoint, PATH_FLOOR, PATH_PORT, PROTO_TCP},
     reason::Reason,
 };
 
 use crate::{
     address::{self, Name},
-    header::{ETH_P_IP, ETH_P_IPV6, ETHERNET_LEN, Ethernet, TCP_SYN},
+    header::{
+        ETH_P_IP, ETH_P_IPV6, ETHERNET_LEN, Ethernet, IPV4_DONT_FRAGMENT, IPV4_PLAIN, Ipv4, TCP_SYN,
+    },
     maps, mss,
     parse::{Family, Kind, Packet},
     skb::{Skb, copy_mac},
 };
+
+/// Every tunnel has buffers for packets of this size, whatever its device's MTU.
+const ETHERNET_MTU: u32 = 1_500;
 
 /// Where an endpoint address is reached.
 #[derive(Clone, Copy)]
@@ -53,7 +58,10 @@ pub(crate) fn fit(
     };
     if len > PATH_FLOOR {
         packet.path_mtu = path_mtu(config, to);
-        if len > packet.path_mtu && !(len <= config.tunnel_mtu && measures(config, packet)) {
+        if len > packet.path_mtu
+            && !(len <= config.tunnel_mtu && measures(config, packet))
+            && !(len <= config.tunnel_mtu.max(ETHERNET_MTU) && may_fragment(skb, packet))
+        {
             return Err(Reason::TooBig);
         }
     }
@@ -90,6 +98,17 @@ fn measures(config: &Config, packet: &Packet) -> bool {
     packet.kind == Kind::Udp
         && packet.key.dport_be == PATH_PORT.to_be()
         && packet.key.src == config.node6
+}
+
+/// Whether the tunnel carries a packet in fragments: plain IPv4 without DF. TCP is told the size instead, and adapts.
+#[inline(always)]
+fn may_fragment(skb: &Skb, packet: &Packet) -> bool {
+    packet.family == Family::V4
+        && skb.header::<Ipv4>(ETHERNET_LEN).is_some_and(|ip| {
+            ip.version_ihl == IPV4_PLAIN
+                && ip.proto != PROTO_TCP
+                && u16::from_be(ip.fragment_be) & IPV4_DONT_FRAGMENT == 0
+        })
 }
 
 /// Sends an Ethernet frame its way.

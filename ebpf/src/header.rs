@@ -94,6 +94,8 @@ pub(crate) const IPV4_PLAIN: u8 = 0x45;
 pub(crate) const IPV4_FRAGMENT: u16 = 0x3fff;
 /// Of those the offset, in units of eight bytes.
 pub(crate) const IPV4_OFFSET: u16 = 0x1fff;
+/// The flag DF of `Ipv4::fragment_be`.
+pub(crate) const IPV4_DONT_FRAGMENT: u16 = 0x4000;
 
 pub(crate) const TCP_FIN: u8 = 0x01;
 pub(crate) const TCP_SYN: u8 = 0x02;

@@ -127,6 +127,9 @@ struct Run {
     /// Declared ports in all, by address, and one more for each address.
     #[arg(long, default_value_t = 16_384, value_parser = size(64..=4_194_304))]
     vips: u32,
+    /// Prefixes of peers behind paths narrower than the tunnel: one for each such peer, and one for each of its IPv4 blocks.
+    #[arg(long, default_value_t = 16_384, value_parser = size(1..=1_048_576))]
+    paths: u32,
     /// Splice connections within the node between services that ask for it: a folder of the cgroup v2 hierarchy that
     /// holds the pods. Nothing is spliced without it.
     #[arg(long)]
@@ -337,6 +340,7 @@ impl Run {
                 slots: self.slots,
                 vips: self.vips,
                 flows: self.flows,
+                paths: self.paths,
             },
             splice: self.splice_cgroup,
             quota: self.flows_per_endpoint,

@@ -3,6 +3,7 @@
 //! Reading is here; the node endpoint is made in [`node`].
 
 use std::{
+    collections::BTreeSet,
     fmt, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
@@ -10,13 +11,14 @@ use std::{
 use futures::{StreamExt, TryStreamExt};
 use ipnet::IpNet;
 use netlink_packet_route::{
+    RouteNetlinkMessage::{DelRoute, NewRoute},
     address::AddressAttribute,
     link::{LinkAttribute, LinkFlags, LinkMessage},
     route::{RouteAddress, RouteAttribute, RouteMessage, RouteType},
 };
 use rtnetlink::{
     Handle, LinkGetRequest, MulticastGroup, RouteMessageBuilder, new_connection,
-    new_multicast_connection,
+    new_multicast_connection, packet_core::NetlinkPayload::InnerMessage,
 };
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -128,14 +130,21 @@ impl Links {
         find(request, name).await
     }
 
-    /// The link of this number. Other than a list, which may lack what is there when it changed while it was told, this is
-    /// certain.
+    /// Adds those of the `expected` links that are there although `links` lacks them: a dump skips entries when links change
+    /// meanwhile (`NLM_F_DUMP_INTR`).
     ///
     /// # Errors
-    /// When the kernel refuses for another reason than that there is none.
-    pub async fn by_number(&self, ifindex: u32) -> Result<Option<Link>, LinksError> {
-        let request = self.handle.link().get().match_index(ifindex);
-        find(request, ifindex).await
+    /// When the kernel refuses for another reason than that a link is gone.
+    pub async fn complete(
+        &self,
+        mut links: Vec<Link>,
+        expected: &BTreeSet<u32>,
+    ) -> Result<Vec<Link>, LinksError> {
+        let listed = links.iter().map(|link| link.ifindex).collect();
+        for &ifindex in expected.difference(&listed) {
+            links.extend(find(self.handle.link().get().match_index(ifindex), ifindex).await?);
+        }
+        Ok(links)
     }
 
     /// MTU of the link that holds `address`, or else of the one with the default route; 1500 where neither is
@@ -258,7 +267,7 @@ impl Links {
     }
 }
 
-/// Counts up whenever a link or an address of this network namespace changed.
+/// Counts up whenever a link, an address or a rule of this network namespace changed, or a route of ours was removed.
 ///
 /// # Errors
 /// When there is no netlink socket to be had.
@@ -267,14 +276,22 @@ pub fn watch_links() -> Result<(watch::Receiver<u64>, JoinHandle<()>), LinksErro
         MulticastGroup::Link,
         MulticastGroup::Ipv4Ifaddr,
         MulticastGroup::Ipv6Ifaddr,
+        MulticastGroup::Ipv4Rule,
+        MulticastGroup::Ipv6Rule,
+        MulticastGroup::Ipv4Route,
+        MulticastGroup::Ipv6Route,
     ];
     let (connection, _, mut messages) =
         new_multicast_connection(&groups).map_err(LinksError::Open)?;
     let (sender, receiver) = watch::channel(0);
     let task = tokio::spawn(async move {
         let connection = tokio::spawn(connection);
-        while messages.next().await.is_some() {
-            sender.send_modify(|count| *count += 1);
+        while let Some((message, _)) = messages.next().await {
+            match message.payload {
+                InnerMessage(NewRoute(_)) => {}
+                InnerMessage(DelRoute(route)) if route.header.protocol != PROTOCOL => {}
+                _ => sender.send_modify(|count| *count += 1),
+            }
         }
         connection.abort();
     });
@@ -363,5 +380,24 @@ fn failed(what: impl Into<String>, source: rtnetlink::Error) -> LinksError {
     LinksError::Netlink {
         what: what.into(),
         source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_link_that_an_interrupted_dump_skipped_is_not_gone() {
+        let (loopback, gone) = (1, 2_000_000_000);
+        let links = Links::connect().unwrap();
+        let found = links
+            .complete(Vec::new(), &[loopback, gone].into())
+            .await
+            .unwrap();
+        assert_eq!(
+            found.iter().map(|link| &link.name).collect::<Vec<_>>(),
+            ["lo"]
+        );
     }
 }

@@ -50,6 +50,7 @@ impl Pinned {
                 slots: 16,
                 vips: 16,
                 flows: self.flows,
+                paths: 16,
             },
             splice: None,
         };

@@ -18,5 +18,7 @@ mod foreign;
 mod host;
 #[path = "corners/refusals.rs"]
 mod refusals;
+#[path = "corners/routing.rs"]
+mod routing;
 #[path = "corners/spoof.rs"]
 mod spoof;

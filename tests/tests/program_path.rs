@@ -223,6 +223,16 @@ fn only_the_first_of_the_fragments_that_are_too_big_is_answered() {
                 .node
                 .from_pod(&Stage::endpoint(CLIENT), &framed(piece))
         };
+        if family == Family::V4 {
+            // They have no DF: the tunnel cuts them again.
+            assert!(
+                pieces
+                    .iter()
+                    .all(|piece| send(piece).bytes.len() == 14 + piece.len())
+            );
+            assert_eq!(stage.node.counts(), []);
+            continue;
+        }
         assert_eq!(size_told(&send(&pieces[0]), family), PATH_FLOOR);
         assert_eq!(send(&pieces[1]).action, DROPPED);
     }

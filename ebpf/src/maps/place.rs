@@ -205,7 +205,8 @@ impl Taken {
         // SAFETY: as in `connection`; nobody else writes it while it is taken.
         unsafe {
             let connection = self.place.0.as_ptr();
-            (&raw mut (*connection).key).write(*key);
+            // Said not to overlap, or it becomes a loop over octets.
+            (&raw mut (*connection).key).copy_from_nonoverlapping(key, 1);
             (&raw mut (*connection).reverse).write(*reverse);
             (&raw mut (*connection).forward).write(*reverse);
             (&raw mut (*connection).forward.addr).write(*addr);

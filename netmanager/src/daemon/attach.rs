@@ -1,6 +1,6 @@
 //! The CNI door's requests, decided.
 
-use std::{collections::BTreeSet, error::Error, fs, path::Path};
+use std::{error::Error, fs, path::Path};
 
 use netmanager_api::{
     cni::{AttachmentKey, Refused, Reply, Request, Reserve, Reserved},
@@ -257,14 +257,10 @@ impl Node {
 
     /// The links that are there, those for certain that somebody counts on.
     async fn links_there(&self) -> Result<Vec<Link>, Box<dyn Error + Send + Sync>> {
-        let mut links = self.parts.links.list().await?;
-        let listed: BTreeSet<u32> = links.iter().map(|link| link.ifindex).collect();
+        let links = self.parts.links.list().await?;
         let mut known = self.parts.datapath.links()?;
         known.extend(self.attachments.iter().filter_map(|it| it.host_ifindex));
-        for missing in known.difference(&listed) {
-            links.extend(self.parts.links.by_number(*missing).await?);
-        }
-        Ok(links)
+        Ok(self.parts.links.complete(links, &known).await?)
     }
 
     /// Releases what is gone without a word: links that vanished with their namespace, reservations that

@@ -263,13 +263,20 @@ impl Node {
         }
     }
 
-    /// Links or addresses changed: somebody may have gone, the node endpoint may have lost something, or the
+    /// Links, addresses, rules or routes changed: somebody may have gone, the node endpoint may have lost something, or the
     /// underlay may carry larger or smaller packets.
     pub(super) async fn links_changed(&mut self) {
         self.endpoint = None;
         self.follow_mtu().await;
         self.collect_garbage().await;
         self.reconcile().await;
+        // Without a table, or with one that fails, nothing has seen to the guards.
+        if self.endpoint.is_none()
+            && !self.guarded.is_empty()
+            && let Err(error) = self.parts.links.ensure_guards(&self.guarded).await
+        {
+            tracing::error!(error = chain(&error), "failed to put the guards back");
+        }
     }
 
     /// Takes the underlay's MTU as it is now; pods that are attached keep theirs, and are told of what is too big.
@@ -424,12 +431,12 @@ impl Node {
         };
         self.is_only6 = table.mesh.prefix4 != received.mesh.prefix4;
         self.table = Some(table);
-        let endpoint = self.parts.links.ensure_node(&wish).await?;
         let prefixes = wish.prefixes();
         if self.guarded != prefixes {
             guard::keep(&self.parts.store, &prefixes)?;
             self.guarded = prefixes;
         }
+        let endpoint = self.parts.links.ensure_node(&wish).await?;
         self.endpoint = Some(endpoint.clone());
         Ok(endpoint)
     }

@@ -24,6 +24,8 @@ pub(super) struct Paths {
     /// The peers whose path carries less than the tunnel device, by node number.
     narrow: watch::Sender<BTreeMap<u32, u32>>,
     map: Peers,
+    /// Entries for which the map has no room.
+    left_out: usize,
 }
 
 impl Paths {
@@ -35,6 +37,7 @@ impl Paths {
             probes: None,
             narrow: watch::Sender::new(known),
             map,
+            left_out: 0,
         })
     }
 }
@@ -60,7 +63,16 @@ impl Node {
             probes.set(nodes, tunnel.mtu);
         }
         let want = entries(mesh, table, &self.paths.narrow.borrow());
-        self.paths.map.write(&want)
+        let left_out = self.paths.map.write(&want)?;
+        if left_out > self.paths.left_out {
+            tracing::warn!(
+                left_out,
+                "large packets to some peers are lost, because their narrow paths find no room: start with --paths {} or more",
+                want.len()
+            );
+        }
+        self.paths.left_out = left_out;
+        Ok(())
     }
 
     /// For waiting until a path carries another size.

@@ -70,6 +70,8 @@ pub struct Sizes {
     pub vips: u32,
     /// Entries of `FLOWS`; `FLOWS_LRU` has half as many.
     pub flows: u32,
+    /// Entries of `PEERS`.
+    pub paths: u32,
 }
 
 /// Where and how.

@@ -180,7 +180,7 @@ pub(super) fn table(
         ("TARGETS", ..) => copy::<[u8; TARGET], 4, 4>(name, from, to, |_| true),
         ("SLOTS", ..) => copy::<u32, 4, 4>(name, from, to, is_inside),
         ("BACKENDS", ..) => copy::<u32, BACKEND, BACKEND>(name, from, to, is_inside),
-        // Counters begin anew, as after a reboot.
+        // Counters begin anew, as after a reboot, and paths are measured again.
         _ => Ok(()),
     }
 }

@@ -77,6 +77,7 @@ pub(super) fn entries(name: &str, sizes: &Sizes) -> Option<u32> {
         "LOCAL" => Some(sizes.endpoints * 2),
         "VIPS" => Some(sizes.vips),
         "CALLERS" => Some(callers(sizes.vips)),
+        "PEERS" => Some(sizes.paths),
         "SLOTS" => Some(sizes.slots),
         "BACKENDS" | "BACKEND_COUNTS" | "TARGETS" => Some(sizes.backends),
         // A VIP has two entries at least: itself and a port.

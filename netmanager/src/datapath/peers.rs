@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use aya::maps::{HashMap, MapData};
+use aya::maps::{HashMap, MapData, MapError};
 use ebpf_common::layout::{Addr, Peer};
 
 use super::{
@@ -33,24 +33,31 @@ impl Peers {
             .map_err(|source| map_error(PEERS, "be read", source))
     }
 
-    /// Makes the map hold exactly `want`.
+    /// Makes the map hold `want` and nothing else; returns how many entries found no room.
     ///
     /// # Errors
     /// When it cannot be read or written.
-    pub fn write(&mut self, want: &BTreeMap<Addr, Peer>) -> Result<(), DatapathError> {
+    pub fn write(&mut self, want: &BTreeMap<Addr, Peer>) -> Result<usize, DatapathError> {
         let have = self.read()?;
-        for (key, peer) in want {
-            if have.get(key) != Some(peer) {
-                self.0
-                    .insert(Raw(*key), Raw(*peer), 0)
-                    .map_err(|source| map_error(PEERS, "take an entry", source))?;
-            }
-        }
         for key in have.keys().filter(|key| !want.contains_key(key)) {
             self.0
                 .remove(&Raw(*key))
                 .map_err(|source| map_error(PEERS, "remove an entry", source))?;
         }
-        Ok(())
+        let mut left_out = 0;
+        for (key, peer) in want
+            .iter()
+            .filter(|(key, peer)| have.get(key) != Some(peer))
+        {
+            match self.0.insert(Raw(*key), Raw(*peer), 0) {
+                Err(MapError::SyscallError(error))
+                    if error.io_error.raw_os_error() == Some(libc::E2BIG) =>
+                {
+                    left_out += 1
+                }
+                result => result.map_err(|source| map_error(PEERS, "take an entry", source))?,
+            }
+        }
+        Ok(left_out)
     }
 }

@@ -119,6 +119,8 @@ impl Set {
             slots: size("SLOTS")?,
             vips: size("VIPS")?,
             flows: size("FLOWS")?,
+            // Layout 1 has none.
+            paths: self.info("PEERS")?.map_or(1, |info| info.max_entries()),
         })
     }
 

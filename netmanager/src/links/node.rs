@@ -6,7 +6,8 @@
 //!
 //!  rules: iif lo to MESH lookup TABLE    table TABLE: MESH via GATEWAY dev weft0 src OWN metric 10
 //!         from MESH to MESH blackhole                 unreachable MESH           metric 1000
-//!         to MESH lookup TABLE
+//!         to MESH lookup TABLE           table main:  unreachable MESH           metric 1000
+//!         to MESH unreachable
 //! ```
 //!
 //! Host processes, host-network pods and probes reach VIPs through it. The gateway is a permanent neighbour
@@ -23,11 +24,11 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netlink_packet_route::{
     address::{AddressAttribute, AddressHeaderFlags},
     link::{AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute},
-    route::{RouteMessage, RouteProtocol, RouteType},
+    route::{RouteHeader, RouteMessage, RouteProtocol, RouteType},
 };
 use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use super::{EEXIST, Link, Links, LinksError, errno, failed, table_of};
+use super::{EEXIST, Link, Links, LinksError, errno, failed, prefix_of, table_of};
 use crate::{plan::NodeEndpoint, sysctl};
 
 /// Our routing table and our routes' protocol number: "WF", and a number that nobody registered in
@@ -220,26 +221,41 @@ impl Links {
         Ok(())
     }
 
-    /// Makes the guards of these prefixes of the mesh, which need no device, then the rules that lead to them; rules
+    /// Makes the guards of these prefixes of the mesh, which need no device, then the rules that lead to them; rules and routes
     /// for other prefixes go.
     ///
     /// # Errors
     /// When the kernel refuses; what was made so far stays, and calling again goes on.
     pub async fn ensure_guards(&self, prefixes: &[IpNet]) -> Result<(), LinksError> {
-        for prefix in prefixes {
-            let (network, length) = (prefix.network(), prefix.prefix_len());
-            let route = match network {
-                IpAddr::V4(network) => guard(
-                    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(network, length),
-                ),
-                IpAddr::V6(network) => guard(
-                    RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(network, length),
-                ),
-            };
-            let result = self.handle.route().add(route).execute().await;
-            ignore_existing(result).map_err(|source| failed(format!("guard {prefix}"), source))?;
+        // wg-quick asks the main table before its own: the guard there holds until our rules are ahead of its again.
+        for table in [TABLE, RouteHeader::RT_TABLE_MAIN.into()] {
+            for prefix in prefixes {
+                let (network, length) = (prefix.network(), prefix.prefix_len());
+                let route = match network {
+                    IpAddr::V4(network) => guard(
+                        RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(network, length),
+                        table,
+                    ),
+                    IpAddr::V6(network) => guard(
+                        RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(network, length),
+                        table,
+                    ),
+                };
+                let result = self.handle.route().add(route).execute().await;
+                ignore_existing(result)
+                    .map_err(|source| failed(format!("guard {prefix}"), source))?;
+            }
         }
-        self.ensure_rules(prefixes).await
+        let mut first = self.ensure_rules(prefixes).await;
+        for route in self.routes().await? {
+            let is_ours = route.header.protocol == PROTOCOL
+                && (table_of(&route) == TABLE || route.header.kind == RouteType::Unreachable);
+            if is_ours && prefix_of(&route).is_some_and(|prefix| !prefixes.contains(&prefix)) {
+                let result = self.handle.route().del(route).execute().await;
+                first = first.and(result.map_err(|source| failed("remove a route", source)));
+            }
+        }
+        first
     }
 
     /// Removes links by their names. Goes on after an error and gives the first.
@@ -263,13 +279,7 @@ impl Links {
     /// # Errors
     /// When the kernel refuses for another reason than that there is nothing.
     pub async fn remove_node(&self, name: &str) -> Result<(), LinksError> {
-        let mut first = self.remove_rules().await;
-        for route in self.routes().await? {
-            if route.header.protocol == PROTOCOL && table_of(&route) == TABLE {
-                let result = self.handle.route().del(route).execute().await;
-                first = first.and(result.map_err(|source| failed("remove a route", source)));
-            }
-        }
+        let mut first = self.ensure_guards(&[]).await;
         if let Some(link) = self.by_name(name).await? {
             let result = self.handle.link().del(link.ifindex).execute().await;
             first = first.and(result.map_err(|source| failed(format!("remove {name}"), source)));
@@ -310,9 +320,9 @@ fn ours<T>(route: RouteMessageBuilder<T>, ifindex: u32) -> RouteMessage {
         .build()
 }
 
-fn guard<T>(route: RouteMessageBuilder<T>) -> RouteMessage {
+fn guard<T>(route: RouteMessageBuilder<T>, table: u32) -> RouteMessage {
     route
-        .table_id(TABLE)
+        .table_id(table)
         .protocol(PROTOCOL)
         .priority(GUARD_METRIC)
         .kind(RouteType::Unreachable)

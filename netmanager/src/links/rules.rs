@@ -4,18 +4,23 @@
 //!  5746: iif lo to MESH lookup TABLE       the host's own packets
 //!  5747: from MESH to MESH blackhole       forwarded, and says to come from the mesh: forged
 //!  5748: to MESH lookup TABLE              forwarded for an unattached pod
+//!  5749: to MESH unreachable               somebody has emptied TABLE
 //! ```
 //!
-//! What comes out of the node endpoint is believed to be the node's, so only the host's own processes may say
-//! so; a forger is not answered, because the answer would go to whom he says he is. (IPv4 drops such a source as a martian by itself, IPv6 does not.)
+//! A packet out of the node endpoint is believed to be the node's, so only the host's own processes may say so; a forger is not
+//! answered, because the answer would go to the forged address. (IPv4 drops such a source as a martian by itself, IPv6 does not.)
+//!
+//! The rules carry protocol `kernel`, the only one that systemd-networkd leaves alone. No fixed priority is ahead of a VPN's: a
+//! rule without one, as wg-quick adds them, goes before all others. So ours move ahead of any rule that would route their packets.
 
-use std::{fmt, net::IpAddr};
+use std::net::IpAddr;
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::{
     AddressFamily,
-    rule::{RuleAction, RuleAttribute, RuleMessage},
+    route::RouteProtocol,
+    rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage},
 };
 use rtnetlink::IpVersion;
 
@@ -24,18 +29,24 @@ use super::{
     node::{TABLE, ignore_existing},
 };
 
-/// The first of our rules' priorities.
-const RULE_PRIORITY: u32 = 5_746;
+/// The first of our priorities where nothing is in the way.
+const PRIORITY: u32 = 5_746;
+const RULES: u32 = RuleKind::ALL.len() as u32;
+/// `RT_TABLE_LOCAL`: it delivers to the node endpoint's addresses, and stays ahead of ours.
+const LOCAL: u8 = 255;
+const PROTOCOL: RuleAttribute = RuleAttribute::Protocol(RouteProtocol::Kernel);
 
-/// What one of our rules is for.
+/// The rules of the module's text, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RuleKind {
-    /// The host's own packets find the mesh.
     Own,
-    /// A packet that is forwarded with a source in the mesh goes nowhere: that source is forged.
     Forged,
-    /// Other packets that are forwarded find the mesh.
     Foreign,
+    Guard,
+}
+
+impl RuleKind {
+    const ALL: [Self; 4] = [Self::Own, Self::Forged, Self::Foreign, Self::Guard];
 }
 
 /// One of our rules, for one prefix of the mesh.
@@ -43,146 +54,187 @@ enum RuleKind {
 struct Rule {
     mesh: IpNet,
     kind: RuleKind,
-}
-
-impl fmt::Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the rule {} for {}", self.kind.priority(), self.mesh)
-    }
-}
-
-impl RuleKind {
-    /// In the order in which the kernel asks them.
-    const ALL: [Self; 3] = [Self::Own, Self::Forged, Self::Foreign];
-
-    const fn priority(self) -> u32 {
-        RULE_PRIORITY
-            + match self {
-                Self::Own => 0,
-                Self::Forged => 1,
-                Self::Foreign => 2,
-            }
-    }
+    priority: u32,
 }
 
 impl Rule {
-    /// Says it to the kernel.
-    fn write(&self, message: &mut RuleMessage) {
+    fn message(&self) -> RuleMessage {
+        let mut message = RuleMessage::default();
         let (network, length) = (self.mesh.network(), self.mesh.prefix_len());
-        message.header.family = match self.mesh {
-            IpNet::V4(_) => AddressFamily::Inet,
-            IpNet::V6(_) => AddressFamily::Inet6,
-        };
+        message.header.family = family_of(self.mesh);
         message.header.dst_len = length;
-        message.attributes.extend([
-            RuleAttribute::Priority(self.kind.priority()),
+        let attributes = &mut message.attributes;
+        attributes.extend([
+            RuleAttribute::Priority(self.priority),
             RuleAttribute::Destination(network),
+            PROTOCOL,
         ]);
-        match self.kind {
-            RuleKind::Own => message
-                .attributes
-                .push(RuleAttribute::Iifname("lo".to_owned())),
+        message.header.action = match self.kind {
+            RuleKind::Own => {
+                attributes.extend([
+                    RuleAttribute::Iifname("lo".to_owned()),
+                    RuleAttribute::Table(TABLE),
+                ]);
+                RuleAction::ToTable
+            }
             RuleKind::Forged => {
                 message.header.src_len = length;
-                message.attributes.push(RuleAttribute::Source(network));
+                attributes.push(RuleAttribute::Source(network));
+                RuleAction::Blackhole
             }
-            RuleKind::Foreign => {}
-        }
-        match self.kind {
-            RuleKind::Own | RuleKind::Foreign => {
-                message.header.action = RuleAction::ToTable;
-                message.attributes.push(RuleAttribute::Table(TABLE));
+            RuleKind::Foreign => {
+                attributes.push(RuleAttribute::Table(TABLE));
+                RuleAction::ToTable
             }
-            RuleKind::Forged => message.header.action = RuleAction::Blackhole,
-        }
+            RuleKind::Guard => RuleAction::Unreachable,
+        };
+        message
     }
 
-    /// One of our rules, as the kernel tells it; an error where it is ours by its place but like none that this
-    /// version makes; `None` where it is somebody else's.
-    fn read(message: &RuleMessage) -> Option<Result<Self, ()>> {
+    /// `None` where a rule is somebody else's. Those of the first release have no protocol.
+    fn read(message: &RuleMessage) -> Option<Self> {
         let has = |attribute| message.attributes.contains(&attribute);
-        let kind = RuleKind::ALL
-            .into_iter()
-            .find(|kind| has(RuleAttribute::Priority(kind.priority())))?;
-        let is_table = has(RuleAttribute::Table(TABLE));
-        let is_guard = message.header.action == RuleAction::Blackhole;
-        if !is_table && !is_guard {
-            return None;
-        }
-        let net = |address: &IpAddr, length| IpNet::new(*address, length).ok();
-        let mut to = None;
-        let mut from = None;
-        for attribute in &message.attributes {
-            match attribute {
-                RuleAttribute::Destination(address) => to = net(address, message.header.dst_len),
-                RuleAttribute::Source(address) => from = net(address, message.header.src_len),
-                _ => {}
+        let (mesh, priority) = (destination(message)?, priority(message));
+        let is_forged = has(RuleAttribute::Source(mesh.network()));
+        let kind = match message.header.action {
+            RuleAction::ToTable if !has(RuleAttribute::Table(TABLE)) => return None,
+            RuleAction::ToTable if has(RuleAttribute::Iifname("lo".to_owned())) => RuleKind::Own,
+            RuleAction::ToTable => RuleKind::Foreign,
+            RuleAction::Blackhole if is_forged && (has(PROTOCOL) || priority == PRIORITY + 1) => {
+                RuleKind::Forged
             }
-        }
-        let is_own = has(RuleAttribute::Iifname("lo".to_owned()));
-        let is_whole = match kind {
-            RuleKind::Own => is_table && is_own && from.is_none(),
-            RuleKind::Forged => is_guard && from == to,
-            RuleKind::Foreign => is_table && !is_own && from.is_none(),
+            RuleAction::Unreachable if has(PROTOCOL) && takes(message, mesh) => RuleKind::Guard,
+            _ => return None,
         };
-        Some(
-            to.filter(|_| is_whole)
-                .map(|mesh| Self { mesh, kind })
-                .ok_or(()),
-        )
+        Some(Self {
+            mesh,
+            kind,
+            priority,
+        })
+    }
+}
+
+fn family_of(prefix: IpNet) -> AddressFamily {
+    match prefix.addr() {
+        IpAddr::V4(_) => AddressFamily::Inet,
+        IpAddr::V6(_) => AddressFamily::Inet6,
+    }
+}
+
+fn priority(message: &RuleMessage) -> u32 {
+    let found = message.attributes.iter().find_map(|it| match it {
+        RuleAttribute::Priority(priority) => Some(*priority),
+        _ => None,
+    });
+    found.unwrap_or(0)
+}
+
+fn destination(message: &RuleMessage) -> Option<IpNet> {
+    message.attributes.iter().find_map(|it| match it {
+        RuleAttribute::Destination(address) => IpNet::new(*address, message.header.dst_len).ok(),
+        _ => None,
+    })
+}
+
+/// Whether a rule may match an unmarked packet of the host to the mesh.
+fn takes(message: &RuleMessage, mesh: IpNet) -> bool {
+    let is_for_others = message.attributes.iter().any(|it| match it {
+        RuleAttribute::FwMark(mark) => *mark != 0,
+        RuleAttribute::Iifname(name) => name != "lo",
+        RuleAttribute::L3MDev(is_vrf) => *is_vrf,
+        RuleAttribute::Source(_) | RuleAttribute::Oifname(_) => true,
+        _ => false,
+    });
+    let overlaps = destination(message).is_none_or(|to| to.contains(&mesh) || mesh.contains(&to));
+    (overlaps && !is_for_others) != message.header.flags.contains(RuleFlags::Invert)
+}
+
+/// The first of our priorities among the host's rules; the error is the priority of a rule that leaves no room before it.
+fn first_priority(present: &[RuleMessage], mesh: IpNet) -> Result<u32, u32> {
+    let (local, others): (Vec<_>, Vec<_>) = present
+        .iter()
+        .filter(|it| {
+            it.header.family == family_of(mesh) && Rule::read(it).is_none() && takes(it, mesh)
+        })
+        // A rule that refuses is an operator's decision, and lets nothing out.
+        .filter(|it| matches!(it.header.action, RuleAction::ToTable | RuleAction::Goto))
+        .partition(|it| it.header.table == LOCAL);
+    let floor = local.into_iter().map(priority).min().unwrap_or(0);
+    match others.into_iter().map(priority).min() {
+        Some(other) if other < PRIORITY + RULES => other
+            .checked_sub(RULES)
+            .filter(|first| *first > floor)
+            .ok_or(other),
+        _ => Ok(PRIORITY),
     }
 }
 
 impl Links {
-    /// Makes the rules for these prefixes of the mesh, then removes those for others: there is no moment without.
+    /// Makes the rules for these prefixes of the mesh, then removes our others: there is no moment without.
     pub(super) async fn ensure_rules(&self, prefixes: &[IpNet]) -> Result<(), LinksError> {
-        let wanted: Vec<Rule> = prefixes
-            .iter()
-            .flat_map(|&mesh| RuleKind::ALL.map(|kind| Rule { mesh, kind }))
-            .collect();
+        let present = self.rules().await?;
+        let mut wanted = Vec::new();
+        for &mesh in prefixes {
+            let first = first_priority(&present, mesh).unwrap_or_else(|priority| {
+                tracing::warn!(%mesh, priority, "a routing rule may take the host's packets to the mesh, and ours find no room before it: give it a priority above 5749");
+                PRIORITY
+            });
+            let rules = RuleKind::ALL.into_iter().zip(first..);
+            wanted.extend(rules.map(|(kind, priority)| Rule {
+                mesh,
+                kind,
+                priority,
+            }));
+        }
         for rule in &wanted {
             let mut request = self.handle.rule().add();
-            rule.write(request.message_mut());
-            ignore_existing(request.execute().await)
-                .map_err(|source| failed(format!("make {rule}"), source))?;
+            *request.message_mut() = rule.message();
+            ignore_existing(request.execute().await).map_err(|source| {
+                failed(
+                    format!("make the rule {} for {}", rule.priority, rule.mesh),
+                    source,
+                )
+            })?;
         }
-        for version in [IpVersion::V4, IpVersion::V6] {
-            self.remove_stale_rules(version, &wanted).await?;
-        }
-        Ok(())
-    }
-
-    /// Removes all our rules. Goes on after an error and gives the first.
-    pub(super) async fn remove_rules(&self) -> Result<(), LinksError> {
-        let four = self.remove_stale_rules(IpVersion::V4, &[]).await;
-        four.and(self.remove_stale_rules(IpVersion::V6, &[]).await)
-    }
-
-    async fn remove_stale_rules(
-        &self,
-        version: IpVersion,
-        wanted: &[Rule],
-    ) -> Result<(), LinksError> {
-        let rules: Vec<RuleMessage> = self
-            .handle
-            .rule()
-            .get(version)
-            .execute()
-            .try_collect()
-            .await
-            .map_err(|source| failed("list rules", source))?;
-        for message in rules {
-            let is_stale = match Rule::read(&message) {
-                Some(Ok(rule)) => !wanted.contains(&rule),
-                Some(Err(())) => true,
-                None => false,
-            };
-            if is_stale {
+        // A guard is ours only for a prefix that leads, or is to lead, to our table.
+        let leading = present
+            .iter()
+            .filter(|it| it.attributes.contains(&RuleAttribute::Table(TABLE)));
+        let ours: Vec<_> = leading
+            .filter_map(destination)
+            .chain(prefixes.iter().copied())
+            .collect();
+        // The last first: a guard must not be left ahead of the look-ups.
+        for message in present.into_iter().rev() {
+            let is_stale =
+                |rule| !wanted.contains(&rule) || !message.attributes.contains(&PROTOCOL);
+            if Rule::read(&message)
+                .filter(|rule| ours.contains(&rule.mesh))
+                .is_some_and(is_stale)
+            {
                 let result = self.handle.rule().del(message).execute().await;
                 result.map_err(|source| failed("remove an old rule", source))?;
             }
         }
         Ok(())
+    }
+
+    async fn rules(&self) -> Result<Vec<RuleMessage>, LinksError> {
+        let mut all = Vec::new();
+        for version in [IpVersion::V4, IpVersion::V6] {
+            let listed = self
+                .handle
+                .rule()
+                .get(version)
+                .execute()
+                .try_collect::<Vec<_>>();
+            all.extend(
+                listed
+                    .await
+                    .map_err(|source| failed("list rules", source))?,
+            );
+        }
+        Ok(all)
     }
 }
 
@@ -194,22 +246,52 @@ mod tests {
     fn a_rule_reads_back_and_only_ours_are_ours() {
         for mesh in ["10.16.0.0/12", "fd12:3456:789a::/48"] {
             let mesh = mesh.parse().unwrap();
-            for kind in RuleKind::ALL {
-                let rule = Rule { mesh, kind };
-                let mut message = RuleMessage::default();
-                rule.write(&mut message);
-                assert_eq!(Rule::read(&message), Some(Ok(rule)));
-                // What an older version had at that place goes.
+            for (kind, priority) in RuleKind::ALL.into_iter().zip(100..) {
+                let rule = Rule {
+                    mesh,
+                    kind,
+                    priority,
+                };
+                let mut message = rule.message();
+                assert_eq!(Rule::read(&message), Some(rule));
                 message
                     .attributes
-                    .retain(|attribute| !matches!(attribute, RuleAttribute::Destination(_)));
-                assert_eq!(Rule::read(&message), Some(Err(())));
-                message.header.action = RuleAction::Prohibit;
-                message
-                    .attributes
-                    .retain(|attribute| !matches!(attribute, RuleAttribute::Table(_)));
+                    .retain(|it| *it != PROTOCOL && *it != RuleAttribute::Table(TABLE));
                 assert_eq!(Rule::read(&message), None);
             }
+        }
+    }
+
+    #[test]
+    fn ours_stand_behind_the_local_table_and_ahead_of_rules_that_take_their_packets() {
+        let rule = |priority, table, mark, flags| {
+            let mut message = RuleMessage::default();
+            (message.header.family, message.header.table) = (AddressFamily::Inet, table);
+            message.header.flags = flags;
+            message.header.action = match table {
+                0 => RuleAction::Prohibit,
+                _ => RuleAction::ToTable,
+            };
+            message.attributes = vec![
+                RuleAttribute::Priority(priority),
+                RuleAttribute::FwMark(mark),
+            ];
+            message
+        };
+        let plain = RuleFlags::empty();
+        for (other, want) in [
+            (rule(32_766, 254, 0, plain), Ok(PRIORITY)),
+            (rule(9, 7, 0x200, plain), Ok(PRIORITY)),
+            (rule(200, 0, 0, plain), Ok(PRIORITY)),
+            (rule(5_270, 52, 0, plain), Ok(5_266)),
+            (rule(5_745, 7, 51_820, RuleFlags::Invert), Ok(5_741)),
+            (rule(104, 7, 0, plain), Err(104)),
+        ] {
+            let present = [rule(100, LOCAL, 0, plain), other];
+            assert_eq!(
+                first_priority(&present, "10.16.0.0/12".parse().unwrap()),
+                want
+            );
         }
     }
 }

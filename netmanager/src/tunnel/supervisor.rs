@@ -32,8 +32,8 @@ const MAX_LOG: u64 = 1 << 20;
 /// How long a tunnel may take to end after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// The version whose process a start makes.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The version whose process a start makes. The suffix counts what the programs rely on it for: 1 is fragmenting IPv4.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
 
 /// How to start a tunnel.
 #[derive(Clone, Debug)]

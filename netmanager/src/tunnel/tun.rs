@@ -138,10 +138,20 @@ impl TunReader {
         for (slot_, size) in self.slots.iter_mut().zip(&self.sizes).take(count) {
             let Slot(mut packet) = std::mem::replace(slot_, slot(&self.pool, self.room));
             packet.truncate(*size);
-            match packet.try_into_ip() {
+            let mut hand_on = |packet: Packet| match packet.try_into_ip() {
                 Ok(packet) => self.ready.push(packet),
                 Err(_) => self.dropped += 1,
+            };
+            if let Some(fragments) = super::fragment::split(&packet) {
+                for (header, payload) in fragments {
+                    let Slot(mut fragment) = slot(&self.pool, 0);
+                    fragment.buf_mut().extend_from_slice(&header);
+                    fragment.buf_mut().extend_from_slice(payload);
+                    hand_on(fragment);
+                }
+                continue;
             }
+            hand_on(packet);
         }
     }
 }

@@ -166,7 +166,7 @@ impl Node {
         umount2(&self.path("bpf"), MntFlags::MNT_DETACH).unwrap();
         self.netns.ip("link delete weft-node").unwrap();
         for family in ["-4", "-6"] {
-            for priority in 5_746..5_749 {
+            for priority in 5_746..=5_749 {
                 self.netns
                     .ip(&format!("{family} rule delete priority {priority}"))
                     .unwrap();

@@ -218,10 +218,12 @@ fn the_watch_sees_a_packet_in_clear() {
         netns.succeed(program, &words).unwrap();
     }
     for family in ["-4", "-6"] {
+        let default = netns.ip(&format!("{family} route show default")).unwrap();
         netns
-            .ip(&format!(
-                "{family} rule add fwmark 7 lookup main priority 10"
-            ))
+            .ip(&format!("{family} route add table 7 {default}"))
+            .unwrap();
+        netns
+            .ip(&format!("{family} rule add fwmark 7 lookup 7 priority 10"))
             .unwrap();
     }
     press(netns, &balanced(5));

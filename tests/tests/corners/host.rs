@@ -11,15 +11,15 @@ use weft_tests::{
 };
 
 /// Two nodes, a client on the first and a server on each.
-struct Two {
-    mesh: Mesh,
+pub(super) struct Two {
+    pub(super) mesh: Mesh,
     client: Pod,
     _servers: [Pod; 2],
 }
 
 impl Two {
     /// `prepare` changes each node's namespace before its daemon starts.
-    fn start(label: &str, prepare: impl Fn(&Netns)) -> Self {
+    pub(super) fn start(label: &str, prepare: impl Fn(&Netns)) -> Self {
         let mut mesh = Mesh::prepare(label, Options::default());
         for node in &mut mesh.nodes {
             prepare(&node.netns);
@@ -45,7 +45,7 @@ impl Two {
     }
 
     /// Every protocol to both servers, from the pod and from the host.
-    fn exchange(&self) {
+    pub(super) fn exchange(&self) {
         for from in [&self.client.netns, &self.mesh.node(1).netns] {
             for (number, name) in [(5, "near"), (6, "far")] {
                 for to in balanced(number) {

@@ -290,6 +290,20 @@ impl Node {
         self.daemon = None;
     }
 
+    /// Its only tunnel device, the kernel's or the userspace one.
+    pub(crate) fn tunnel(&self) -> Option<wireguard_control::Device> {
+        let links = self.netns.ip("-brief link").unwrap();
+        let line = links.lines().find(|line| line.contains("POINTOPOINT"))?;
+        let name = line.split_whitespace().next()?.parse().unwrap();
+        let get = |backend| {
+            self.netns
+                .run(|| wireguard_control::Device::get(&name, backend))
+                .ok()
+        };
+        get(wireguard_control::Backend::Userspace)
+            .or_else(|| get(wireguard_control::Backend::Kernel))
+    }
+
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }

@@ -370,5 +370,11 @@ fn a_tunnel_moves_to_a_next_generation_and_not_one_datagram_is_lost() {
     assert_eq!(lost, [0; 0], "{} of {sent}\n{logs}", lost.len());
     assert!(sent >= datagrams(), "{sent}");
     eprintln!("{sent} datagrams, none lost");
+    // A device that goes on with keepalives is never quiet, and the next renewal would wait for that.
+    wait_for("no keepalive is left", SOON, || {
+        let peers = mesh.b.tunnel()?.peers;
+        let interval = peers.first()?.config.persistent_keepalive_interval;
+        (interval.unwrap_or(0) == 0).then_some(())
+    });
     assert_eq!(mesh.answers(Policy::Instance, Some(1), 3), ["there"]);
 }

@@ -142,10 +142,17 @@ impl Judge {
         let Moved {
             from, was, is, to, ..
         } = *moved;
+        // IPv4 without DF leaves in fragments.
+        let may_fragment = moved.seen[0] == 0x45 && moved.seen[6] & 0x40 == 0 && is.proto != TCP;
+        let largest = if may_fragment {
+            1_500
+        } else {
+            TUNNEL_MTU as usize
+        };
         match to {
             Place::Tunnel if from == Place::Tunnel => return Err("out of a tunnel into a tunnel"),
             Place::Tunnel if !is_remote(is.dst) => return Err("to nobody behind the tunnel"),
-            Place::Tunnel if is.l4.end > TUNNEL_MTU as usize => {
+            Place::Tunnel if is.l4.end > largest => {
                 return Err("too big for the tunnel");
             }
             Place::Pod(number) if is.dst != local(is, number) => {

@@ -40,6 +40,7 @@ use crate::{
 const SERVICES: u32 = 10_000;
 const BACKENDS: u32 = 100_000;
 const SIZES: Sizes = Sizes {
+    paths: 16_384,
     endpoints: 1_024,
     backends: 131_072,
     slots: 524_288,
