@@ -87,10 +87,17 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,
         _ => host::Needs::NETFILTER,
     })?;
-    let binaries = build::release()?;
-    let bench = build::executables(&["weft-tests"])?
-        .remove("weft-bench")
+    let built = match args.name {
+        // Without `weft`, which is half of the build.
+        Bench::Vip | Bench::Datapath | Bench::Tunnel | Bench::Table => {
+            build::executables(&["weft-netmanager", "weft-cni", "weft-tests"])?
+        }
+        _ => build::release().and_then(|_| build::executables(&["weft-tests"]))?,
+    };
+    let bench = built
+        .get("weft-bench")
         .context("cargo built no weft-bench")?;
+    let binaries = bench.with_file_name("");
     let own = match args.name {
         Bench::Control => control(args, &binaries)?,
         Bench::Agents => on_disk(

@@ -85,6 +85,18 @@ impl Metric {
         }
     }
 
+    /// The turns into which a round's time is cut. A shared machine's speed drifts by several percent within a second, more than
+    /// the cases differ. Streams take one turn: they have queues to fill.
+    pub(crate) const fn turns(self) -> u32 {
+        match self {
+            Self::Throughput | Self::Datagrams | Self::Latency => 1,
+            Self::RequestResponse
+            | Self::Connections
+            | Self::RequestResponseOneCpu
+            | Self::ConnectionsOneCpu => 50,
+        }
+    }
+
     /// The CPUs of the client and of the server.
     const fn cpus(self) -> [usize; 2] {
         match self {

@@ -52,11 +52,12 @@ impl Rounds {
         let mut repeats = self.repeats(metrics);
         self.each(|round| {
             for (metric, family) in pairs(metrics) {
+                let (turns, time) = (metric.turns() as usize, self.time / metric.turns());
                 let values = repeats.undisturbed(|| {
-                    let turn = |turn| &cases[(round + turn) % cases.len()];
-                    (0..cases.len())
-                        .map(turn)
-                        .map(|case| Ok((case.name, case.measure(metric, family, self.time)?)))
+                    (round * turns..(round + 1) * turns)
+                        .flat_map(|turn| order(turn, cases.len()))
+                        .map(|index| &cases[index])
+                        .map(|case| Ok((case.name, case.measure(metric, family, time)?)))
                         .collect::<Result<Vec<_>>>()
                 })?;
                 for (case, value) in values {
@@ -111,6 +112,17 @@ impl Rounds {
     }
 }
 
+/// The order of the cases in a round. Each follows each other equally often (a Williams design), because the kernel frees a
+/// load's sockets during the next one.
+fn order(round: usize, cases: usize) -> impl Iterator<Item = usize> {
+    let is_mirrored = (round / cases) % 2 == 1;
+    (0..cases).map(move |turn| {
+        let turn = if is_mirrored { cases - 1 - turn } else { turn };
+        let step = turn.div_ceil(2);
+        (round + if turn % 2 == 1 { step } else { cases - step }) % cases
+    })
+}
+
 fn pairs(metrics: &[Metric]) -> impl Iterator<Item = (Metric, Family)> {
     metrics
         .iter()
@@ -152,6 +164,23 @@ impl Repeats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_case_follows_each_other_equally_often() {
+        for cases in 2..7 {
+            let mut follows = std::collections::BTreeMap::new();
+            for round in 0..2 * cases {
+                let mut order: Vec<_> = order(round, cases).collect();
+                for pair in order.windows(2) {
+                    *follows.entry((pair[0], pair[1])).or_insert(0) += 1;
+                }
+                order.sort_unstable();
+                assert!(order.into_iter().eq(0..cases));
+            }
+            assert_eq!(follows.len(), cases * (cases - 1));
+            assert!(follows.values().all(|times| *times == 2));
+        }
+    }
 
     #[test]
     fn without_repeats_left_what_was_measured_counts() {

@@ -17,6 +17,8 @@ use super::{Metric, PATIENCE, Path, pin};
 
 /// How much is written or read at once, bytes.
 const CHUNK: usize = 256 * 1024;
+/// The beginning of a load, which is not counted.
+const WARM_UP: Duration = Duration::from_millis(3);
 /// How long a server waits for its client.
 const PATIENCE_OF_SERVER: TimeVal = TimeVal::new(10, 0);
 
@@ -115,13 +117,21 @@ fn drain(listener: &TcpListener) -> Result<Served> {
 
 fn ask(target: SocketAddr, time: Duration) -> Result<f64> {
     let mut stream = open(target)?;
-    let mut count = 0_u32;
-    let start = Instant::now();
-    while start.elapsed() < time {
-        ping(&mut stream)?;
-        count += 1;
-    }
-    Ok(f64::from(count) / start.elapsed().as_secs_f64())
+    rate(time, || ping(&mut stream))
+}
+
+/// Steps per second, once threads and caches are warm.
+fn rate(time: Duration, mut step: impl FnMut() -> Result<()>) -> Result<f64> {
+    let mut run = |time| {
+        let (start, mut count) = (Instant::now(), 0_u32);
+        while count == 0 || start.elapsed() < time {
+            step()?;
+            count += 1;
+        }
+        Ok(f64::from(count) / start.elapsed().as_secs_f64())
+    };
+    run(WARM_UP)?;
+    run(time)
 }
 
 /// The median time of one ping-pong, microseconds.
@@ -162,15 +172,9 @@ fn answer(listener: &TcpListener) -> Result<Served> {
 const LAST: u8 = 0xff;
 
 fn connect(target: SocketAddr, time: Duration) -> Result<f64> {
-    let mut count = 0_u32;
-    let start = Instant::now();
-    while start.elapsed() < time {
-        hand_over(target, 0)?;
-        count += 1;
-    }
-    let lasted = start.elapsed();
+    let rate = rate(time, || hand_over(target, 0))?;
     hand_over(target, LAST)?;
-    Ok(f64::from(count) / lasted.as_secs_f64())
+    Ok(rate)
 }
 
 /// One connection: a byte there, and the server's end of it. Without waiting for that the client would measure how
