@@ -18,7 +18,7 @@ use control_api::stream::{Assignments, Welcome};
 use control_core::{
     assignment::Want,
     goal::Requests,
-    report::{EndpointFact, InstanceId, Report},
+    report::{EndpointFact, InstanceId, Phase, Report},
 };
 use netmanager_api::{
     conditions::{BackendLoad, Concern, Conditions, NodePlace, STALE},
@@ -27,6 +27,7 @@ use netmanager_api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    admission::Admissions,
     driver::{Attached, Capacity, Driver, NodePods, State, Statuses},
     lease::Lease,
     load::{Loads, Used},
@@ -91,6 +92,7 @@ pub struct Cluster {
     /// What each node's table names.
     concerns: BTreeMap<String, Concern>,
     loads: Loads,
+    admissions: Admissions,
     /// What a lead said of the whole mesh, and when.
     heard: Option<(Conditions, Instant)>,
     ledger: Ledger,
@@ -128,6 +130,7 @@ impl Cluster {
             renewed: orders.iter().flat_map(Orders::keys).cloned().collect(),
             concerns,
             loads: Loads::default(),
+            admissions: Admissions::default(),
             heard: None,
             nodes,
             policy: Policy::default(),
@@ -428,7 +431,33 @@ impl Cluster {
             }
             // Every action shows in the statuses or the ledger; when none did, the next change wakes the engine.
             if !verdict && *receiver.borrow() == statuses {
-                return report(&self.view(&statuses, now));
+                let mut report = report(&self.view(&statuses, now));
+                self.await_links(&mut report, now);
+                return report;
+            }
+        }
+    }
+
+    /// Reports new instances as starting while their nodes would refuse their calls.
+    fn await_links(&mut self, report: &mut Report, now: Instant) {
+        for instance in report
+            .instances
+            .iter_mut()
+            .filter(|it| it.phase == Phase::Ready)
+        {
+            let order = self
+                .orders
+                .as_ref()
+                .and_then(|orders| orders.get(&instance.id));
+            if let Some(Want::Run(run)) = order.map(|order| &order.want)
+                && let Some(table) = self.tables.get(&instance.node)
+                && let Some(node) = self.nodes.get(&instance.node)
+                && self
+                    .admissions
+                    .holds(&instance.id, &run.hosts, (table, node.known.applied), now)
+            {
+                instance.phase = Phase::Starting;
+                instance.reason = "its node does not have its links yet".to_owned();
             }
         }
     }
@@ -460,6 +489,7 @@ impl Cluster {
         let orders = self.orders.as_ref();
         let wanted = |id: &InstanceId| orders.is_some_and(|orders| orders.contains_key(id));
         self.seen.retain(|id, _| statuses.contains_key(id));
+        self.admissions.retain(wanted);
         self.ledger
             .booked
             .retain(|id, _| statuses.contains_key(id) || wanted(id));
@@ -505,6 +535,7 @@ impl Cluster {
                 };
                 tracing::info!(instance = %show(id), node, "running an instance");
                 driver.run(id, node, run);
+                self.admissions.started(id);
                 self.ledger.booked.insert(id.clone(), run.requests);
             }
         }

@@ -62,6 +62,7 @@ pub use crate::{
 #[cfg(feature = "kubernetes")]
 use crate::{config::DriverConfig, driver::kubernetes::ClusterShelf, enrol::Enrolment};
 
+mod admission;
 pub mod calls;
 pub mod cluster;
 mod command;

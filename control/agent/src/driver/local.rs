@@ -38,6 +38,7 @@ mod private;
 mod probe;
 mod process;
 mod secrets;
+mod signals;
 mod surroundings;
 
 use std::{
@@ -189,6 +190,9 @@ impl LocalDriver {
         })?;
         let (data, data_lock) = data_dir(config, own.state)?;
         check_plugin(&config.cni_plugin)?;
+        if let Err(error) = signals::catch_ignored() {
+            tracing::warn!(%error, "instances inherit the signals that this agent ignores");
+        }
         sweep(&pods, &data).map_err(run_dir)?;
         let cgroups = Cgroups::find(Path::new("/sys/fs/cgroup"), &config.run_dir);
         let cgroups = Arc::new(cgroups);

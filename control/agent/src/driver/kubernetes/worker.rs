@@ -55,7 +55,7 @@ pub(super) fn changes(
     ])
 }
 
-/// What the cluster is known to have.
+/// The cluster's objects, as far as they are known.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     namespaces: Mirror<NamespaceFacts>,
