@@ -11,7 +11,7 @@ use control_api::http::{
     Status, Token,
 };
 use control_core::goal::Bytes;
-use control_core::placement::{Decision, Lost, Parts, Verdict};
+use control_core::placement::{Decision, Footprint, Lost, Parts, Verdict};
 
 /// A kind of thing that can be listed.
 pub(crate) trait Rows {
@@ -393,13 +393,17 @@ pub(crate) fn applied(answer: &ApplyResponse) -> String {
                 (None, _) => ("-".to_owned(), pending(&slot.pending)),
             };
             let cluster = slot.cluster.clone().unwrap_or_else(|| "pending".to_owned());
-            vec![slot.slot.clone(), cluster, parts, why]
+            let [money, carbon, rtt] = footprint(slot.footprint.as_ref());
+            vec![slot.slot.clone(), cluster, money, carbon, rtt, parts, why]
         });
         text += &table(
             &[
                 "SLOT",
                 "CLUSTER",
-                "EUR/h: ENERGY COST LATENCY PERFORMANCE",
+                "EUR/h",
+                "gCO2e/h",
+                "RTT",
+                "SCORE: ENERGY COST LATENCY PERFORMANCE",
                 "OTHERS",
             ],
             rows,
@@ -414,16 +418,27 @@ fn eur(micro: u64) -> String {
     format!("{}.{:06}", micro / 1_000_000, micro % 1_000_000)
 }
 
+/// EUR per hour, grams per hour and milliseconds.
+fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
+    let grams = |mg: u64| format!("{}.{:03}", mg / 1_000, mg % 1_000);
+    [
+        footprint.map(|it| eur(it.cost_ueur_h)),
+        footprint.map(|it| grams(it.carbon_mg_h)),
+        footprint.and_then(|it| it.rtt_us).map(rtt),
+    ]
+    .map(or_dash)
+}
+
 fn parts(parts: &Parts) -> String {
     let terms = [parts.energy, parts.cost, parts.latency, parts.performance];
-    let total = eur(parts.total());
-    format!("{total}: {}", terms.map(eur).join(" "))
+    let total = parts.total();
+    format!("{total}: {}", terms.map(|term| term.to_string()).join(" "))
 }
 
 fn others(decision: &Decision) -> String {
     let lost = decision.others.iter().map(|(cluster, lost)| match lost {
         Lost::Refused(reasons) => format!("{cluster}: {}", reasons.join(", ")),
-        Lost::Dearer { by, .. } => format!("{cluster}: +{} EUR/h", eur(*by)),
+        Lost::Dearer { by, .. } => format!("{cluster}: score +{by}"),
     });
     lost.collect::<Vec<_>>().join("\n")
 }
@@ -451,11 +466,11 @@ pub(crate) fn explained(answer: &Explained) -> String {
         }
         if let Some(decision) = &slot.decision {
             text += &format!(
-                "  decided for {} at {} EUR/h; the application {} EUR/h, at least {} EUR/h\n",
+                "  decided for {} at score {} (energy, cost, latency, performance); the application {}, at least {}\n",
                 decision.cluster,
                 parts(&decision.parts),
-                eur(decision.objective),
-                eur(decision.lower_bound),
+                decision.objective,
+                decision.lower_bound,
             );
             for line in others(decision).lines() {
                 text += &format!("    {line}\n");
@@ -481,7 +496,13 @@ pub(crate) fn explained(answer: &Explained) -> String {
         };
         for (cluster, verdict) in &slot.now {
             let verdict = match verdict {
-                Verdict::Eligible(terms) => format!("{} EUR/h", parts(terms)),
+                Verdict::Eligible(terms) => {
+                    let [money, carbon, rtt] = footprint(slot.footprints.get(cluster));
+                    format!(
+                        "{money} EUR/h, {carbon} gCO2e/h, round trip {rtt}; score {}",
+                        parts(terms)
+                    )
+                }
                 Verdict::Refused(reasons) => format!("refused: {}", reasons.join(", ")),
             };
             text += &format!("    {cluster}: {verdict}\n");
@@ -534,6 +555,12 @@ mod tests {
     fn money_is_shown_in_whole_euros_and_micro_euros() {
         assert_eq!(eur(0), "0.000000");
         assert_eq!(eur(1_234_567), "1.234567");
+        let real = Footprint {
+            cost_ueur_h: 21_000,
+            carbon_mg_h: 2_050,
+            rtt_us: Some(31_400),
+        };
+        assert_eq!(footprint(Some(&real)), ["0.021000", "2.050", "31.4 ms"]);
     }
 
     #[test]

@@ -31,7 +31,7 @@ use std::{
 };
 
 use control_core::{
-    placement::{Decision, Explanation, Grounds},
+    placement::{Decision, Explanation, Footprint, Grounds},
     report::Tier,
 };
 use serde::{Deserialize, Serialize};
@@ -166,6 +166,10 @@ pub struct PlacedSlot {
     /// Why there, and why each other cluster lost.
     #[schema(value_type = Object)]
     pub decision: Option<Decision>,
+    /// There and now, without weights: `cost_ueur_h`, `carbon_mg_h`, and the mean round trip of its calls, `rtt_us`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub footprint: Option<Footprint>,
     /// Why it is pending: for each cluster each constraint that it does not meet, with the numbers.
     pub pending: BTreeMap<String, Vec<String>>,
 }

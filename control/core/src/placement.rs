@@ -15,12 +15,14 @@ use crate::{
 pub(crate) use self::view::Places;
 pub use self::{
     filter::{Held, STALE_MS, Unfit},
+    footprint::Footprint,
     grounds::{Grounds, Heard, Load, Site},
     search::{Answer, Task, place},
     view::View,
 };
 
 mod filter;
+mod footprint;
 pub mod grounds;
 mod layout;
 mod objective;
@@ -36,7 +38,7 @@ const FEW: usize = 16;
 /// How many are named of more than [`FEW`]: those that may run the slot and came next.
 const NEAREST: usize = 3;
 
-/// The terms of the objective, each already weighted, micro-EUR per hour.
+/// The terms of the objective, each already weighted: a score on the scale of micro-EUR per hour. Money is in [`Footprint`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Parts {
     /// Carbon of the power drawn.
@@ -119,6 +121,9 @@ pub struct Explanation {
     /// What each cluster would mean now: the terms, or the refusals. Never empty while there are clusters, unless it is only
     /// looked at for slots that are nowhere.
     pub now: BTreeMap<Name, Verdict>,
+    /// Money, carbon and time now, in its own cluster and in the eligible ones of `now`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub footprints: BTreeMap<Name, Footprint>,
 }
 
 /// Why a slot stays where it is although another place may serve its goals better.
@@ -158,8 +163,7 @@ pub fn explain(kb: &KnowledgeBase, service: &ServiceName, now_ms: u64) -> Vec<Ex
     explained(kb, [service.clone()], now_ms, |_| true)
 }
 
-/// Where the slots of these services are; what each cluster would mean only for those that are nowhere, so that the mesh is
-/// looked at only for them.
+/// Where the slots of these services are; what each cluster would mean only for those that are nowhere.
 #[must_use]
 pub fn outlook(
     kb: &KnowledgeBase,
@@ -207,10 +211,16 @@ fn explained(
                     true => with_end(view.verdicts(&slot), state, now_ms),
                     false => BTreeMap::new(),
                 },
+                footprints: BTreeMap::new(),
                 bound: bound.cloned(),
                 slot,
             }
         }));
+    }
+    if !kb.clusters.is_empty() {
+        for slots in all.chunk_by_mut(|a, b| a.slot.service.app() == b.slot.service.app()) {
+            footprint::fill(&view, slots);
+        }
     }
     all
 }

@@ -32,7 +32,7 @@ pub(super) struct Callees {
 }
 
 impl Callees {
-    /// What an instance of `caller` in `cluster` is told that calls `callees`.
+    /// The variables and names of an instance of `caller` in `cluster` that calls `callees`.
     pub(super) fn of(
         kb: &KnowledgeBase,
         caller: &ServiceName,

@@ -146,6 +146,11 @@ impl<'p> Layout<'p> {
         self.among(service, cluster, (others, Load::default()))
     }
 
+    /// The clusters in which a service has slots, and how many.
+    pub(super) fn spread(&self, service: usize) -> &[(usize, u32)] {
+        &self.spread[service]
+    }
+
     /// How many slots a service has in a cluster.
     fn count(&self, service: usize, cluster: usize) -> u32 {
         let spread = self.spread[service].iter();

@@ -65,6 +65,22 @@ fn weigh(value: u128, rate: u128) -> u64 {
     u64::try_from(value.saturating_mul(rate) / 1000).unwrap_or(u64::MAX)
 }
 
+/// An instance's carbon, micrograms per hour.
+pub(super) fn carbon_ug_h(goal: &goal::Service, site: &Site) -> u128 {
+    u128::from(goal.requests.cpu.as_milli())
+        .saturating_mul(u128::from(site.cpu_power_mw))
+        .saturating_mul(u128::from(site.carbon_g_kwh))
+        / 1000
+}
+
+/// The rent of an instance's processor and memory, micro-EUR per hour.
+pub(super) fn rent_ueur_h(goal: &goal::Service, site: &Site) -> u128 {
+    let cpu = u128::from(goal.requests.cpu.as_milli()) * u128::from(site.cpu_price_ueur_h) / 1000;
+    let memory =
+        (u128::from(goal.requests.memory.get()) * u128::from(site.memory_price_ueur_h)) >> 30;
+    cpu + memory
+}
+
 /// What an instance counts in a cluster by itself, but for how crowded that is; `rtt_us` is the time from a cluster there.
 pub(super) fn alone(
     goal: &goal::Service,
@@ -72,14 +88,6 @@ pub(super) fn alone(
     rates: &Rates,
     rtt_us: impl Fn(&Name) -> Option<u32>,
 ) -> Parts {
-    let cpu_milli = u128::from(goal.requests.cpu.as_milli());
-    let micro_grams_h = cpu_milli
-        .saturating_mul(u128::from(site.cpu_power_mw))
-        .saturating_mul(u128::from(site.carbon_g_kwh))
-        / 1000;
-    let cpu = cpu_milli * u128::from(site.cpu_price_ueur_h) / 1000;
-    let memory =
-        (u128::from(goal.requests.memory.get()) * u128::from(site.memory_price_ueur_h)) >> 30;
     let waiting_us: u128 = goal
         .ingress
         .iter()
@@ -91,10 +99,10 @@ pub(super) fn alone(
         / u128::from(goal.replicas.max(1));
     Parts {
         energy: weigh(
-            micro_grams_h.saturating_mul(GRAM_UEUR) / 1_000_000,
+            carbon_ug_h(goal, site).saturating_mul(GRAM_UEUR) / 1_000_000,
             rates.energy,
         ),
-        cost: weigh(cpu + memory, rates.cost),
+        cost: weigh(rent_ueur_h(goal, site), rates.cost),
         latency: weigh(waiting_us * WAITING_UEUR_H / 1_000_000, rates.latency),
         performance: 0,
     }
@@ -168,6 +176,23 @@ impl Traffic {
         ways
     }
 
+    /// Its rate, one where none is declared, and its mean round trip in microseconds; `None` where an end is nowhere.
+    pub(super) fn calls(
+        &self,
+        callers: &[(usize, u32)],
+        called: &[(usize, u32)],
+        problem: &Problem<'_>,
+    ) -> Option<(u128, u128)> {
+        let rate = self.rate.max(1);
+        let ways = Self { rate, ..*self }.ways(callers, called, problem);
+        Some((rate, ways.rtt_us.checked_div(ways.pairs.into())?))
+    }
+
+    /// The price of its bytes on these ways, micro-EUR per hour.
+    pub(super) fn egress_ueur_h(&self, ways: Ways) -> u128 {
+        (self.bytes_h.saturating_mul(ways.egress_ueur_gib) / u128::from(ways.pairs.max(1))) >> 30
+    }
+
     /// What it counts on these ways; nothing where there are none.
     pub(super) fn parts(&self, ways: Ways, rates: &Rates) -> Parts {
         let pairs = u128::from(ways.pairs);
@@ -176,10 +201,7 @@ impl Traffic {
         }
         Parts {
             energy: 0,
-            cost: weigh(
-                (self.bytes_h.saturating_mul(ways.egress_ueur_gib) / pairs) >> 30,
-                rates.cost,
-            ),
+            cost: weigh(self.egress_ueur_h(ways), rates.cost),
             latency: weigh(
                 self.rate * ways.rtt_us * WAITING_UEUR_H / pairs / 1_000_000,
                 rates.latency,

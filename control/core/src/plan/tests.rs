@@ -7,6 +7,7 @@ use crate::{
     world::{SHOP, World, apply, facts, name, service, slot},
 };
 
+mod footprint;
 mod lost;
 mod seeded;
 mod stays;

@@ -345,6 +345,10 @@ pub(super) fn placed(base: &KnowledgeBase, goal: &Goal, now_ms: u64) -> Vec<Plac
     slots
         .map(|slot| PlacedSlot {
             slot: slot.slot.to_string(),
+            footprint: slot
+                .bound
+                .as_ref()
+                .and_then(|cluster| slot.footprints.get(cluster).copied()),
             cluster: slot.bound.map(|cluster| cluster.to_string()),
             decision: slot.decision,
             pending: slot.now.into_iter().map(waits).collect(),

@@ -28,7 +28,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     let answer = mesh.cli(&["apply", "-f", file])?;
     let slots = answer["applications"][0]["slots"].as_array();
     let slots = slots.map_or(&[][..], Vec::as_slice);
-    report.say("where each instance runs, in micro-EUR per hour, and why nowhere else:");
+    report.say("where each instance runs, with its weighted score, and why nowhere else:");
     for slot in slots {
         report.say(&describe(slot));
     }
@@ -88,7 +88,7 @@ fn describe(slot: &Value) -> String {
     )
 }
 
-/// The parts of an objective, micro-EUR per hour.
+/// The parts of an objective, weighted.
 fn parts(parts: &Value) -> String {
     let names = ["energy", "cost", "latency", "performance"];
     names
