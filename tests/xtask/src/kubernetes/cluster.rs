@@ -181,7 +181,7 @@ pub(super) fn wait<T>(
     }
 }
 
-/// What a command says; an error with all of it where it fails.
+/// A command's output; an error with all of it where it fails.
 pub(super) fn said(mut command: Command, input: impl AsRef<[u8]>) -> Result<String> {
     let mut child = command
         .stdin(Stdio::piped())

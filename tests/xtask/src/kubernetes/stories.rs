@@ -1,6 +1,7 @@
 //! The stories of a Kubernetes user, in their order; each claim is checked on the real clusters.
 
 mod annotated;
+mod attachments;
 mod chart;
 mod faults;
 mod goals;
@@ -40,14 +41,18 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     let partition = Partition::begin(bed)?;
     if scope == Scope::Faults {
         // These fill the five minutes for which paris is cut off.
+        attachments::exhaust(bed)?;
         refusals::show(bed)?;
         faults::show(bed)?;
         nodes::plugin(bed)?;
+        attachments::without_ipv4(bed)?;
+        attachments::with_clsact(bed)?;
         partition.last(bed)?;
     }
     partition.heal(bed)?;
     goals::delete(bed)?;
     if scope == Scope::Faults {
+        attachments::served_by_ipv6(bed)?;
         nodes::changes(bed)?;
     }
     chart::uninstall(bed, &before)?;
