@@ -14,7 +14,7 @@ use control_api::http::Restored;
 use weft_lead::Recovery;
 
 use crate::{
-    client::{Ask, Leads},
+    client::{Ask, Leads, is_undone},
     user::Common,
 };
 
@@ -85,7 +85,12 @@ impl Restore {
             )
         };
         let answer = self.common.answer(&ask, text);
-        answer.with_context(|| format!("{file} was not restored"))
+        answer.map_err(|error| match is_undone(&error) {
+            true => error.context(format!("{file} was not restored")),
+            false => error.context(format!(
+                "whether {file} was restored is not known: weft audit says"
+            )),
+        })
     }
 }
 

@@ -5,22 +5,25 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::{self, ErrorKind},
     net::SocketAddr,
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
-use control_api::http::{KEY, LENIENT, Problem};
+use control_api::{
+    http::{KEY, LENIENT, Problem},
+    line::change_time,
+};
 use http::{Method, Request, StatusCode, header::AUTHORIZATION};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
-use weft_lead::dial::{dial_by, exchange};
+use weft_lead::dial::{dial_for, follow};
 
 pub(crate) use crate::reach::{Leads, Proof};
 use crate::show::moment;
 
-/// How long one lead may take; longer than it looks for a leader and waits for the plan.
+/// How long one lead may be silent; longer than it looks for a leader and waits for the plan.
 pub(crate) const ANSWER: Duration = Duration::from_secs(20);
 
 /// The key of a change: asked again with the same one, it is carried out once.
@@ -172,16 +175,23 @@ async fn one(
     proof: &Proof,
     ask: &Ask<'_>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
-    let channel = dial_by(proof.tls.clone(), lead);
+    let channel = dial_for(proof.tls.clone(), lead, ask.body.len());
     let request = proof.request(ask)?;
-    match timeout(ANSWER, exchange(channel, request)).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => {
+    let limit = ANSWER + Duration::from_secs(change_time(ask.body.len()).as_secs());
+    let answer = match timeout(limit, follow(channel, request)).await {
+        Ok(Ok((status, body))) => body.rest(ANSWER).await.map(|body| (status, body)),
+        Ok(Err(error)) => Err(error),
+        Err(_) => bail!("no answer within {limit:?}"),
+    };
+    match answer {
+        Ok(answer) => Ok(answer),
+        Err(error) => {
             let error = anyhow!(error);
             let cause = error.root_cause();
             let text = match proof.lasts.filter(|_| is_by_time(cause)) {
                 Some([from, until]) => format!(
-                    "it refuses the certificate by its clock: the certificate counts from {} to {} (UTC)",
+                    "by its clock the certificate {}: it counts from {} to {} (UTC)",
+                    verdict(from, until),
                     moment(from),
                     moment(until)
                 ),
@@ -194,7 +204,15 @@ async fn one(
                 _ => anyhow!(text),
             })
         }
-        Err(_) => bail!("no answer within {ANSWER:?}"),
+    }
+}
+
+/// The side of a certificate's time on which a lead's clock is, as far as this machine's tells.
+fn verdict(from_ms: u64, until_ms: u64) -> &'static str {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    match now < Duration::from_millis(from_ms.midpoint(until_ms)) {
+        true => "is not valid yet",
+        false => "has expired",
     }
 }
 

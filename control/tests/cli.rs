@@ -257,7 +257,7 @@ fn a_folder_is_applied_whole_or_not_at_all_and_deleted_by_the_same_name() {
         "2.yaml",
         GOAL.replace("NAME", "three").replace("shop", "bank"),
     );
-    let answer = leads.answer(&["apply", "-f", "goals"]);
+    let answer = leads.answer(&["apply", "-f", "goals/1.yaml", "-f", "goals/2.yaml"]);
     assert_eq!(answer["applications"].as_array().unwrap().len(), 2);
     let names = |arguments: &[&str]| {
         let list = leads.answer(&[&["get", "apps"], arguments].concat());
@@ -314,8 +314,14 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
     assert!(said.contains("name: shop/one"), "{said}");
     let (_, said) = weft(&["context", "list"]);
     assert_eq!(said, format!("* home  {lead}\n"));
-    let (_, said) = weft(&["completion", "bash"]);
-    assert!(said.contains("idempotency-key"), "{said}");
+    for shell in ["bash", "zsh", "fish"] {
+        let (_, said) = weft(&["completion", shell]);
+        assert!(said.contains("idempotency-key"), "{said}");
+    }
+    for kind in ["svc", "app"] {
+        let (_, said) = weft(&["get", kind, "--stale"]);
+        assert!(said.contains("shop/one"), "{said}");
+    }
 }
 
 #[test]

@@ -21,6 +21,7 @@ use nix::sys::{
     },
     time::TimeVal,
 };
+use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use weft_tests::{
     Netns,
     mesh::{
@@ -212,6 +213,44 @@ fn a_path_that_narrows_under_a_connection_is_told_to_the_sender_and_the_connecti
         let (mut stream, _) = call(&client.netns, to).unwrap();
         echo(&mut stream, &[3; 200_000]).unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn datagrams_without_df_cross_a_narrow_path_although_their_senders_learn_nothing() {
+    let (mesh, client, _server) = meshed("nodf", 1_500);
+    let to = balanced(5).into_iter().find(IpAddr::is_ipv4).unwrap();
+    mesh.underlay.narrow(2, 1_400);
+    let socket = connected(&client.netns, to);
+    wait_for("the path is known", SOON, || {
+        echo_datagram(&socket, 1_380).ok()
+    });
+    // As BIND and Unbound do.
+    let socket = connected(&client.netns, to);
+    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::OMIT).unwrap();
+    for size in [1_253, 1_392, 4_096, 20_000] {
+        echo_datagram_at_last(&socket, size).unwrap_or_else(|error| panic!("{size}: {error}"));
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_full_map_of_paths_names_its_option_and_refuses_no_pod() {
+    let args = vec!["--paths=1".to_owned()];
+    let mut mesh = Mesh::with(
+        "paths",
+        Options {
+            args,
+            ..Options::default()
+        },
+    );
+    mesh.follow(&[]);
+    mesh.wait_connected();
+    mesh.underlay.narrow(2, 1_400);
+    wait_for("the node says so", SOON, || {
+        mesh.node(1).log().contains("--paths 2").then_some(())
+    });
+    let _attached = mesh.pod(1, "late");
 }
 
 /// Which protocol a trace is of.

@@ -94,7 +94,7 @@ impl Lines for TlsLines {
         let (tls, revoked) = (TlsConnector::from(self.tls.clone()), self.revoked.clone());
         Box::pin(async move {
             let tcp = TcpStream::connect(lead).await?;
-            tcp.set_nodelay(true)?;
+            control_api::line::tune(&tcp, 5 * KEEPALIVE)?;
             let name = SERVER_NAME
                 .try_into()
                 .expect("the server name is a DNS name");

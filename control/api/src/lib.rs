@@ -17,6 +17,7 @@ pub mod call;
 pub mod declared;
 pub mod http;
 pub mod join;
+pub mod line;
 pub mod places;
 pub mod rates;
 pub mod rollout;

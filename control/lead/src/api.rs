@@ -53,7 +53,7 @@ use crate::{
 const FOLLOW: Duration = Duration::from_secs(3);
 
 /// The largest backup that is restored, bytes: as large as a message between leads.
-const BACKUP: usize = 48 << 20;
+pub(crate) const BACKUP: usize = 48 << 20;
 
 /// The largest goal file, bytes: what axum takes by itself.
 const GOALS: usize = 2 << 20;

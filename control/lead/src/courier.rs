@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::{
     gather::{QUEUE, Size, gather, share},
-    lead::{ANSWER, ASK, Answer, Ask, AskError},
+    lead::{ASK, Answer, Ask, AskError},
     raft::{Member, group::Group, network::Network, propose::ProposeError},
 };
 
@@ -167,7 +167,10 @@ async fn carry((network, group): (&Network, &Group), jobs: Vec<Job>) {
 
 /// Asks; an answer that does not come is as if nobody led: it is asked again.
 async fn ask(network: &Network, leader: &Member, ask: Ask) -> Answered {
-    match network.post(leader, ASK, &ask, ANSWER).await {
+    match network
+        .post(leader, ASK, &ask, ask.limit(std::time::Duration::ZERO))
+        .await
+    {
         Ok(answer) => answer,
         Err(error) => {
             tracing::debug!(%error, leader = leader.name, "the leader did not answer");

@@ -13,6 +13,7 @@ use std::{
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
+use control_api::line;
 use futures::StreamExt;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -33,6 +34,10 @@ use crate::world::{Boxed, Wire};
 const CONNECT: Duration = Duration::from_secs(2);
 /// How often a silent connection is probed, and how long it may not answer.
 const PROBE: Duration = Duration::from_secs(2);
+/// How long data may stay unacknowledged.
+const SILENCE: Duration = Duration::from_secs(10);
+/// Larger messages to another lead take a connection of their own, bytes: no heartbeat waits behind them.
+const BULK: usize = 64 << 10;
 
 /// The largest answer that is read, bytes.
 const ANSWER_LIMIT: usize = 64 << 20;
@@ -54,20 +59,32 @@ pub fn dial(
     accept: impl Fn(&Role) -> bool + Send + Sync + 'static,
 ) -> Result<Channel, IdentityError> {
     let tls = credentials.client(&[b"h2"], accept)?;
-    Ok(lazily(tls, credentials.revoked(), address))
+    Ok(lazily(tls, credentials.revoked(), address, PROBE))
 }
 
 /// A connection to `address`, made when it is first used, by this TLS, of who has no list of what is revoked.
 pub fn dial_by(tls: Arc<ClientConfig>, address: SocketAddr) -> Channel {
-    lazily(tls, RevokedList::default(), address)
+    dial_for(tls, address, 0)
 }
 
-fn lazily(tls: Arc<ClientConfig>, revoked: RevokedList, address: SocketAddr) -> Channel {
+/// The same for sending `upload` bytes.
+pub fn dial_for(tls: Arc<ClientConfig>, address: SocketAddr, upload: usize) -> Channel {
+    let ping = PROBE + line::transfer_time(upload).min(line::BUSY_PING);
+    lazily(tls, RevokedList::default(), address, ping)
+}
+
+/// `ping` is the limit of a ping's answer.
+fn lazily(
+    tls: Arc<ClientConfig>,
+    revoked: RevokedList,
+    address: SocketAddr,
+    ping: Duration,
+) -> Channel {
     Endpoint::from_shared(format!("https://{address}"))
         .expect("an address and a scheme are a URI")
         .connect_timeout(CONNECT)
         .http2_keep_alive_interval(PROBE)
-        .keep_alive_timeout(PROBE)
+        .keep_alive_timeout(ping)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true)
         .connect_with_connector_lazy(tower::service_fn(move |_| {
@@ -143,6 +160,25 @@ impl Lines {
         Ok(self.body.next().await.transpose()?)
     }
 
+    /// All the rest, however long it takes while something comes at least every `silence`.
+    ///
+    /// # Errors
+    /// When the connection breaks or falls silent, or the answer is larger than 64 MiB.
+    pub async fn rest(mut self, silence: Duration) -> Result<Bytes, DialError> {
+        let mut all = BytesMut::new();
+        let silent = |_| format!("the answer stopped for {silence:?}");
+        while let Some(part) = tokio::time::timeout(silence, self.part())
+            .await
+            .map_err(silent)??
+        {
+            if all.len() + part.len() > ANSWER_LIMIT {
+                return Err("the answer is larger than 64 MiB".into());
+            }
+            all.extend_from_slice(&part);
+        }
+        Ok(all.freeze())
+    }
+
     /// The next line, without its end; `None` after the last. Nothing is lost where a call is given up.
     ///
     /// # Errors
@@ -169,12 +205,12 @@ impl Lines {
     }
 }
 
-/// The connections to the other leads, one each.
+/// The connections to the other leads: to each one for small messages and one for large ones.
 #[derive(Debug)]
 pub(crate) struct Connections {
     credentials: Arc<Credentials>,
     /// With the generation of the credentials that each was made with.
-    channels: Mutex<BTreeMap<String, (u64, Channel)>>,
+    channels: Mutex<BTreeMap<(String, bool), (u64, Channel)>>,
 }
 
 impl Connections {
@@ -185,14 +221,17 @@ impl Connections {
         }
     }
 
-    fn channel(&self, lead: &str, address: SocketAddr) -> Channel {
-        let key = format!("{lead}@{address}");
+    fn channel(&self, lead: &str, address: SocketAddr, size: usize) -> Channel {
+        let is_bulk = size > BULK;
+        let key = (format!("{lead}@{address}"), is_bulk);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let connect = || {
             let lead = lead.to_owned();
             let is_it = move |role: &Role| matches!(role, Role::Lead { name } if *name == lead);
-            dial(&self.credentials, address, is_it)
-                .expect("the credentials opened this lead's own door before")
+            let tls = self.credentials.client(&[b"h2"], is_it);
+            let tls = tls.expect("the credentials opened this lead's own door before");
+            let ping = if is_bulk { line::BUSY_PING } else { PROBE };
+            lazily(tls, self.credentials.revoked(), address, ping)
         };
         // What is under way on an old one is answered there.
         let now = self.credentials.generation();
@@ -214,14 +253,17 @@ impl Wire for Connections {
         address: SocketAddr,
         request: Request<Bytes>,
     ) -> Boxed<'_, Result<(StatusCode, Bytes), DialError>> {
-        Box::pin(exchange(self.channel(name, address), request))
+        Box::pin(exchange(
+            self.channel(name, address, request.body().len()),
+            request,
+        ))
     }
 }
 
 fn connect(tls: Arc<ClientConfig>, revoked: RevokedList, address: SocketAddr) -> Connecting {
     Box::pin(async move {
         let tcp = TcpStream::connect(address).await?;
-        tcp.set_nodelay(true)?;
+        line::tune(&tcp, SILENCE)?;
         let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
         let shown = Shown::of_peer(stream.get_ref().1).map_err(io::Error::other)?;

@@ -37,6 +37,7 @@ use control_api::{
     begun::Begun,
     call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
     join::renew_door_server::RenewDoorServer,
+    line,
     places::{Place, Places, host},
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
 };
@@ -77,7 +78,7 @@ pub(crate) struct Peer(pub(crate) SocketAddr);
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// How many requests a connection carries at once.
 const STREAMS: u32 = 256;
-/// How often a silent connection is probed, and how long it may not answer.
+/// How often a silent connection is probed.
 const PROBE: Duration = Duration::from_secs(5);
 /// How long to wait when the system gives no more connections.
 const EXHAUSTED: Duration = Duration::from_millis(100);
@@ -235,7 +236,8 @@ struct Behind {
 impl Behind {
     /// `stranger` is the place of who has shown no certificate yet.
     async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: Place<IpAddr>) {
-        let _ = tcp.set_nodelay(true);
+        // It serves without, too.
+        let _ = line::tune(&tcp, 2 * PROBE);
         let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp)).await {
             Ok(Ok(accepted)) => accepted,
             // Who only looks whether the port is open, as a probe does.
@@ -302,7 +304,7 @@ where
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS)
         .keep_alive_interval(PROBE)
-        .keep_alive_timeout(PROBE);
+        .keep_alive_timeout(line::BUSY_PING);
     builder.http1().timer(TokioTimer::new());
     let served = builder
         .serve_connection(

@@ -34,6 +34,11 @@ impl Size {
         }
     }
 
+    /// The time that it may take to another lead, beyond what any small batch is given.
+    pub(crate) fn transfer_time(self) -> Duration {
+        control_api::line::transfer_time(self.bytes.saturating_sub(32 << 10))
+    }
+
     /// Whether it fills a batch.
     pub(crate) fn is_full(self) -> bool {
         self.commands >= BATCH.commands || self.bytes >= BATCH.bytes

@@ -232,7 +232,8 @@ fn agent(cluster: &Name) -> Role {
 
 /// A certificate for an agent or a node.
 fn issue(lead: &Lead, issuer: &Issuer, role: Role, request: &str) -> Result<Issued, Status> {
-    let now_ms = lead.time_of_day.now_ms();
+    // Not ahead of both the other leads and the log.
+    let now_ms = lead.time_of_day.now_ms().min(lead.clock.now_ms());
     let mesh = lead
         .replica
         .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));

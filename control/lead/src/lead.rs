@@ -29,8 +29,10 @@ use crate::{
     authority::issuer::Issuer,
     board::{self, Board},
     calls::Calls,
+    clocks::Clocks,
     courier::Courier,
     drain,
+    gather::Size,
     grounds::Keeper,
     leases::Leases,
     members::ABOUT_LEASES,
@@ -53,7 +55,7 @@ use crate::{
 /// How long an ask looks for a leader that can serve it.
 const PATIENCE: Duration = Duration::from_secs(6);
 /// How long one lead may take to answer what waits for no lease; longer than an entry may take to be committed.
-pub(crate) const ANSWER: Duration = Duration::from_secs(4);
+const ANSWER: Duration = Duration::from_secs(4);
 /// Where a lead is asked what only the leader may do.
 pub(crate) const ASK: &str = "/raft/v1/ask";
 /// How long the leader may take to make sure that it still leads.
@@ -127,13 +129,15 @@ impl Ask {
     }
 
     /// How long the leader may take to answer.
-    fn limit(&self, lease: Duration) -> Duration {
+    pub(crate) fn limit(&self, lease: Duration) -> Duration {
         let leases = match self {
             Self::HandOver { .. } => drain::LEASES,
             Self::Dismiss { .. } => ABOUT_LEASES + drain::LEASES,
             _ => 0,
         };
-        ANSWER + leases * lease
+        // To the leader, and from there to a majority.
+        let transfer = 2 * Size::of(self.commands().unwrap_or_default()).transfer_time();
+        ANSWER + leases * lease + transfer
     }
 }
 
@@ -218,6 +222,8 @@ pub(crate) struct Lead {
     pub(crate) clock: Clock,
     /// By which others' tokens and certificates end.
     pub(crate) time_of_day: Clock,
+    /// The other leads' clocks, by which its own is checked.
+    pub(crate) clocks: Arc<Clocks>,
     pub(crate) aside: Aside,
     pub(crate) election: Election,
     pub(crate) leases: Mutex<Leases>,

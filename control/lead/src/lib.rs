@@ -18,6 +18,7 @@ pub mod authority;
 mod board;
 mod calls;
 mod claims;
+mod clocks;
 mod contact;
 mod control;
 mod courier;

@@ -26,6 +26,9 @@ pub(crate) async fn run(lead: Arc<Lead>, introduced: Vec<Member>) {
     let mut under_way = FuturesUnordered::new();
     loop {
         let members = lead.members_by_id();
+        if members.len() == 1 {
+            lead.clocks.checked();
+        }
         let others: Vec<_> = match members.is_empty() {
             true => introduced.clone(),
             false => {
@@ -55,6 +58,12 @@ async fn ask(lead: &Lead, member: Member) -> SocketAddr {
     let sent = Instant::now();
     let pulse = lead.network.post::<_, Pulse>(&member, PULSE, &(), LIMIT);
     let pulse = pulse.await.ok();
+    if let Some(time_ms) = pulse.and_then(|pulse| pulse.time_ms) {
+        lead.clocks.note(&member.name, time_ms);
+    }
+    if pulse.is_some() {
+        lead.clocks.checked();
+    }
     lead.pace.note(member.address, sent.elapsed(), pulse);
     member.address
 }

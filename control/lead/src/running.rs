@@ -30,6 +30,7 @@ use crate::{
     authority::issuer::Issuer,
     board::Board,
     calls::{CallDoors, Calls},
+    clocks::Clocks,
     contact, control,
     courier::Courier,
     door, drain,
@@ -100,10 +101,12 @@ impl Running {
         let pace = Pace::new(settings.timers);
         let network = Network::new(world.wire, pace.clone());
         let replica = Arc::new(Replica::default());
-        let (wall, log) = (world.clock.clone(), replica.clone());
+        let clocks = Arc::new(Clocks::new(world.clock.clone()));
+        let (wall, log) = (clocks.clone(), replica.clone());
         let clock = Clock::new(move || wall.now_ms().max(log.time.least_ms()));
-        let (wall, log) = (world.clock.clone(), replica.clone());
-        let stamp = move |knows_all| log.stamp_ms(wall.now_ms(), knows_all);
+        let (wall, others, log) = (world.clock.clone(), clocks.clone(), replica.clone());
+        let stamp =
+            move |knows_all| log.stamp_ms(wall.now_ms(), knows_all && others.is_confirmed());
         let counters = Arc::new(Counters::default());
         let timed = Timed {
             storage: world.storage,
@@ -144,6 +147,7 @@ impl Running {
             pace: pace.clone(),
             keys: Keys::new(world.clock.now_ms()),
             clock,
+            clocks,
             time_of_day: world.clock,
             aside: world.aside,
             election: election.clone(),

@@ -78,6 +78,7 @@ impl Xtask {
             Command::Fix => check::fix(),
             Command::Netns(args) => {
                 host::check(host::Needs::NETFILTER)?;
+                host::check(host::Needs::CLOCKS)?;
                 finish(check::netns(args.filter.as_deref())?)
             }
             Command::Vm(args) => finish(vm::run(&args)?),
@@ -98,6 +99,7 @@ impl Xtask {
 
 fn test(args: &TestArgs) -> Result<()> {
     host::check(host::Needs::NETFILTER)?;
+    host::check(host::Needs::CLOCKS)?;
     host::check(host::Needs::SOFTWARE)?;
     room::make()?;
     check::verify()?;

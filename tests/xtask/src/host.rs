@@ -33,6 +33,10 @@ impl Needs {
             ("nft", "nftables"),
         ],
     };
+    /// A wrong clock for one process.
+    pub(crate) const CLOCKS: Self = Self {
+        programs: &[("faketime", "faketime")],
+    };
     /// What `cargo xtask software` runs, and its clients.
     pub(crate) const SOFTWARE: Self = Self {
         programs: &[
@@ -67,6 +71,7 @@ impl Needs {
             ("nft", "nftables"),
             ("qemu-system-x86_64", "qemu-system-x86"),
             ("depmod", "kmod"),
+            ("faketime", "faketime"),
             ("xz", "xz-utils"),
         ],
     };

@@ -52,6 +52,7 @@ pub(super) async fn restore(
 ) -> Answer<Restored> {
     let hint = "it is no backup of weft backup: those are smaller";
     let body = body.map_err(|error| Refusal::text(&error, BACKUP, hint))?;
+    let transfer = control_api::line::transfer_time(body.len());
     let request = key.request(&lead, body.as_bytes());
     let read = lead.aside.work(move || (backup::read(&body), body)).await;
     let (read, body) = read.ok_or(AskError::Propose(ProposeError::Stopped))?;
@@ -76,7 +77,10 @@ pub(super) async fn restore(
     if let Some(refusal) = refused {
         return Err(refusal.into());
     }
-    lead.replica.reach(done.index, FOLLOW).await;
+    // The answer names the incarnation, which this lead knows once the entry has come here.
+    if !lead.replica.reach(done.index, FOLLOW + transfer).await {
+        return Err(AskError::Lagging.into());
+    }
     let incarnation = lead
         .replica
         .read(|base| base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation));

@@ -119,7 +119,8 @@ pub(crate) async fn guard(
         return refusal.into_response();
     }
     request.extensions_mut().insert(asking);
-    limits::in_time(next.run(request)).await
+    let size = axum::body::HttpBody::size_hint(request.body()).lower();
+    limits::in_time(size, next.run(request)).await
 }
 
 #[cfg(test)]

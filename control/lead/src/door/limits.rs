@@ -9,7 +9,7 @@
 //! | watches at once ([`WATCHES`]) | a user, a token | 429 |
 //! | calls to instances at once ([`CALLS`]) | a user, a token | 429 |
 //! | messages in a second ([`MESSAGES`]), and reports for the log ([`REPORTS`]), four times as many at once | an agent | the next one waits |
-//! | time of one request ([`LASTS`]) | everybody, at the control API; a watch, once it is answered, goes on | 408 |
+//! | time of one request ([`LASTS`], and what its body takes on a slow line) | everybody, at the control API; a watch, once it is answered, goes on | 408 |
 //!
 //! Each lead counts for itself. Leads among themselves are not bounded: what they send holds the group together.
 
@@ -17,6 +17,7 @@ use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU32, sync::Arc, time::
 
 use axum::response::{IntoResponse, Response};
 use control_api::{
+    line::change_time,
     places::{Place, Places, host},
     rates::Rates,
 };
@@ -24,7 +25,7 @@ use control_core::name::Name;
 use netmanager_api::identity::{Identity, Role};
 
 use super::shares::Share;
-use crate::problem::Refusal;
+use crate::{api::BACKUP, problem::Refusal};
 
 /// How many requests a caller may make in a second, unless the operator says otherwise: several times what one lead
 /// carries out, so that it stops a runaway and no work.
@@ -47,7 +48,7 @@ const REPORTS: NonZeroU32 = NonZeroU32::new(5).unwrap();
 const WATCHES: u32 = 64;
 /// How many calls to instances a user or a token may have at once: the output of all that a large service runs.
 const CALLS: u32 = 64;
-/// How long a request of the control API may take, from its head to the answer: a large backup on a slow line.
+/// How long a request of the control API may take, from its head to the answer, beside the time for its body.
 const LASTS: Duration = Duration::from_secs(120);
 const TWICE: NonZeroU32 = NonZeroU32::new(2).unwrap();
 const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
@@ -143,10 +144,12 @@ impl Limits {
     }
 }
 
-/// The answer to a request, which ends where it takes too long.
-pub(super) async fn in_time(answer: impl Future<Output = Response>) -> Response {
-    let answer = tokio::time::timeout(LASTS, answer).await;
-    answer.unwrap_or_else(|_| Refusal::late(LASTS).into_response())
+/// The answer to a request that announces `size` bytes, which ends where it takes too long.
+pub(super) async fn in_time(size: u64, answer: impl Future<Output = Response>) -> Response {
+    let size = usize::try_from(size).unwrap_or(usize::MAX).min(BACKUP);
+    let limit = LASTS + change_time(size);
+    let answer = tokio::time::timeout(limit, answer).await;
+    answer.unwrap_or_else(|_| Refusal::late(limit).into_response())
 }
 
 #[cfg(test)]

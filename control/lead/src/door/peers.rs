@@ -149,7 +149,7 @@ async fn seat(
 }
 
 async fn pulse(State(lead): State<Arc<Lead>>) -> Reply {
-    write(&lead.pace.pulse(lead.id))
+    write(&lead.pace.pulse(lead.id, lead.time_of_day.now_ms()))
 }
 
 /// A lead says where it is, and nobody else does for it.

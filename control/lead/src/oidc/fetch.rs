@@ -14,7 +14,10 @@ use http::{
     header::{ACCEPT, HOST, USER_AGENT},
 };
 use hyper::client::conn::http1::handshake;
-use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use hyper_util::{
+    client::legacy::connect::{HttpConnector, dns::GaiResolver},
+    rt::TokioIo,
+};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
@@ -95,13 +98,17 @@ pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, 
     Keys::parse(&body).map_err(|error| FetchError::Form(place.uri, error))
 }
 
+/// Connects by both families at once (RFC 8305): one of them may lead nowhere.
+fn connector<R>(resolver: R) -> HttpConnector<R> {
+    let mut connector = HttpConnector::new_with_resolver(resolver);
+    connector.enforce_http(false);
+    connector
+}
+
 async fn get(tls: &Arc<ClientConfig>, Place { uri, name }: &Place) -> Result<Bytes, FetchError> {
     let host = name.to_str();
     let connected = async {
-        // By both families at once: one of them may lead nowhere.
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        let tcp = connector
+        let tcp = connector(GaiResolver::new())
             .call(uri.clone())
             .await
             .map_err(io::Error::other)?;
@@ -142,7 +149,28 @@ async fn get(tls: &Arc<ClientConfig>, Place { uri, name }: &Place) -> Result<Byt
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_issuer_whose_ipv6_address_is_silent_is_reached_by_ipv4() {
+        // A listener whose queue is full drops every SYN.
+        let silent = TcpSocket::new_v6().unwrap();
+        silent.bind("[::1]:0".parse().unwrap()).unwrap();
+        let silent = silent.listen(0).unwrap();
+        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [&silent, &live].map(|it| it.local_addr().unwrap());
+        let _queued = TcpStream::connect(addresses[0]).await.unwrap();
+        let resolver =
+            tower::service_fn(move |_| std::future::ready(io::Result::Ok(addresses.into_iter())));
+        let connecting = connector(resolver).call(Uri::from_static("https://issuer.example"));
+        let tcp = tokio::time::timeout(crate::oidc::ANSWER, connecting)
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(tcp.inner().peer_addr().unwrap(), addresses[1]);
+    }
 
     #[test]
     fn only_https_is_spoken() {

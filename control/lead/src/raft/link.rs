@@ -18,6 +18,7 @@
 
 use std::{future::pending, time::Duration};
 
+use control_api::line::transfer_time;
 use futures::future::join_all;
 use openraft::{
     Entry, LogId, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote,
@@ -50,18 +51,8 @@ const RETRY: Duration = Duration::from_millis(250);
 /// How long an empty part of a snapshot may take: several writes of a slow disk.
 const PART: Duration = Duration::from_secs(2);
 
-/// The slowest way that is waited for, bytes per second: to the other lead and onto its disk. What takes longer is taken for
-/// lost; a connection that breaks says so itself.
-const SLOWEST: u64 = 16 << 10;
-
 type Message = AppendEntriesRequest<Types>;
 type Answer = Result<AppendEntriesResponse<u64>, Failure<Infallible>>;
-
-/// How long a message of `size` bytes may take that an empty one has `limit` for.
-fn patience(limit: Duration, size: usize) -> Duration {
-    let size = u64::try_from(size).unwrap_or(u64::MAX);
-    limit + Duration::from_millis(size.saturating_mul(1000) / SLOWEST)
-}
 
 /// Entries that were sent.
 #[derive(Debug)]
@@ -233,7 +224,7 @@ fn failure(error: &(impl std::error::Error + 'static)) -> Failure<Infallible> {
 fn send(peer: Peer, message: Message, limit: Duration) -> AbortOnDropHandle<Answer> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         let body = encode(&message).map_err(|error| failure(&error))?;
-        let limit = patience(limit, body.len());
+        let limit = limit + transfer_time(body.len());
         peer.append(APPEND, body, said(&message), limit).await
     }))
 }
@@ -293,7 +284,7 @@ impl RaftNetwork<Types> for Link {
             true => usize::try_from(message.offset).unwrap_or(usize::MAX),
             false => 0,
         };
-        let limit = patience(PART, size.saturating_add(message.data.len()));
+        let limit = PART + transfer_time(size.saturating_add(message.data.len()));
         let limit = limit.min(option.hard_ttl());
         self.peer.ask("/raft/v1/snapshot", &message, limit).await
     }

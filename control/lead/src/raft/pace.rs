@@ -30,6 +30,9 @@ pub(crate) struct Pulse {
     /// Its longest way to another lead and back, microseconds.
     #[serde(default)]
     pub(crate) rtt_us: Option<u64>,
+    /// Its time of day, milliseconds since the Unix epoch; an older lead does not say.
+    #[serde(default)]
+    pub(crate) time_ms: Option<u64>,
 }
 
 /// What a lead says of how it keeps pace with the others.
@@ -108,8 +111,9 @@ impl Pace {
     }
 
     /// What this lead, `id`, answers who asks for its pulse.
-    pub(crate) fn pulse(&self, id: u64) -> Pulse {
+    pub(crate) fn pulse(&self, id: u64, time_ms: u64) -> Pulse {
         Pulse {
+            time_ms: Some(time_ms),
             id,
             rtt_us: self.rtt_us(),
         }
@@ -133,7 +137,7 @@ impl Pace {
         let now = Instant::now();
         let mut inner = self.inner();
         match pulse {
-            Some(Pulse { id, rtt_us }) => {
+            Some(Pulse { id, rtt_us, .. }) => {
                 inner.answered.insert(id);
                 let said = rtt_us.map(Duration::from_micros);
                 inner.ways.answered(to, took, said, now);

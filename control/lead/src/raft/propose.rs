@@ -180,7 +180,9 @@ async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<Job>) -> (usize, bool
     let count = jobs.len();
     let mut commands = Vec::new();
     let mut waiting = Vec::new();
+    let mut size = Size::default();
     for job in jobs {
+        size += job.size;
         waiting.push((job.commands.len(), job.reply));
         commands.extend(job.commands);
     }
@@ -188,7 +190,7 @@ async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<Job>) -> (usize, bool
         log_time_ms,
         commands,
     };
-    let committed = timeout(COMMIT, log.commit(batch)).await;
+    let committed = timeout(COMMIT + size.transfer_time(), log.commit(batch)).await;
     let committed = committed.unwrap_or(Err(ProposeError::Unknown));
     let is_committed = committed.is_ok();
     let committed = committed.map(|(index, outcomes)| Done { index, outcomes });

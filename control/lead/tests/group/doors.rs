@@ -261,6 +261,12 @@ async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
             read.expect("the lead ends the connection").ok();
         }
     }
+    let goal = " ".repeat((2 << 20) + 1);
+    let (status, problem) = mesh
+        .post::<control_api::http::Problem>("a", "/v1/applications", &goal)
+        .await;
+    assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
+    assert!(problem.hint.unwrap().contains("several files"));
     let large = " ".repeat((64 << 20) + 1);
     for (who, path) in [
         ("user", "/v1/applications"),

@@ -299,7 +299,7 @@ fn what_is_larger_may_take_longer() {
         (1 << 20, 64_250),
         (64 << 20, 4_096_250),
     ] {
-        let patience = patience(LIMIT, size);
+        let patience = LIMIT + transfer_time(size);
         assert_eq!(patience, Duration::from_millis(want), "{size}");
     }
 }

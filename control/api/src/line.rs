@@ -1,0 +1,40 @@
+//! Connections over slow lines: a time limit grows with what is sent, and only silence ends a connection early.
+//!
+//! An HTTP/2 ping waits behind all that was written before it, so its answer says little about a busy line. TCP knows better
+//! whether data still arrive.
+
+use std::{io, time::Duration};
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+
+/// The slowest line that is waited for, bytes per second.
+const SLOWEST: u64 = 16 << 10;
+/// Unsent bytes that the kernel holds: a ping or a heartbeat cannot overtake them.
+const UNSENT: u32 = 32 << 10;
+
+/// The limit of a ping's answer on a connection that may be full.
+pub const BUSY_PING: Duration = Duration::from_secs(30);
+
+/// The time that so many bytes may take.
+#[must_use]
+pub fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis((bytes as u64).saturating_mul(1_000) / SLOWEST)
+}
+
+/// The time that a change of so many bytes may take: to a lead, from there to the leader, and on to a majority.
+#[must_use]
+pub fn change_time(bytes: usize) -> Duration {
+    3 * transfer_time(bytes)
+}
+
+/// Keeps a connection's queue short, and has it break once its peer has acknowledged nothing for `silence`.
+///
+/// # Errors
+/// When the kernel refuses an option.
+pub fn tune(tcp: &TcpStream, silence: Duration) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    let socket = SockRef::from(tcp);
+    socket.set_tcp_notsent_lowat(UNSENT)?;
+    socket.set_tcp_user_timeout(Some(silence))
+}
