@@ -69,17 +69,19 @@ fn a_leader_whose_clock_is_months_ahead_ends_no_token() {
     let mut desk = three("clock");
     desk.soon("rm -f *.token; weft token create ci --access viewer --days 30 --out ci.token");
     start(&mut desk, AHEAD, 2, 1);
-    desk.soon("weft lead list | grep '^c .* yes'");
+    desk.soon("weft lead list | grep ':7003 .* yes'");
     // Of three, a drained leader may always choose the same other one.
     desk.soon("weft status | grep 'leader *c' || { weft lead remove b; weft lead drain; false; }");
     desk.soon("rm -f *.token; weft token create other --access viewer --out other.token");
-    desk.soon("grep 'clock is ahead' c.log");
     start(&mut desk, "", 2, 1);
     let tokens = desk.soon("weft token list");
     assert!(
-        tokens.lines().any(|line| line.starts_with("ci ")),
+        tokens
+            .lines()
+            .any(|line| line.trim_start().starts_with("ci ")),
         "{tokens}"
     );
+    desk.done("grep 'clock is ahead' c.log");
 }
 
 #[test]

@@ -43,7 +43,8 @@ fn removed_routes_and_rules_come_back_and_without_the_daemon_nothing_leaves() {
     let mut two = Two::start("networkd", |_| {});
     let host = &two.mesh.node(1).netns;
     let before = both(host, "rule");
-    for removal in ["route flush table 22342", "rule delete priority 5747"] {
+    // More often than the new links have events of their own, which would mend it, too.
+    for removal in ["route flush table 22342", "rule delete priority 5747"].repeat(10) {
         both(host, removal);
         wait_routed(host);
         wait_for("the rules are back", AT_ONCE, || {
@@ -54,9 +55,10 @@ fn removed_routes_and_rules_come_back_and_without_the_daemon_nothing_leaves() {
     // systemd-networkd removes all that is not of protocol kernel.
     two.mesh.node_mut(1).kill();
     let host = &two.mesh.node(1).netns;
-    assert_eq!(
-        both(host, "-details rule list protocol kernel"),
-        both(host, "-details rule")
+    let rules = both(host, "-details rule").concat();
+    assert!(
+        rules.lines().all(|rule| rule.contains("proto kernel")),
+        "{rules}"
     );
     both(host, "route flush table all proto 157");
     assert_eq!(routes(host), [None, None]);

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::{load::NGINX, pods, says};
+use super::{load::SITE, pods, says};
 use crate::{
     demo::mesh::{socket, vip},
     kubernetes::testbed::Testbed,
@@ -53,7 +53,7 @@ pub(super) fn without_ipv4(bed: &Testbed) -> Result<()> {
 /// The pod of [`without_ipv4`], once the leads have heard of it.
 pub(super) fn served_by_ipv6(bed: &Testbed) -> Result<()> {
     bed.soon("the pod without IPv4 is served by the IPv6 VIP", || {
-        let address = vip(&bed.listed("services")?, NGINX, "balanced", 6)?;
+        let address = vip(&bed.listed("services")?, SITE, "balanced", 6)?;
         pods::answers(&bed.paris, "late", &socket(address, 80)).map(drop)
     })
 }
