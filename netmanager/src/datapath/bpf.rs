@@ -391,7 +391,8 @@ impl Datapath for BpfDatapath {
                         let info = link.and_then(|link| link.info());
                         Ok(info.is_ok_and(|info| info.program_id() == own))
                     }
-                    Err(source) => Err(ask(source)),
+                    // The link may have gone since its name was read.
+                    Err(source) => link_name(ifindex).and(Err(ask(source))),
                 }
             }
             // aya does not list classifiers, but attaching one that is there says so.
@@ -424,6 +425,8 @@ fn link_name(ifindex: u32) -> Result<String, DatapathError> {
     if_indextoname(ifindex)
         .ok()
         .and_then(|name| name.into_string().ok())
+        // nix takes the C library's NULL for a success.
+        .filter(|name| !name.is_empty())
         .ok_or(DatapathError::NoLink { ifindex })
 }
 
@@ -460,6 +463,15 @@ fn is_denied(error: &ProgramError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_that_is_gone_has_no_name() {
+        assert_eq!(link_name(1).unwrap(), "lo");
+        assert!(matches!(
+            link_name(2_000_000_000),
+            Err(DatapathError::NoLink { .. })
+        ));
+    }
 
     #[test]
     fn a_link_that_went_before_it_was_detached_is_detached() {
