@@ -86,10 +86,11 @@ impl Metric {
     }
 
     /// The turns into which a round's time is cut. A shared machine's speed drifts by several percent within a second, more than
-    /// the cases differ. Streams take one turn: they have queues to fill.
+    /// the cases differ. Streams take longer turns: they have queues to fill.
     pub(crate) const fn turns(self) -> u32 {
         match self {
-            Self::Throughput | Self::Datagrams | Self::Latency => 1,
+            Self::Throughput | Self::Latency => 1,
+            Self::Datagrams => 5,
             Self::RequestResponse
             | Self::Connections
             | Self::RequestResponseOneCpu
