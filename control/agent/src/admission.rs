@@ -1,7 +1,7 @@
 //! A new instance is reported ready only once its node lets it call the services that it links to.
 //!
-//! The leads learn an instance's node from a report, and only then give that node the instance's callees. Callers on other nodes
-//! may hear of it sooner, and the first requests that it passed on would be refused.
+//! The leads learn an instance's node from a report, and only then add the instance's callees to that node's table.
+//! Callers on other nodes may learn of the instance sooner, and its first outbound requests would be refused.
 
 use std::{
     collections::BTreeMap,
@@ -15,14 +15,14 @@ use netmanager_api::table::{Revision, Service, Table};
 /// The longest wait: a callee that never shows in the table must not keep its caller out of the traffic.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The instances that this agent started and has not reported ready yet. One that was is never held back again.
+/// Instances that this agent started and has not reported ready yet. An instance is held back at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Admissions(BTreeMap<InstanceId, Wait>);
 
 #[derive(Debug, Default)]
 struct Wait {
     ready_since: Option<Instant>,
-    /// The first table that was seen to have its callees.
+    /// The first table revision that contained its callees.
     revision: Option<Revision>,
 }
 

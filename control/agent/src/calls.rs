@@ -1,4 +1,4 @@
-//! Calls to instances of this cluster: each is answered on a connection of its own, to the lead that passed it on.
+//! Serves `weft logs` and `weft exec`. Each call uses its own connection to the lead that forwarded it.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -15,12 +15,11 @@ use crate::{
     lead::{Lines, connect},
 };
 
-/// How many calls are answered at once: as many as a lead passes on.
+/// Limit of concurrent calls; equal to a lead's limit.
 const CALLS: usize = 64;
 /// Frames that wait for a slow reader.
 const QUEUE: usize = 8;
 
-/// Answers calls.
 #[derive(Clone, Debug)]
 pub struct Switchboard {
     inside: Arc<dyn Inside>,
@@ -28,7 +27,6 @@ pub struct Switchboard {
 }
 
 impl Switchboard {
-    /// Answers for the instances that `inside` reaches.
     #[must_use]
     pub fn new(inside: Arc<dyn Inside>) -> Self {
         Self {
@@ -37,9 +35,9 @@ impl Switchboard {
         }
     }
 
-    /// Answers a call of the lead at `lead`, beside everything else.
+    /// Serves a call from `lead` in a background task.
     pub(crate) fn answer(&self, lead: SocketAddr, lines: Arc<dyn Lines>, call: Call) {
-        // The lead counts as well, and has told its caller.
+        // The lead enforces the same limit and has already answered its caller.
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             tracing::warn!(%lead, "too many calls at once: one is not answered");
             return;
@@ -85,7 +83,7 @@ async fn talk(
     };
     let listen = async {
         while let Ok(Some(frame)) = heard.message().await {
-            // What needs no input does not read any.
+            // A call that takes no input does not read this channel.
             let _ = said.send(frame).await;
         }
     };
@@ -98,7 +96,7 @@ async fn talk(
         () = listen => return,
     };
     let _ = to.send(last).await;
-    // The rest is on its way until the lead has closed its side.
+    // The remaining frames are in flight until the lead closes its side.
     drop(to);
     while let Ok(Some(_)) = heard.message().await {}
 }

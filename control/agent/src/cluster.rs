@@ -1,4 +1,4 @@
-//! The agent's state: what leads, nodes and the driver said, and what follows from it.
+//! The agent's state: inputs from leads, nodes and the driver, and the decisions derived from them.
 //!
 //! ```text
 //!  lead stream --.                     .--> driver (run, stop, forget)
@@ -6,7 +6,7 @@
 //!  statuses -----'                     '--> tables to the nodes
 //! ```
 //!
-//! No task, no socket, no file and no clock: the engine feeds it and carries out what it says.
+//! No tasks, I/O or clock: the engine feeds it events and acts on the results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,63 +37,54 @@ use crate::{
     report::report,
 };
 
-/// How long an agent that starts with nothing waits for its nodes before it says how they stand. Its stream to the leads is up
-/// meanwhile. A node's back-off is up to 10 s, and its first try may still reach the agent's last pod.
+/// Time that an agent without stored state waits for its nodes before its first report. Its lead stream is up
+/// meanwhile. A node backs off for up to 10 s, and its first attempt may still reach the agent's previous pod.
 const FIRST_WORDS: Duration = Duration::from_secs(25);
 
-/// What the leads said, kept over restarts.
+/// Session, lease and orders from the leads; persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charge {
-    /// The cluster's session.
     pub session: Option<u64>,
-    /// How long a lease is.
     pub lease: Option<Duration>,
     /// The newest orders; `None` before the first.
     pub orders: Option<Assignments>,
-    /// Whether the cluster was lost and owes stops since, as far as it knows.
+    /// The leads declared the cluster lost, and the resulting stops are still pending.
     #[serde(default)]
     pub cut_off: bool,
-    /// Whether it may start things; of a life before only where it was cut off.
+    /// Gates the start of instances. Restored after a restart only if `cut_off` is set.
     #[serde(default)]
     pub contact: Contact,
 }
 
-/// What was kept over a restart.
+/// The state loaded from disk at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
-    /// What the leads said.
     pub charge: Charge,
-    /// The nodes' tables.
     pub tables: BTreeMap<String, Table>,
-    /// What the nodes said.
     pub known: BTreeMap<String, Known>,
-    /// What was decided for good.
     pub ledger: Ledger,
-    /// When the lease ends, if it has not ended while the agent was away.
+    /// Lease expiry; `None` if the lease expired while the agent was down.
     pub lease_ends: Option<Instant>,
-    /// Since when the nodes are away that were.
+    /// The time at which each unavailable node went away.
     pub away: BTreeMap<String, Instant>,
 }
 
-/// The agent's state.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The nodes.
     pub nodes: Nodes,
-    /// What the operator lets run here.
     pub policy: Policy,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
     charge: Charge,
     orders: Option<Orders>,
-    /// Runs that differ from what the driver was told.
+    /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
     tables: BTreeMap<String, Arc<Table>>,
-    /// What each node's table names.
+    /// The part of the mesh that each node's table refers to.
     concerns: BTreeMap<String, Concern>,
     loads: Loads,
     admissions: Admissions,
-    /// What a lead said of the whole mesh, and when.
+    /// The latest mesh-wide conditions from a lead, and their time of arrival.
     heard: Option<(Conditions, Instant)>,
     ledger: Ledger,
     seen: BTreeMap<InstanceId, u64>,
@@ -103,7 +94,6 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The state at the agent's start.
     #[must_use]
     pub fn new(capacity: BTreeMap<String, Requests>, mut kept: Kept, now: Instant) -> Self {
         let nodes = capacity
@@ -116,7 +106,7 @@ impl Cluster {
             })
             .collect();
         let orders = kept.charge.orders.as_ref().map(by_id);
-        // What it owed when it ended comes first in its next life, too.
+        // Stops that were pending before the restart still come first.
         if !kept.charge.cut_off {
             kept.charge.contact = Contact::Settled;
         }
@@ -126,7 +116,7 @@ impl Cluster {
             .collect();
         let tables = kept.tables.into_iter();
         Self {
-            // Whether the driver was told all of it before the agent ended nobody knows.
+            // The driver may not have received every order before the restart.
             renewed: orders.iter().flat_map(Orders::keys).cloned().collect(),
             concerns,
             loads: Loads::default(),
@@ -148,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the nodes that there are now, and what each has.
+    /// Replaces the set of nodes and their capacities.
     pub fn set_capacity(&mut self, capacity: Capacity, now: Instant) {
         self.nodes.retain(|name, _| capacity.contains_key(name));
         for (name, capacity) in capacity {
@@ -158,8 +148,8 @@ impl Cluster {
         }
     }
 
-    /// The state is complete enough for a report. An agent that starts with nothing where a scheduler runs everything waits
-    /// for its nodes: only they know the endpoints, and what has none gets no traffic.
+    /// Whether the state is complete enough for a report. With a scheduler and no stored state, the agent waits for its
+    /// nodes: only they know the endpoints, and an instance without an endpoint gets no traffic.
     #[must_use]
     pub fn knows_enough(&self, now: Instant) -> bool {
         !self.has_scheduler
@@ -167,7 +157,7 @@ impl Cluster {
             || self.nodes.values().all(|node| node.has_listed)
     }
 
-    /// The endpoints of Kubernetes pods: the newest, where a pod got another sandbox.
+    /// The endpoints of Kubernetes pods; the newest one if a pod's sandbox was recreated.
     #[must_use]
     pub fn attached(&self, now: Instant) -> Attached {
         let pods = |node: &Node| {
@@ -211,12 +201,12 @@ impl Cluster {
         };
     }
 
-    /// The leader counted the renewal that was sent at `sent`.
+    /// The leader acknowledged the renewal sent at `sent`.
     pub fn renewed(&mut self, lease: Duration, sent: Instant) {
         self.lease_ends = self.lease_ends.max(Some(sent + lease));
     }
 
-    /// Looks at the nodes, before anything is decided by them; the machine was suspended for `slept` since the last look.
+    /// Refreshes node availability; call before any decision. `slept` is the time spent suspended since the last call.
     pub fn look(&mut self, slept: Duration, now: Instant) {
         for node in self.nodes.values_mut() {
             node.slept(slept, now);
@@ -224,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// Until when what has one writer may run.
+    /// The deadlines for single-writer instances.
     #[must_use]
     pub fn lease(&self, now: Instant) -> Lease {
         let away = self.nodes.iter().filter_map(|(name, node)| {
@@ -237,14 +227,14 @@ impl Cluster {
         }
     }
 
-    /// The stream to the lead broke: the agent goes on with what it has (I5).
+    /// The lead stream broke. The agent continues with its last orders and tables.
     pub fn parted(&mut self) {
         if self.charge.contact == Contact::AwaitsOrders && !self.charge.cut_off {
             self.charge.contact = Contact::Settled;
         }
     }
 
-    /// Takes orders; `false` when they are older than what there is.
+    /// Accepts orders; returns `false` if they are stale.
     pub fn ordered(&mut self, assignments: Assignments) -> bool {
         if self.charge.contact == Contact::AwaitsOrders {
             self.charge.contact = Contact::StopsFirst;
@@ -256,7 +246,7 @@ impl Cluster {
         let orders = by_id(&assignments);
         self.ledger.verdicts.retain(|id, _| orders.contains_key(id));
         if self.orders.is_none() {
-            // What runs already was told to another agent.
+            // A previous agent started the instances that already run.
             self.renewed.extend(orders.keys().cloned());
         }
         for (id, before) in self.orders.iter().flatten() {
@@ -272,7 +262,7 @@ impl Cluster {
         true
     }
 
-    /// Forgets what those nodes said whose certificate the orders say to be revoked, and names them.
+    /// Clears the state of nodes whose certificate the orders revoke, and returns their names.
     pub fn shut_out(&mut self, now: Instant) -> Vec<String> {
         let Some(orders) = &self.charge.orders else {
             return Vec::new();
@@ -287,7 +277,7 @@ impl Cluster {
         gone
     }
 
-    /// Takes tables; names the nodes whose table is newer now.
+    /// Accepts tables; returns the nodes whose table advanced.
     pub fn tabled(&mut self, tables: BTreeMap<String, Table>) -> Vec<String> {
         let mut changed = Vec::new();
         for (node, table) in tables {
@@ -301,18 +291,17 @@ impl Cluster {
         changed
     }
 
-    /// A node's newest table.
     #[must_use]
     pub fn table(&self, node: &str) -> Option<Arc<Table>> {
         self.tables.get(node).cloned()
     }
 
-    /// Takes what a lead said of load and coordinates in the whole mesh.
+    /// Stores the mesh-wide load and coordinates from a lead.
     pub fn heard(&mut self, conditions: Conditions, now: Instant) {
         self.heard = Some((conditions, now));
     }
 
-    /// Takes a look at the processor time that the instances used.
+    /// Samples the instances' CPU time.
     pub fn measure(&mut self, driver: &impl Driver, now: Instant) {
         let orders = self.orders.as_ref();
         let asked = |id: &InstanceId| match &orders?.get(id)?.want {
@@ -330,7 +319,7 @@ impl Cluster {
         self.loads.measure(&used, now);
     }
 
-    /// Where this cluster's nodes are, and how loaded its instances.
+    /// The coordinates of this cluster's nodes and the load of its instances.
     #[must_use]
     pub fn own_conditions(&self, now: Instant) -> Conditions {
         let ready = self
@@ -357,8 +346,8 @@ impl Cluster {
         Conditions { nodes, loads }
     }
 
-    /// What `node` should know: of this cluster what `own` says, of the others what a lead said, unless that is too
-    /// old. Without a lead the node goes on with its own cluster's.
+    /// The conditions to send to `node`: `own` for this cluster, plus a lead's for other clusters unless they are
+    /// stale.
     #[must_use]
     pub fn conditions(&self, node: &str, own: &Conditions, now: Instant) -> Conditions {
         let Some(concern) = self.concerns.get(node) else {
@@ -370,13 +359,11 @@ impl Cluster {
         others.unwrap_or_default().joined(own.clone().of(concern))
     }
 
-    /// What the leads said.
     #[must_use]
     pub fn charge(&self) -> &Charge {
         &self.charge
     }
 
-    /// What was decided for good.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
@@ -393,7 +380,6 @@ impl Cluster {
         orders.max(newest)
     }
 
-    /// Everything as one view.
     #[must_use]
     pub fn view<'a>(&'a self, statuses: &'a Statuses, now: Instant) -> View<'a> {
         View {
@@ -414,7 +400,7 @@ impl Cluster {
         }
     }
 
-    /// Does what is to be done now, through `driver`; says what to report.
+    /// Reconciles through `driver` and returns the report to send.
     pub fn step(&mut self, driver: &impl Driver, now: Instant) -> Report {
         let receiver = driver.statuses();
         let statuses = receiver.borrow().clone();
@@ -462,7 +448,7 @@ impl Cluster {
         }
     }
 
-    /// Tells the driver what running instances are to know since the last orders: their callees' addresses.
+    /// Passes changed callee addresses of running instances to the driver.
     fn renew(&mut self, driver: &impl Driver, statuses: &Statuses) {
         for id in std::mem::take(&mut self.renewed) {
             let order = self.orders.as_ref().and_then(|orders| orders.get(&id));
@@ -477,7 +463,7 @@ impl Cluster {
         }
     }
 
-    /// Remembers in which life each instance was seen well, and whether the stops that come first are done.
+    /// Records the process generation in which each instance was last healthy, and whether the pending stops are done.
     fn observe(&mut self, statuses: &Statuses, now: Instant) {
         for (id, status) in statuses {
             let node = self.nodes.get(&status.node);
@@ -548,7 +534,7 @@ fn by_id(assignments: &Assignments) -> Orders {
         .collect()
 }
 
-/// An instance as people write it.
+/// Formats an instance ID for messages.
 fn show(id: &InstanceId) -> String {
     format!("{}#{}@{}", id.service, id.instance, id.epoch)
 }
@@ -621,7 +607,7 @@ mod tests {
         assert_eq!((before, cut_off), (Contact::Settled, true));
         let (before, cut_off, mut again) = life(lost.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::StopsFirst, true));
-        // Nothing is owed.
+        // No stops are pending.
         again.ordered(Assignments::default());
         again.observe(&Statuses::new(), now);
         let (before, cut_off, _) = life(again.charge.clone(), 2);

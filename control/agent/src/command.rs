@@ -1,4 +1,4 @@
-//! The command `weft agent`: its arguments, and from them an agent that runs until it is told to end.
+//! The `weft agent` command: its arguments and startup.
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
@@ -41,64 +41,49 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub leads: Vec<SocketAddr>,
-    /// Where the NetManagers of this cluster knock.
+    /// The address to listen on for this cluster's NetManagers.
     #[arg(long, value_name = "IP:PORT")]
     pub listen: SocketAddr,
-    /// Serve Prometheus metrics there, to everybody who reaches the port; nowhere when it is left out.
+    /// Serve Prometheus metrics on this address, without authentication; off by default.
     #[arg(long, value_name = "IP:PORT")]
     pub metrics: Option<SocketAddr>,
-    /// What outlives a restart; without it the agent starts with nothing.
+    /// The directory for state that survives a restart; without it the agent starts empty.
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
 }
 
-/// Why the command fails.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// The configuration does not serve.
     #[error("the configuration does not serve")]
     Config(#[from] ConfigError),
-    /// The credentials do not serve.
     #[error("the credentials in {path} do not serve")]
     Credentials {
-        /// The directory.
         path: PathBuf,
-        /// Why.
         #[source]
         source: IdentityError,
     },
-    /// A port cannot be opened.
     #[error("failed to bind to {address}")]
     Bind {
-        /// Where.
         address: SocketAddr,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The driver cannot be made.
     #[error("the local driver does not start")]
     Driver(#[from] LocalError),
-    /// The driver cannot be made.
     #[cfg(feature = "kubernetes")]
     #[error("the kubernetes driver does not start")]
     Kubernetes(#[from] KubernetesError),
-    /// There is no such driver in this program.
+    /// This build has no Kubernetes driver.
     #[cfg(not(feature = "kubernetes"))]
     #[error("driver.kubernetes: this weft was built without it (cargo feature kubernetes)")]
     Kubernetes,
-    /// Signals cannot be awaited.
     #[error("failed to wait for signals")]
     Signals(#[source] io::Error),
-    /// The agent cannot start or go on.
     #[error(transparent)]
     Agent(#[from] AgentError),
 }
 
 /// Runs the agent until SIGTERM or SIGINT; the instances go on without it.
-///
-/// # Errors
-/// When something that it is given does not serve.
 pub async fn run(args: Args) -> Result<(), CommandError> {
     let config = Config::load(&args.config)?;
     let credentials =
@@ -109,7 +94,7 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
     match &config.driver {
         DriverConfig::Local(local) => {
             let own = Own {
-                // Also where the file was replaced meanwhile.
+                // Valid even after the binary is replaced on disk.
                 weft: PathBuf::from("/proc/self/exe"),
                 state: args.state.clone(),
             };

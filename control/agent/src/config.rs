@@ -31,22 +31,18 @@ use serde::{Deserialize, Deserializer, de};
 
 use crate::policy::Policy;
 
-/// The whole file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The cluster's name; must be the one in the agent's certificate.
     pub cluster: String,
-    /// What the operator says of the cluster.
     pub facts: ClusterFacts,
-    /// What the operator lets run there.
+    /// The operator's limits on instances in this cluster.
     #[serde(default)]
     pub accepts: Policy,
-    /// What runs the instances.
     pub driver: DriverConfig,
 }
 
-/// What runs the instances.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 pub enum DriverConfig {
@@ -57,7 +53,7 @@ pub enum DriverConfig {
 }
 
 impl DriverConfig {
-    /// Directory of the lease, and of what must outlive the agent's process.
+    /// Directory for the lease and other state that must outlive the agent's process.
     #[must_use]
     pub fn run_dir(&self) -> &Path {
         match self {
@@ -90,18 +86,17 @@ impl DriverConfig {
     }
 }
 
-/// The Kubernetes driver.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// Directory of what must outlive its process.
+    /// Directory for state that must outlive the agent's process.
     #[serde(default = "run_dir")]
     pub run_dir: PathBuf,
-    /// The network (NetworkAttachmentDefinition) by which Multus attaches the instances; without it `weft-cni` stands in
-    /// the cluster's own chain of plugins.
+    /// The NetworkAttachmentDefinition with which Multus attaches instances. Without it, `weft-cni` is part of the
+    /// cluster's plugin chain.
     #[serde(default)]
     pub network: Option<String>,
-    /// How its nodes get their certificates; without it somebody else gives them (`weft cert`).
+    /// Automatic node certificates. Without it, the operator issues them (`weft cert`).
     #[serde(default)]
     pub enrolment: Option<EnrolmentConfig>,
     /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.
@@ -112,11 +107,10 @@ pub struct KubernetesConfig {
     pub credentials_secret: Option<String>,
 }
 
-/// The door for nodes that have no certificate yet.
+/// The enrolment server for nodes that have no certificate yet.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EnrolmentConfig {
-    /// Where it is.
     pub listen: SocketAddr,
     /// The NetManagers' ServiceAccount, `NAMESPACE/NAME`.
     pub service_account: String,
@@ -130,76 +124,60 @@ fn run_dir() -> PathBuf {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalConfig {
-    /// Where it keeps what must outlive the agent.
+    /// Directory for state that must outlive the agent's process.
     pub run_dir: PathBuf,
     /// Folder of instances' private directories and volumes; below the agent's state directory when left out.
     #[serde(default)]
     pub data_dir: Option<PathBuf>,
     /// The `weft-cni` binary.
     pub cni_plugin: PathBuf,
-    /// The nodes.
     pub nodes: Vec<LocalNode>,
 }
 
-/// One node of the local driver.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalNode {
-    /// Its name; the one in its NetManager's certificate.
+    /// Must match the name in its NetManager's certificate.
     pub name: String,
-    /// The network namespace that plays the node; none is the machine's own.
+    /// The node's network namespace; defaults to the host's.
     #[serde(default)]
     pub netns: Option<PathBuf>,
     /// The CNI socket of its NetManager.
     pub cni_socket: PathBuf,
-    /// Allocatable processing power.
+    /// Allocatable CPU.
     #[serde(deserialize_with = "quantity")]
     pub cpu: Cpu,
     /// Allocatable memory.
     #[serde(deserialize_with = "quantity")]
     pub memory: Bytes,
-    /// Allocatable GPUs.
     #[serde(default)]
     pub gpus: u32,
 }
 
-/// Why the configuration does not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("failed to read {path}")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// The file does not say what it should.
     #[error("{path}: {message}")]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// Where and what.
         message: String,
     },
-    /// A field does not say what it should.
     #[error("{path}: {field}: {problem}")]
     Field {
-        /// The file.
         path: PathBuf,
         /// The path of the field.
         field: String,
-        /// The value, and the way out.
+        /// The invalid value and how to fix it.
         problem: String,
     },
 }
 
 impl Config {
-    /// Reads and checks the file at `path`.
-    ///
-    /// # Errors
-    /// When the file cannot be read, has an unknown or missing field, or a field's value does not serve.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
@@ -208,10 +186,6 @@ impl Config {
         Self::parse(&text, path)
     }
 
-    /// Checks `text`, as read from `path`.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let config: Self = serde_saphyr::from_str(text).map_err(|error| ConfigError::Parse {
             path: path.to_owned(),
@@ -227,7 +201,6 @@ impl Config {
         Ok(config)
     }
 
-    /// What each node has for instances.
     #[must_use]
     pub fn capacity(&self) -> BTreeMap<String, Requests> {
         let nodes = self.driver.nodes().iter();

@@ -9,9 +9,7 @@ use tokio::sync::watch;
 /// The stream's end of the channels. A value is `None` while it is not known.
 #[derive(Clone, Debug)]
 pub struct Declarations {
-    /// The cluster's exports.
     pub exports: watch::Receiver<Option<Exports>>,
-    /// The cluster's goals.
     pub goals: watch::Receiver<Option<Goals>>,
     /// The answers of the present stream.
     pub answers: watch::Sender<Answers>,
@@ -20,14 +18,12 @@ pub struct Declarations {
 /// A lead's answers; empty without a stream.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
-    /// To the exports.
     pub addresses: Addresses,
-    /// To the goals.
     pub goals: GoalStates,
 }
 
 impl Declarations {
-    /// Forgets a stream: the next one is told everything.
+    /// Resets after a stream ends, so that the next stream receives everything.
     pub(crate) fn reset(&mut self) {
         self.exports.mark_changed();
         self.goals.mark_changed();

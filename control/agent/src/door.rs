@@ -1,7 +1,7 @@
-//! The node door: where the NetManagers of this cluster knock.
+//! The gRPC server for this cluster's NetManagers.
 //!
-//! Mutual TLS; only a node of this cluster gets in, by the name in its certificate, and only if it is configured; its
-//! connection ends with its certificate. A newer stream of a node takes the place of an older one.
+//! Mutual TLS admits only configured nodes of this cluster, identified by the name in their certificate. A connection
+//! closes when its certificate stops being valid. A node's newer stream replaces its older one.
 
 use std::{
     collections::BTreeMap,
@@ -49,42 +49,38 @@ use crate::{driver::Capacity, event::Event};
 
 /// The largest message of a node, bytes: some 50,000 endpoints.
 const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
-/// How long a peer has for its TLS handshake, and a node for its hello.
+/// Timeout for the TLS handshake, and for a node's hello.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// How many handshakes go on at once.
+/// Limit of concurrent handshakes.
 const HANDSHAKES: usize = 64;
-/// How many of them an address may have: who would keep all has to have several.
+/// Limit of concurrent handshakes per address, so that one address cannot take them all.
 const HANDSHAKES_OF_ONE: u32 = 16;
-/// How many connections a node may have at once: it needs one, and another while that one breaks.
+/// Limit of connections per node. A node needs one, and a second while the first is breaking.
 const CONNECTIONS: u32 = 8;
-/// How many streams a connection may have at once: a node needs one.
+/// Limit of streams per connection. A node needs one.
 const STREAMS: u32 = 8;
-/// How many messages of a node are read in a second, and four times as many at once: many times what one says that works.
+/// Messages read per second from each node, with bursts of four times as many; far above a healthy node's rate.
 const MESSAGES: NonZeroU32 = NonZeroU32::new(100).unwrap();
 const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
-/// How often a silent connection is probed, and how long it has to answer.
+/// Keepalive interval and timeout.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// Who may come in, and where what they say goes.
+/// Authenticates nodes and forwards their messages to the engine.
 #[derive(Debug)]
 pub struct Door {
     /// The agent's own identity: mesh and cluster.
     pub identity: Identity,
-    /// The cluster's nodes.
     pub nodes: watch::Receiver<Capacity>,
-    /// Which instance each pod is, by node, where a scheduler says so.
+    /// The pod-to-instance mapping per node, if a scheduler provides one.
     pub pods: Option<watch::Receiver<BTreeMap<String, Pods>>>,
-    /// Where what is heard goes.
     pub events: mpsc::Sender<Event>,
-    /// The certificates that count no more.
     pub revoked: RevokedList,
     streams: AtomicU64,
-    /// Of each node's messages.
+    /// Message rate limits per node.
     rates: Arc<Rates<String>>,
 }
 
 impl Door {
-    /// A door of the agent `identity` for its `nodes`, which attach whom they are told.
     #[must_use]
     pub fn new(
         identity: Identity,
@@ -104,9 +100,6 @@ impl Door {
     }
 
     /// Serves until `shutdown`.
-    ///
-    /// # Errors
-    /// When the server fails.
     pub async fn serve(
         self,
         listener: TcpListener,
@@ -123,14 +116,14 @@ impl Door {
             .add_service(NodeDoorServer::new(self).max_decoding_message_size(MESSAGE_LIMIT))
             .serve_with_incoming(ReceiverStream::new(receiver));
         tokio::select! {
-            // Streams have no end of their own: those that are up are cut.
+            // Streams never end by themselves, so shutdown cuts them.
             () = shutdown.cancelled() => Ok(()),
             result = serving => result,
             never = accepting => match never {},
         }
     }
 
-    /// The name of the node behind a request, if it may come in.
+    /// Authorizes a request and returns the node's name.
     fn admit(&self, caller: Option<&Caller>) -> Result<String, Status> {
         let Some(Caller(shown)) = caller else {
             return Err(Status::unauthenticated("the caller showed no certificate"));
@@ -218,7 +211,7 @@ impl NodeDoor for Door {
     }
 }
 
-/// Tells a node which instances its pods are, whenever that changes.
+/// Streams a node's pod-to-instance mapping on every change.
 fn pods_of(
     node: String,
     pods: watch::Receiver<BTreeMap<String, Pods>>,
@@ -233,7 +226,7 @@ fn pods_of(
     changed.map(|pods| Ok(ToNode::Pods(pods)))
 }
 
-/// Of what is revoked what nodes must know: whom they dial, and who signs for that.
+/// The revocations that concern nodes: those of the servers they dial, and of those servers' issuers.
 fn for_nodes(revoked: &Revoked) -> Revoked {
     let concerns = |holder: &str| {
         let holder: Result<Identity, _> = holder.parse();
@@ -242,7 +235,7 @@ fn for_nodes(revoked: &Revoked) -> Revoked {
     Revoked::of(&revoked.holders, &revoked.certificates, concerns)
 }
 
-/// Both streams in one, until the first ends.
+/// Merges two streams until the first ends.
 fn ends_with<T: Send + 'static>(
     first: impl Stream<Item = T> + Send + 'static,
     second: impl Stream<Item = T> + Send + 'static,
@@ -269,7 +262,7 @@ async fn first_word(node: &str, messages: &mut Streaming<FromNode>) -> Result<He
     }
 }
 
-/// Hands on what a node says until its stream breaks; ends then, or with the engine.
+/// Forwards a node's messages until its stream breaks or the engine stops.
 async fn listen(
     node: String,
     stream: u64,
@@ -296,7 +289,7 @@ async fn listen(
     }
 }
 
-/// Takes connections for ever and hands on those whose TLS handshake succeeds.
+/// Accepts connections forever and yields those that complete the TLS handshake.
 async fn accept(
     listener: TcpListener,
     tls: TlsAcceptor,
@@ -345,7 +338,7 @@ async fn accept(
                     }
                     Err(error) => tracing::warn!(%peer, %error, "refused"),
                 },
-                // Who only looks whether the port is open, as a probe does.
+                // A port check, such as a TCP probe.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     tracing::debug!(%peer, "gone before the TLS handshake");
                 }
@@ -356,11 +349,11 @@ async fn accept(
     }
 }
 
-/// Who is at the other end of a connection, by its certificate.
+/// The certificate of a connection's peer.
 #[derive(Clone, Debug)]
 struct Caller(Arc<Shown>);
 
-/// A TLS connection that knows who is at its other end.
+/// A TLS connection with its peer's identity.
 #[derive(Debug)]
 struct Connection {
     stream: Guarded<Begun<TlsStream<TcpStream>>>,

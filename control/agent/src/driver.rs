@@ -1,8 +1,8 @@
-//! What the agent needs of whatever runs instances: one trait, told by orders, seen by statuses.
+//! The interface to the runtime that runs instances: orders go in, statuses come out.
 //!
-//! Orders return at once and may come again; what became of them shows in [`Driver::statuses`]. The driver
-//! restarts a process that ends, on the node it was given; choosing nodes, and when an instance is given up, is
-//! the agent's. What a driver runs outlives the agent: a new driver over the same run directory adopts it.
+//! Orders return immediately and are idempotent; their outcome appears in [`Driver::statuses`]. The driver restarts an
+//! exited process on the same node. The agent chooses nodes and decides when to give an instance up. Instances outlive
+//! the agent: a new driver on the same run directory adopts them.
 //!
 //! ```text
 //!  run --> Starting --> Serving <--> Silent
@@ -35,7 +35,7 @@ use crate::declared::Declarations;
 /// Every instance that the driver knows, until it is told to forget it.
 pub type Statuses = BTreeMap<InstanceId, Status>;
 
-/// What each node has for instances.
+/// Allocatable resources by node.
 pub type Capacity = BTreeMap<String, Requests>;
 
 /// The attached pods of each node that has listed them.
@@ -50,7 +50,7 @@ pub struct NodePods {
     pub endpoints: BTreeMap<String, EndpointFact>,
 }
 
-/// Puts a value into a channel, and wakes its readers only where it is new.
+/// Sends a value, waking receivers only if it changed.
 pub(crate) fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|have| {
         let is_new = *have != value;
@@ -62,9 +62,9 @@ pub(crate) fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 /// A scheduler that chooses the nodes in the agent's place.
 #[derive(Clone, Debug)]
 pub struct Scheduler {
-    /// The nodes that there are now.
+    /// The current nodes.
     pub nodes: watch::Receiver<Capacity>,
-    /// Which instance each pod is, by node.
+    /// The pod-to-instance mapping per node.
     pub pods: watch::Receiver<BTreeMap<String, Pods>>,
     /// Takes the attached pods; `None` until the nodes had time to list them.
     pub attached: watch::Sender<Option<Attached>>,
@@ -74,13 +74,13 @@ pub struct Scheduler {
 
 /// Runs instances on the nodes of one cluster.
 pub trait Driver: Send + Sync + 'static {
-    /// The instance runs on `node` from now on; one that is [`State::Gone`] or `Refused` starts afresh, on any node.
-    /// One that runs already goes on: it finds the addresses of `run` in its hosts file, and its next process has the
-    /// environment of `run`.
+    /// Runs the instance on `node`. One that is [`State::Gone`] or `Refused` starts afresh, on any node. One that
+    /// already runs continues: its hosts file gets the addresses of `run`, and its next process the environment of
+    /// `run`.
     fn run(&self, id: &InstanceId, node: &str, run: &Run);
 
-    /// The instance stops: the polite signal, after `grace` the last one, then it is detached. Ends in
-    /// [`State::Gone`], also when the driver never knew it; a shorter grace replaces a longer one.
+    /// Sends the stop signal, then SIGKILL after `grace`, then detaches the instance. Ends in [`State::Gone`], even for
+    /// an unknown instance. A shorter grace replaces a longer one.
     fn stop(&self, id: &InstanceId, grace: Duration);
 
     /// Drops what is remembered of an instance that is `Gone` or `Refused`.
@@ -92,12 +92,12 @@ pub trait Driver: Send + Sync + 'static {
     /// The statuses, now and whenever one changes.
     fn statuses(&self) -> watch::Receiver<Statuses>;
 
-    /// The way to what instances write, and into them; `None` where the driver has none.
+    /// Log and exec access; `None` if the driver does not support it.
     fn inside(&self) -> Option<Arc<dyn Inside>> {
         None
     }
 
-    /// Who chooses the nodes; `None`: the agent does, among those of its configuration.
+    /// The external scheduler. With `None`, the agent chooses among its configured nodes.
     fn scheduler(&self) -> Option<Scheduler> {
         None
     }
@@ -112,49 +112,43 @@ pub struct Ends {
     pub to: mpsc::Sender<Frame>,
 }
 
-/// Outcome of a call: the exit code, or why there was none, for people.
+/// The outcome of a call: an exit code or an error message.
 pub type Called = BoxFuture<'static, Result<i32, String>>;
 
-/// The way to what instances write, and into them. A call ends when its future is dropped.
+/// Log and exec access to instances. Dropping a call's future cancels it.
 pub trait Inside: fmt::Debug + Send + Sync {
-    /// Tells what an instance has written.
+    /// Streams an instance's logs.
     fn logs(&self, id: &InstanceId, query: LogsQuery, ends: Ends) -> Called;
 
     /// Runs a command inside an instance.
     fn exec(&self, id: &InstanceId, query: ExecQuery, ends: Ends) -> Called;
 }
 
-/// How it stands with an instance.
+/// The driver's view of one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The node it was given; empty for one that was stopped before it ran.
     pub node: String,
-    /// How far it is.
     pub state: State,
-    /// Counts up with every start of its process: an instance that answers again is another life.
+    /// The process generation: increases with every start.
     pub life: u64,
-    /// Why it does not serve, for people; empty when it does.
+    /// A readable reason for not serving; empty while it serves.
     pub reason: String,
-    /// By which families it takes connections.
     pub families: Families,
 }
 
-/// The address families by which an instance takes connections.
+/// The address families on which an instance accepts connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Families {
-    /// IPv4.
     pub v4: bool,
-    /// IPv6.
     pub v6: bool,
 }
 
 impl Families {
-    /// By no family.
     pub const NONE: Self = Self {
         v4: false,
         v6: false,
     };
-    /// By either family, as far as anybody knows.
     pub const BOTH: Self = Self { v4: true, v6: true };
 }
 
@@ -175,7 +169,6 @@ impl BitOr for Families {
     }
 }
 
-/// How far an instance is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     /// It is being attached or started, and has not answered yet.

@@ -1,4 +1,4 @@
-//! The agent's one loop: feeds the [`Cluster`] and carries out what follows.
+//! The agent's event loop: feeds events to the [`Cluster`] and acts on the results.
 
 use std::{
     collections::BTreeMap,
@@ -30,17 +30,16 @@ use crate::{
     store::Store,
 };
 
-/// How often the load is looked at, and conditions that changed are told.
+/// Interval for sampling load and publishing changed conditions.
 const CONDITIONS: Duration = Duration::from_secs(2);
 
-/// One node's stream.
 #[derive(Debug)]
 struct ToNode {
     tables: TableSender,
     conditions: Teller,
 }
 
-/// Tells conditions when they changed, and again after [`REPEAT`].
+/// Publishes conditions on change, and again after [`REPEAT`].
 #[derive(Debug)]
 struct Teller {
     sender: watch::Sender<Conditions>,
@@ -63,28 +62,21 @@ impl Teller {
     }
 }
 
-/// The loop and all that it drives.
 #[derive(Debug)]
 pub struct Engine<D> {
-    /// The state.
     pub cluster: Cluster,
-    /// What runs the instances.
     pub driver: D,
-    /// What outlives a restart.
     pub store: Store,
-    /// What the streams say.
     pub events: mpsc::Receiver<Event>,
-    /// What the lead client says on.
     pub outbox: watch::Sender<Outbox>,
-    /// What it says of load and coordinates.
+    /// Load and coordinates for the leads.
     pub conditions: watch::Sender<Conditions>,
-    /// The certificates that count no more, as the leads say.
+    /// The revocation list from the leads.
     pub revoked: RevokedList,
-    /// What scrapers are told.
     pub gauges: watch::Sender<Gauges>,
 }
 
-/// Waits until a scheduler has other nodes.
+/// Waits until the scheduler's nodes change.
 async fn nodes_changed(scheduler: Option<&mut Scheduler>) {
     if let Some(scheduler) = scheduler
         && scheduler.nodes.changed().await.is_ok()
@@ -95,7 +87,7 @@ async fn nodes_changed(scheduler: Option<&mut Scheduler>) {
 }
 
 impl<D: Driver> Engine<D> {
-    /// Runs until `shutdown`, or until nobody can say anything any more. What the driver runs goes on.
+    /// Runs until `shutdown` or until all event senders are gone. Instances keep running.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut statuses = self.driver.statuses();
         let mut scheduler = self.driver.scheduler();
@@ -151,13 +143,13 @@ impl<D: Driver> Engine<D> {
                 () = nodes_changed(scheduler.as_mut()) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
-                    // A node that knocks may have come a moment ago.
+                    // A connecting node may have been registered a moment ago.
                     let is_new = |it: &Scheduler| it.nodes.has_changed().unwrap_or(false);
                     if scheduler.as_ref().is_some_and(is_new) {
                         self.take_nodes(scheduler.as_mut(), &mut streams);
                     }
                     self.take(event, &mut streams);
-                    // What waits already is taken in one go: one report for many messages.
+                    // Drain the queue, so that many messages yield one report.
                     while let Ok(event) = self.events.try_recv() {
                         self.take(event, &mut streams);
                     }
@@ -166,7 +158,7 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    /// Takes the nodes as the scheduler has them.
+    /// Adopts the scheduler's current nodes.
     fn take_nodes(
         &mut self,
         scheduler: Option<&mut Scheduler>,
@@ -180,7 +172,7 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    /// Looks at the load, and tells leads and nodes how things stand.
+    /// Samples the load and publishes conditions to leads and nodes.
     fn tell(&mut self, leads: &mut Teller, streams: &mut BTreeMap<String, ToNode>) {
         let now = now();
         self.cluster.measure(&self.driver, now);
@@ -248,7 +240,7 @@ impl<D: Driver> Engine<D> {
                     state.known.marks = marks;
                     self.store.keep_known(&node, &state.known);
                 }
-                // It may have come in just before that was known.
+                // The node may have connected just before its revocation arrived.
                 self.shut_out(streams, now);
             }
             Event::Said {
@@ -274,7 +266,7 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    /// Parts with the nodes whose certificate is revoked.
+    /// Disconnects nodes whose certificate is revoked.
     fn shut_out(&mut self, streams: &mut BTreeMap<String, ToNode>, now: Instant) {
         for node in self.cluster.shut_out(now) {
             tracing::warn!(node, "a node is shut out: its certificate is revoked");
@@ -284,7 +276,7 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    /// Before anything is run: its fence reads it.
+    /// Stores the lease. Call before starting instances, because their fences read it.
     fn keep_lease(&self, kept: &mut Lease, now: Instant) {
         let lease = self.cluster.lease(now);
         if lease != *kept {

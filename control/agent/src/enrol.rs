@@ -1,7 +1,7 @@
-//! The door for nodes of a Kubernetes cluster that have no certificate yet, or one that ends.
+//! The enrolment server for Kubernetes nodes whose certificate is missing or about to expire.
 //!
-//! The API server says on which node the pod runs whose token is shown; a lead signs for that node and no other. The
-//! protocol stands in `netmanager_api::enrol`.
+//! The API server resolves the presented token to its pod's node, and a lead signs a certificate for that node only.
+//! `netmanager_api::enrol` defines the protocol.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,13 +27,13 @@ use tonic::{Request, Response, Status, transport::Server};
 
 use crate::lead::{Lines, chain, connect};
 
-/// Whose value names the node of a token's pod (Kubernetes 1.30 and later).
+/// The TokenReview key that holds the node of the token's pod (Kubernetes 1.30 and later).
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
-/// How long a caller has for its TLS handshake.
+/// TLS handshake timeout.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// How many callers are served at once.
+/// Limit of concurrent clients.
 const CALLERS: usize = 64;
-/// How long the API server or a lead may take.
+/// Timeout for requests to the API server or a lead.
 const ANSWER: Duration = Duration::from_secs(10);
 /// The longest token and request, bytes.
 const MESSAGE_LIMIT: usize = 32 * 1024;
@@ -45,7 +45,6 @@ pub(crate) struct Enrolment {
     /// `NAMESPACE/NAME` of the ServiceAccount whose pods are NetManagers.
     pub(crate) account: String,
     pub(crate) leads: Vec<SocketAddr>,
-    /// The way to them.
     pub(crate) lines: Arc<dyn Lines>,
 }
 
@@ -177,7 +176,7 @@ fn node(account: &str, status: TokenReviewStatus) -> Result<String, Status> {
             "the API server does not know the token: {why}"
         )));
     }
-    // An API server that knows no audiences takes every token.
+    // An API server without audience support accepts every token.
     if !status
         .audiences
         .unwrap_or_default()

@@ -1,4 +1,4 @@
-//! What comes to the engine from the agent's two streams.
+//! Events that the lead stream and the node streams send to the engine.
 
 use std::{
     collections::BTreeMap,
@@ -15,63 +15,45 @@ use netmanager_api::{
 };
 use tokio::sync::watch;
 
-/// Where a node's stream takes its table from.
+/// Feeds tables to a node's stream.
 pub type TableSender = watch::Sender<Option<Arc<Table>>>;
 
-/// One thing that happened outside.
 #[derive(Debug)]
 pub enum Event {
-    /// A lead took the hello that was sent at `sent`.
+    /// A lead accepted the hello sent at `sent`.
     Welcomed {
-        /// Session and lease.
         welcome: Welcome,
-        /// When the hello was sent.
         sent: Instant,
     },
-    /// The leader counted the renewal that was sent at `sent`.
+    /// The leader acknowledged the renewal sent at `sent`.
     Renewed {
-        /// How long it is good for.
         lease: Duration,
-        /// When it was sent.
         sent: Instant,
     },
-    /// A lead sent orders.
     Ordered(Assignments),
-    /// A lead sent tables.
     Tabled(BTreeMap<String, Table>),
-    /// A lead said how things stand.
     Conditions(Conditions),
-    /// The stream to the lead is no more.
+    /// The lead stream ended.
     Parted,
     /// A node's stream is up.
     Connected {
-        /// The node.
         node: String,
-        /// Its stream, greater than every earlier one.
+        /// The stream's ID, greater than all earlier ones.
         stream: u64,
-        /// Who it says it is.
         hello: Hello,
-        /// What the certificate is revoked by that it showed.
+        /// The identifiers under which the node's certificate can be revoked.
         marks: Vec<Mark>,
-        /// Takes its tables.
         tables: TableSender,
-        /// Takes its conditions.
         conditions: watch::Sender<Conditions>,
     },
-    /// A node said something.
     Said {
-        /// The node.
         node: String,
-        /// Its stream.
         stream: u64,
-        /// What it said.
         message: FromNode,
     },
-    /// A node's stream is no more.
+    /// A node's stream ended.
     Broke {
-        /// The node.
         node: String,
-        /// Its stream.
         stream: u64,
     },
 }

@@ -1,5 +1,5 @@
-//! What the operator says of the cluster, taken anew from the configuration file while the agent runs: prices and carbon
-//! intensity follow the day. All else in the file is for the next start.
+//! Reloads the cluster's facts from the configuration file, because prices and carbon intensity vary over the day. All
+//! other settings need a restart.
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
@@ -8,27 +8,27 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{config::Config, lead::chain};
 
-/// How often the file is looked at.
+/// Polling interval.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// The configuration file of a running agent.
 #[derive(Debug)]
 pub(crate) struct FactsFile {
     pub(crate) path: PathBuf,
-    /// The cluster that it must be of.
+    /// The cluster that the file must name.
     pub(crate) cluster: String,
-    /// The last facts that serve.
+    /// The last valid facts.
     pub(crate) facts: watch::Sender<ClusterFacts>,
 }
 
 impl FactsFile {
-    /// Takes the facts whenever the file has changed; runs until the task is dropped.
+    /// Reloads the facts whenever the file changes, until dropped.
     pub(crate) async fn follow(self) {
         let (mut seen, mut judged) = (None, None);
         loop {
             sleep(LOOK).await;
             let text = fs::read_to_string(&self.path).map_err(|error: io::Error| error.to_string());
-            // A file that is still being written is another one at the next look.
+            // Require two equal reads, to skip a file that is still being written.
             if seen.as_ref() == Some(&text) && judged.as_ref() != Some(&text) {
                 match text.clone().and_then(|text| self.parse(&text)) {
                     Ok(facts) => self.take(facts),
@@ -58,7 +58,7 @@ impl FactsFile {
     }
 
     fn take(&self, mut facts: ClusterFacts) {
-        // Addresses are given by them.
+        // Address allocation depends on the prefixes, so they are not reloaded.
         facts.prefixes.clone_from(&self.facts.borrow().prefixes);
         let is_new = self.facts.send_if_modified(|known| {
             let is_new = *known != facts;

@@ -1,4 +1,4 @@
-//! `weft agent join`: how this machine becomes a cluster's agent by a token.
+//! `weft agent join`: exchanges a join token for an agent certificate.
 //!
 //! ```text
 //!  key, request --> OUT/join.key join.csr (0600)     kept until it has worked: asked again, it is the same request
@@ -6,7 +6,7 @@
 //!  checked --> OUT/tls.crt tls.key ca.crt
 //! ```
 //!
-//! Nobody is believed but who shows an authority whose SHA-256 is in the string.
+//! A lead is trusted only if it presents an authority whose SHA-256 is in the join string.
 
 use std::{
     fs, io,
@@ -32,9 +32,9 @@ use tonic::{Code, Status};
 
 use crate::lead::{TlsLines, chain, connect};
 
-/// How long a lead may take: it writes to the log.
+/// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(15);
-/// How long leads are asked that may serve in a moment.
+/// Total time for retries after transient failures.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The command line of `weft agent join`. The string is read from standard input, where no other user sees it.
 #[derive(Clone, Debug, clap::Args)]
 pub struct JoinArgs {
-    /// Where tls.crt, tls.key and ca.crt go.
+    /// The output directory for tls.crt, tls.key and ca.crt.
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
 }
@@ -50,47 +50,36 @@ pub struct JoinArgs {
 /// A cluster that has joined.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Who this machine is now.
+    /// The identity in the new certificate.
     pub identity: Identity,
-    /// Where the leads are.
     pub leads: Vec<SocketAddr>,
 }
 
-/// Why it has not joined.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The string is none.
     #[error(transparent)]
     Form(#[from] NoJoinString),
     /// There is a certificate already.
     #[error("{} exists already: choose another folder", .0.display())]
     Exists(PathBuf),
-    /// A file cannot be read or written.
     #[error("failed to {action} {}", path.display())]
     File {
-        /// Read or write.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The key cannot be made.
     #[error("no key could be made")]
     Key(#[source] rcgen::Error),
-    /// What the leads gave, or what is written, does not serve.
     #[error("the credentials do not serve")]
     Credentials(#[from] IdentityError),
-    /// The certificate is of somebody else.
+    /// The certificate names another identity.
     #[error("the lead answered with a certificate of {0}")]
     Other(Identity),
     /// The leads refuse it.
     #[error("lead {lead}: {why}")]
     Refused {
-        /// Who refused.
         lead: SocketAddr,
-        /// Why.
         why: String,
     },
     /// No lead served.
@@ -98,12 +87,11 @@ pub enum JoinError {
     Nobody(String),
 }
 
-/// What came of one try at one lead.
 enum Attempt {
     Done(Joined),
-    /// Every lead would say the same.
+    /// Permanent: every lead would refuse.
     Refused(String),
-    /// Another lead may serve, or this one in a moment.
+    /// Another lead or a later attempt may succeed.
     Failed {
         why: String,
         passes: bool,
@@ -111,9 +99,6 @@ enum Attempt {
 }
 
 /// Joins, and writes the credentials.
-///
-/// # Errors
-/// With what to do.
 pub async fn join(string: &str, out: &Path) -> Result<Member, JoinError> {
     let string: JoinString = string.parse()?;
     if let Some(path) = existing(out) {
@@ -142,7 +127,7 @@ pub async fn join(string: &str, out: &Path) -> Result<Member, JoinError> {
     })
 }
 
-/// Those of the authorities, PEM, that the string names.
+/// Filters PEM authorities down to those that the join string pins.
 fn known(authorities: &str, string: &JoinString) -> String {
     const END: &str = "-----END CERTIFICATE-----";
     let is_named = |pem: &&str| {
@@ -227,7 +212,7 @@ fn refused(status: &Status) -> Attempt {
     }
 }
 
-/// A request that may have been answered without that being heard: a token is good for one.
+/// A request stored for retries: its response may get lost, and a token is valid for one request only.
 struct Pending {
     made: KeyRequest,
     key: PathBuf,
@@ -235,7 +220,7 @@ struct Pending {
 }
 
 impl Pending {
-    /// What was asked for before in this folder, else something new, on the disk before anybody is asked.
+    /// Loads the earlier request from `out`, or creates one and stores it before any lead is contacted.
     fn open(out: &Path, string: &JoinString) -> Result<Self, JoinError> {
         let (key, request) = (out.join("join.key"), out.join("join.csr"));
         let failed = |action, path: &Path| {
@@ -255,7 +240,7 @@ impl Pending {
         } else {
             let made = KeyRequest::new(string.cluster.as_str()).map_err(JoinError::Key)?;
             fs::create_dir_all(out).map_err(failed("make", out))?;
-            // A key without its request was asked for nothing.
+            // A key without a request file was never used.
             match fs::remove_file(&key) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(failed("remove", &key)(error));
@@ -270,10 +255,10 @@ impl Pending {
         Ok(Self { made, key, request })
     }
 
-    /// It has worked.
+    /// Removes the files after a successful join.
     fn forget(self) {
         for path in [self.request, self.key] {
-            // What stays is of no use to anybody but this machine.
+            // A leftover file is useless to anyone but this machine.
             let _ = fs::remove_file(path);
         }
     }

@@ -1,9 +1,8 @@
 //! The agent's one outbound stream, to any lead.
 //!
-//! The leads are tried in an order that starts anywhere; a stream that breaks, is not welcomed, or whose renewals
-//! nobody counts for a lease (a lead cut off from the leader) gives way to the next lead, with a back-off that
-//! doubles up to [`LONGEST_PAUSE`] and is jittered. What comes in goes to the engine; what goes out is the
-//! newest report, never a queue of old ones.
+//! The client tries the leads in turn from a random start. It moves on when a stream breaks, is not welcomed, or has no
+//! renewal acknowledged for a whole lease (the lead is cut off from the leader). The jittered back-off doubles up to
+//! [`LONGEST_PAUSE`]. Incoming messages go to the engine. Only the newest report is sent; reports never queue.
 
 use std::{
     collections::VecDeque,
@@ -47,18 +46,18 @@ use crate::{
     telling::Telling,
 };
 
-/// How long a lead has to take the connection.
+/// Connect timeout.
 const CONNECT: Duration = Duration::from_secs(3);
-/// How long a lead has to welcome: it may have to wait for an election.
+/// Timeout for the welcome; the lead may have to wait for an election.
 const WELCOME: Duration = Duration::from_secs(5);
-/// How often a silent connection is probed, and how long it has to answer.
+/// Keepalive interval and timeout.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// The pause after a first failure.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause of an agent that was never welcomed; for one that was see [`longest_pause`].
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// What the engine has for the leads.
+/// The engine's latest state for the leads.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
     /// The newest report; `None` before the first.
@@ -69,23 +68,21 @@ pub struct Outbox {
     pub session: Option<u64>,
 }
 
-/// A connection.
 pub trait Line: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Line for T {}
 
-/// The way to the leads: what is said on it is the same whoever carries it.
+/// Opens connections to leads; the protocol is independent of the transport.
 pub trait Lines: std::fmt::Debug + Send + Sync {
-    /// Connects to the door of the lead at this address.
+    /// Connects to the lead at this address.
     fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Line>>>;
 }
 
-/// Mutual TLS over TCP; a connection ends with the lead's certificate.
+/// Mutual TLS over TCP. A connection closes when the lead's certificate stops being valid.
 #[derive(Clone, Debug)]
 pub struct TlsLines {
     /// TLS that accepts leads only.
     pub tls: Arc<ClientConfig>,
-    /// The certificates that count no more.
     pub revoked: RevokedList,
 }
 
@@ -106,30 +103,23 @@ impl Lines for TlsLines {
     }
 }
 
-/// Follows one lead after the other.
+/// Keeps a stream to one lead, and fails over to the next.
 #[derive(Debug)]
 pub struct LeadClient {
-    /// Where the leads are.
     pub leads: Vec<SocketAddr>,
-    /// The way to them.
     pub lines: Arc<dyn Lines>,
-    /// The cluster's name.
     pub cluster: String,
-    /// What its operator says of it.
     pub facts: watch::Receiver<ClusterFacts>,
-    /// What is to be said.
     pub outbox: watch::Receiver<Outbox>,
-    /// What is to be said of load and coordinates; a change also where it is the same again.
+    /// Load and coordinates to send. Notifies on repeats as well as on changes.
     pub conditions: watch::Receiver<Conditions>,
-    /// Where what is heard goes.
     pub events: mpsc::Sender<Event>,
-    /// What answers calls to instances, if anything does.
+    /// Serves log and exec calls, if the driver supports them.
     pub calls: Option<Switchboard>,
     /// The cluster's own objects, where it has any.
     pub declared: Option<Declarations>,
 }
 
-/// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum Parting {
     #[error("failed to connect")]
@@ -169,7 +159,7 @@ impl LeadClient {
                 return;
             }
             let cause = std::error::Error::source(&parting).map(chain);
-            // While all are away: one line per lead, and then silence until there is news.
+            // While all leads are down, log once per lead and then stay quiet.
             if followed.is_some() || failures < self.leads.len() {
                 tracing::warn!(%lead, reason = %parting, cause, "parted from a lead");
             } else {
@@ -195,7 +185,7 @@ impl LeadClient {
         }
     }
 
-    /// Follows one lead to the end; `followed` says how far that went, if there was a welcome.
+    /// Runs one stream to its end. Sets `followed` if the lead welcomed it.
     async fn follow(
         &mut self,
         lead: SocketAddr,
@@ -314,7 +304,7 @@ impl LeadClient {
                     let event = match message {
                         ToAgent::Welcome(_) => return Err(Parting::Form),
                         ToAgent::Renewed { sequence, reached: newer } => {
-                            // What was said before it has gone to the engine.
+                            // All earlier messages have already gone to the engine.
                             if newer.is_some() {
                                 *reached = newer;
                             }
@@ -356,7 +346,7 @@ impl LeadClient {
                     is_due = true;
                     self.outbox.mark_changed();
                 }
-                // Without a file that is followed nobody ever says others.
+                // Without a watched configuration file the facts never change.
                 Ok(()) = self.facts.changed(), if stream.welcome.takes_facts => has_new_facts = true,
                 permit = stream.sender.reserve(), if has_new_facts => {
                     let permit = permit.map_err(|_| Parting::Ended)?;
@@ -372,7 +362,7 @@ impl LeadClient {
                 changed = self.conditions.changed() => {
                     changed.map_err(|_| Parting::Over)?;
                     let conditions = self.conditions.borrow_and_update().clone();
-                    // Full: the lead is slow. They are said again soon.
+                    // A full queue means a slow lead. Conditions are resent soon.
                     let _ = stream.sender.try_send(FromAgent::Conditions(conditions));
                 }
                 changed = self.outbox.changed() => {
@@ -380,7 +370,7 @@ impl LeadClient {
                     let newest = self.outbox.borrow_and_update().report.clone();
                     if let Some(report) = newest.filter(|newest| is_due || !telling.knows(newest)) {
                         let (message, told) = telling.next(report, now());
-                        // Full: the lead is slow. The next report, at the latest the reminder, says it all.
+                        // A full queue means a slow lead. The next report, periodic at the latest, covers this one.
                         if stream.sender.try_send(message).is_ok() {
                             telling.said(told);
                             is_due = false;
@@ -394,16 +384,16 @@ impl LeadClient {
     }
 }
 
-/// A lead that was followed.
+/// The lease state of the last welcomed stream.
 #[derive(Debug)]
 struct Followed {
     welcome: Welcome,
-    /// When the last renewal that it counted was sent.
+    /// Send time of the last acknowledged renewal.
     counted: Instant,
 }
 
 impl Followed {
-    /// Within what time to come to another, because others lost that one, too: not so late that the lease ends.
+    /// The window over which a failed lead's agents spread their reconnects; at most half of the remaining lease.
     fn spread(&self, now: Instant) -> Duration {
         let had = now.saturating_duration_since(self.counted);
         let left = self.welcome.lease().saturating_sub(had);
@@ -420,7 +410,7 @@ struct Stream {
     messages: Streaming<ToAgent>,
 }
 
-/// The renewals of one stream: which were sent when, and when one was last counted.
+/// The send times of a stream's renewals, and the last acknowledgement.
 #[derive(Debug)]
 struct Renewals {
     lease: Duration,
@@ -439,14 +429,14 @@ impl Renewals {
         }
     }
 
-    /// The number of the renewal that is sent now.
+    /// Records a renewal and returns its sequence number.
     fn send(&mut self, now: Instant) -> u64 {
         self.sequence += 1;
         self.waiting.push_back((self.sequence, now));
         self.sequence
     }
 
-    /// The leader counted this one; says when it was sent, unless a later one was counted before.
+    /// Records an acknowledgement. Returns the renewal's send time, unless a later one was acknowledged already.
     fn counted(&mut self, sequence: u64) -> Option<Instant> {
         let mut found = None;
         while let Some(&(first, sent)) = self.waiting.front() {
@@ -470,7 +460,6 @@ fn refused(status: tonic::Status) -> Parting {
     Parting::Refused(Box::new(status))
 }
 
-/// A channel to a lead.
 pub(crate) async fn connect(
     lead: SocketAddr,
     lines: Arc<dyn Lines>,
@@ -511,7 +500,7 @@ fn jittered(pause: Duration, random: u64) -> Duration {
     half + part_of(half, random)
 }
 
-/// Between nothing and all of `time`, every part of it as likely.
+/// A uniformly distributed fraction of `time`.
 fn part_of(time: Duration, random: u64) -> Duration {
     time.mul_f64((random % 1024) as f64 / 1024.0)
 }
@@ -549,7 +538,7 @@ mod tests {
         for _ in 0..1_000 {
             arrivals[part_of(spread, random()).as_secs() as usize] += 1;
         }
-        // 200 each, and six deviations of 13 about that.
+        // Expect 200 each, within six standard deviations of 13.
         assert!(
             arrivals.iter().all(|it| (120..280).contains(it)),
             "{arrivals:?}"

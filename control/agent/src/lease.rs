@@ -1,14 +1,14 @@
-//! Until when what has one writer may run: said by the agent, obeyed by the fence of each such instance.
+//! The deadline for single-writer instances. The agent writes it, and each such instance's fence enforces it.
 //!
 //! ```text
 //!  engine.rs --Lease--> store.rs --RUN_DIR/lease.json--> driver/local/fence.rs, and the agent's next life
 //! ```
 //!
-//! The file counts from the machine's boot, time in which it was suspended included: it means the same to every
-//! process, and ends with a reboot. A fence may be older than the agent that writes: fields are only added.
+//! Times in the file count from boot and include suspension, so all processes agree on them and a reboot invalidates
+//! them. A fence may be an older version than the agent, so fields may only be added.
 //!
-//! A full disk must end no instance, so two files take turns: the spare one, whose blocks are there already, is
-//! overwritten and changes names with the other.
+//! A full disk must not stop instances, so two files alternate: the preallocated spare is overwritten and then swaps
+//! names with the current file.
 
 use std::{
     collections::BTreeMap,
@@ -26,28 +26,28 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The file's name.
 pub const FILE: &str = "lease.json";
-/// Room that a lease file holds on its disk, bytes: enough for some 200 nodes that are away.
+/// Bytes preallocated per lease file: enough for about 200 unavailable nodes.
 const ROOM: usize = 16 << 10;
-/// Two looks at two clocks are this close unless the thread was held up between them.
+/// Consecutive clock reads are this close unless the thread was preempted between them.
 const CLOSE: Duration = Duration::from_millis(1);
-/// A machine that is suspended is so for longer.
+/// Any real suspension lasts longer than this.
 const NAP: Duration = Duration::from_millis(100);
 
-/// Until when what has one writer may run, by the agent's clock.
+/// The deadlines for single-writer instances, on the agent's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// When the cluster's lease ends; `None` when it never had one.
+    /// Expiry of the cluster's lease; `None` if it never had one.
     pub ends: Option<Instant>,
-    /// The nodes that are away, each with when it will have been for a lease: the leads count on that, too.
+    /// For each unavailable node, the time at which it will have been away for a whole lease. The leads rely on this
+    /// deadline too.
     pub cut_off: BTreeMap<String, Instant>,
 }
 
-/// The machine's boot, and the time since then.
+/// The boot ID and the time since boot.
 pub type BootClock = (String, Duration);
 
-/// A [`Lease`] as the file has it.
+/// The on-disk form of a [`Lease`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Written {
     boot: String,
@@ -59,7 +59,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// What to write of `lease` at `now`, which is `clock`; `None` when there is no lease.
+    /// Converts `lease` to boot time, given the boot clock at `now`; `None` without a lease.
     pub(crate) fn new(lease: &Lease, now: Instant, (boot, since): BootClock) -> Option<Self> {
         let at = |end: Instant| {
             let at = match end.checked_duration_since(now) {
@@ -78,13 +78,13 @@ impl Written {
         })
     }
 
-    /// When the cluster's lease ends, if it has not ended by `now`, which is `clock`.
+    /// The lease's expiry, given the boot clock at `now`; `None` if it has passed.
     pub(crate) fn still_to_come(&self, now: Instant, (boot, since): &BootClock) -> Option<Instant> {
         let left = Duration::from_millis(self.ends_ms).checked_sub(*since)?;
         (self.boot == *boot).then(|| now + left)
     }
 
-    /// Since when each node that was away for `lease` at its time has been so, when `now` is `clock`.
+    /// The time at which each unavailable node went away: its deadline minus `lease`.
     pub(crate) fn away(
         &self,
         lease: Duration,
@@ -100,14 +100,14 @@ impl Written {
         away.collect()
     }
 
-    /// When what has one writer on `node` must end, since the boot `boot`; `None` in another one.
+    /// The deadline for single-writer instances on `node`, as time since boot; `None` if the file is from another boot.
     pub(crate) fn fence_at(&self, node: &str, boot: &str) -> Option<Duration> {
         let cut_off = self.cut_off_ms.get(node).copied().unwrap_or(u64::MAX);
         (self.boot == boot).then(|| Duration::from_millis(self.ends_ms.min(cut_off)))
     }
 }
 
-/// Replaces the lease file at `path` whole; takes no new block on its disk once both files are there.
+/// Replaces the lease file atomically. Allocates no disk blocks once both files exist.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let spare = path.with_extension("spare");
     write(&spare, bytes)?;
@@ -127,7 +127,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Overwrites the file in place. Blanks fill it up to [`ROOM`]: JSON does not mind them.
+/// Overwrites the file in place and pads it to [`ROOM`] with spaces, which JSON ignores.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::options()
         .create(true)
@@ -140,25 +140,24 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     padded.resize(bytes.len().max(had), b' ');
     file.write_all(&padded)?;
     if let Some(more) = ROOM.checked_sub(padded.len()) {
-        // A disk that is full already has what it needs for this lease.
+        // Padding may fail on a full disk; the lease itself is already written.
         let _ = file.write_all(&vec![b' '; more]);
     }
     Ok(())
 }
 
-/// What no other boot of any machine is called.
+/// The globally unique boot ID.
 pub(crate) fn boot() -> io::Result<String> {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     Ok(id.trim().to_owned())
 }
 
-/// The time since the machine's boot, also that in which it was suspended.
+/// The time since boot, including suspension.
 pub(crate) fn since_boot() -> Duration {
     read(ClockId::CLOCK_BOOTTIME)
 }
 
-/// For how long the machine was suspended since this was asked first: leases go on meanwhile, and the clock of
-/// [`Instant`] does not.
+/// Time spent suspended since the first call. Leases elapse during suspension, but [`Instant`] does not advance.
 pub(crate) fn suspended() -> Duration {
     static FIRST: OnceLock<Duration> = OnceLock::new();
     let total = loop {
@@ -171,7 +170,7 @@ pub(crate) fn suspended() -> Duration {
     asleep(*FIRST.get_or_init(|| total), total)
 }
 
-/// For how long a machine was suspended whose clocks were `first` apart and are `total` apart now.
+/// Time spent suspended, given the offset between the two clocks at `first` and now (`total`).
 fn asleep(first: Duration, total: Duration) -> Duration {
     let since = total.saturating_sub(first);
     if since < NAP { Duration::ZERO } else { since }

@@ -8,15 +8,15 @@
 //!                        '--> driver.rs   runs the instances
 //! ```
 //!
-//! What it finds around it comes over three seams, which a simulation fills otherwise: [`lead::Lines`] to the leads,
-//! [`store::Shelf`] for what is kept, [`driver::Driver`] for the instances. Its clock is tokio's.
+//! A simulation replaces three traits: [`lead::Lines`] for connections to leads, [`store::Shelf`] for storage and
+//! [`driver::Driver`] for instances. The agent uses tokio's clock.
 //!
-//! `calls.rs` shows users what instances write, and runs commands inside them.
+//! `calls.rs` serves `weft logs` and `weft exec`.
 //!
-//! `join.rs` makes a machine an agent by a token, and `renewal.rs` renews the certificate that it got.
+//! `join.rs` exchanges a join token for a certificate, and `renewal.rs` renews it.
 //!
-//! With no lead and no node in reach it goes on with what it has (I5), also after a restart. It does not place
-//! among clusters and does not know the Knowledge Base.
+//! If leads and nodes are unreachable, the agent continues with its last orders and tables, even across a restart. It
+//! does not place instances among clusters and has no copy of the Knowledge Base.
 #![forbid(unsafe_code)]
 
 use std::{
@@ -90,60 +90,49 @@ pub mod smooth;
 pub mod store;
 mod telling;
 
-/// How many events of the streams wait for the engine.
+/// Capacity of the engine's event queue.
 const EVENTS: usize = 256;
 
-/// Why the agent cannot start or go on.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The credentials do not serve.
     #[error("the credentials do not serve")]
     Credentials(#[source] IdentityError),
-    /// The credentials are somebody else's.
+    /// The certificate is not for this cluster's agent.
     #[error(
         "the certificate says {found}, and cluster {cluster:?} needs role agent: issue one with weft cert --role \
          agent --name {cluster}"
     )]
     Role {
-        /// Who the certificate names.
         found: Identity,
-        /// The cluster of the configuration.
         cluster: String,
     },
-    /// The kept state does not serve.
     #[error("the state does not serve")]
     Store(#[from] StoreError),
-    /// The API server does not give the session that is kept there.
+    /// Reading the stored session from the API server failed.
     #[cfg(feature = "kubernetes")]
     #[error("failed to read ConfigMap weft-agent-session")]
     Session(#[source] kube::Error),
-    /// The door for new nodes cannot be opened.
+    /// The enrolment server failed to start.
     #[cfg(feature = "kubernetes")]
     #[error("the door for new nodes does not open")]
     Enrolment(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The node door failed.
     #[error("the node door failed")]
     Door(#[source] tonic::transport::Error),
 }
 
-/// An agent with all that it needs.
 #[derive(Debug)]
 pub struct Agent<D> {
-    /// The configuration.
     pub config: Config,
-    /// Its file, from which the cluster's facts are taken anew when it changes; `None`: they stay.
+    /// The file to reload the cluster's facts from; `None` disables reloading.
     pub config_file: Option<PathBuf>,
-    /// Who it is.
     pub credentials: Credentials,
-    /// Where the leads are.
     pub leads: Vec<SocketAddr>,
-    /// The node door.
+    /// The listener for NetManagers.
     pub listener: TcpListener,
-    /// Where scrapers knock; `None`: nowhere.
+    /// The listener for Prometheus scrapes.
     pub metrics: Option<TcpListener>,
-    /// What outlives a restart.
+    /// The state directory.
     pub state: Option<PathBuf>,
-    /// What runs the instances.
     pub driver: D,
 }
 
@@ -151,7 +140,7 @@ impl<D: Driver> Agent<D> {
     /// Works until `shutdown`.
     ///
     /// # Errors
-    /// When the credentials are not this cluster's, the state cannot be read, or the node door fails.
+    /// If the credentials are not this cluster's, the state cannot be read, or the node server fails.
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), AgentError> {
         let identity = self.credentials.identity.clone();
         let cluster = self.config.cluster.clone();
@@ -299,7 +288,7 @@ impl<D: Driver> Agent<D> {
         tasks.spawn(finish(engine.run(end.clone())));
         let serving = door.serve(self.listener, server, end.clone());
         tasks.spawn(async { serving.await.map_err(AgentError::Door) });
-        // The writer ends when the engine has dropped the store: nothing that was kept is lost.
+        // The writer runs until the engine drops the store, so no queued write is lost.
         let writing = tokio::spawn(writer.run());
         let mut outcome = Ok(());
         while let Some(ended) = tasks.join_next().await {
@@ -316,13 +305,12 @@ impl<D: Driver> Agent<D> {
     }
 }
 
-/// The time by tokio's clock (a stopped one stops the agent too), and that in which the machine was suspended: leases
-/// end meanwhile.
+/// Tokio's clock (pausing it pauses the agent) plus the time spent suspended, during which leases elapse.
 fn now() -> Instant {
     clock().0
 }
 
-/// The time as above, and how much of it the machine was suspended.
+/// Returns [`now`] and the time spent suspended.
 fn clock() -> (Instant, Duration) {
     let awake = tokio::time::Instant::now().into_std();
     let suspended = lease::suspended();

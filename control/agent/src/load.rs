@@ -1,9 +1,8 @@
-//! How loaded the instances are: the processor time that they use, against what they asked for.
+//! Instance load: CPU use relative to the CPU request.
 //!
-//! The driver says how much time each instance has used so far; two looks make a rate. The rate is smoothed over
-//! some seconds and told in steps of [`STEP`] percent, and another step only when the value is past the middle of
-//! the way to it by half a step: noise is no message. An instance that asked for nothing has no load. Pure: one
-//! call per look.
+//! Two samples of the driver's cumulative CPU time give a rate. The rate is smoothed over several seconds and reported
+//! in steps of [`STEP`] percent, with half a step of hysteresis so that noise causes no messages. An instance without a
+//! CPU request has no load. Pure: one call per sample.
 
 use std::{
     collections::BTreeMap,
@@ -12,25 +11,23 @@ use std::{
 
 use control_core::report::InstanceId;
 
-/// Loads are told in steps of this many percent.
+/// Granularity of reported loads, percent.
 pub const STEP: u16 = 5;
-/// A load above this is told as this: ten times what was asked for.
+/// Cap on reported loads, percent: ten times the request.
 const MOST: f64 = 1_000.0;
-/// Weight of a new rate is one in this many; with a look every two seconds a change is mostly told after six.
+/// A new rate has weight 1/N. With a sample every two seconds, most of a change shows after six.
 const SMOOTHING: f64 = 3.0;
-/// Two looks that are closer than this make no rate.
+/// Minimum interval between the two samples of a rate.
 const CLOSEST: Duration = Duration::from_millis(500);
 
-/// What one instance has used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Used {
     /// Processor time since it was first started.
     pub time: Duration,
-    /// What it asked for, thousandths of a vCPU.
+    /// The CPU request, thousandths of a vCPU.
     pub cpu_milli: u64,
 }
 
-/// The loads of all instances.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loads {
     instances: BTreeMap<InstanceId, Load>,
@@ -45,7 +42,7 @@ struct Load {
 }
 
 impl Loads {
-    /// Takes one look at every instance that runs; who is not named is forgotten.
+    /// Records a sample for every running instance and forgets all others.
     pub fn measure(&mut self, used: &BTreeMap<InstanceId, Used>, now: Instant) {
         self.instances.retain(|id, _| used.contains_key(id));
         for (id, used) in used {
@@ -66,7 +63,7 @@ impl Loads {
         }
     }
 
-    /// What each instance uses of what it asked for, percent.
+    /// Each instance's CPU use as a percentage of its request.
     pub fn told(&self) -> impl Iterator<Item = (&InstanceId, u16)> {
         self.instances
             .iter()
@@ -119,7 +116,7 @@ mod tests {
     #[test]
     fn time_used_against_time_asked_for_is_the_load() {
         let start = Instant::now();
-        // (used per look of 2 s in ms, asked for in thousandths, percent)
+        // (CPU ms per 2 s sample, request in thousandths, percent)
         let cases = [
             (1_000, 1_000, 50),
             (500, 250, 100),

@@ -1,4 +1,4 @@
-//! What an agent counts and knows, for scrapers (`netmanager_api::metrics`); what there is stands in `docs/metrics.md`.
+//! The agent's Prometheus metrics (`netmanager_api::metrics`), listed in `docs/metrics.md`.
 
 mod families;
 
@@ -16,20 +16,17 @@ use tokio::{net::TcpListener, sync::watch};
 
 use crate::now;
 
-/// What the engine knows.
 #[derive(Clone, Debug, Default)]
 pub struct Gauges {
-    /// When the lease ends; `None` before the first.
+    /// Lease expiry; `None` before the first lease.
     pub lease_ends: Option<Instant>,
-    /// Renewals that a lead counted.
+    /// Acknowledged renewals.
     pub renewals: u64,
     /// Streams to a lead that it welcomed.
     pub streams: u64,
-    /// What is reported.
     pub report: Arc<Report>,
 }
 
-/// What scrapers are told.
 pub(crate) struct Exporter {
     pub(crate) cluster: String,
     pub(crate) gauges: watch::Receiver<Gauges>,
@@ -48,7 +45,7 @@ impl Exporter {
     }
 }
 
-/// Everything, as text.
+/// Renders all metrics in the text format.
 fn render(cluster: &str, gauges: &Gauges, certificate_left: Duration, now: Instant) -> String {
     let report = &gauges.report;
     let phases = [

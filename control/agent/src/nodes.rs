@@ -1,4 +1,4 @@
-//! What the agent knows of its nodes, and whether each one stands.
+//! The state and availability of the cluster's nodes.
 //!
 //! ```text
 //!  (start) --> Expected --hello--> Up --stream broken--> Down
@@ -6,9 +6,9 @@
 //!                  '--grace over----+-+-------hello-------'
 //! ```
 //!
-//! A node is ready while its stream is up, it spoke within [`SILENCE`], and its kernel matches some table. After
-//! a restart of the agent the nodes that were ready are taken as such for [`EXPECTATION`], because nothing
-//! happened to *them*. Pure: events come in with `now`.
+//! A node is ready while its stream is up, it sent a message within [`SILENCE`], and it has applied a table. After an
+//! agent restart, previously ready nodes count as ready for [`EXPECTATION`], because the restart did not affect them.
+//! Pure: events carry `now`.
 
 use std::{
     collections::BTreeMap,
@@ -28,17 +28,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::smooth::Smoother;
 
-/// A node that is silent for so long is not ready; its NetManager speaks every second.
+/// A node that is silent this long is not ready; its NetManager sends a message every second.
 pub const SILENCE: Duration = Duration::from_secs(3);
-/// How long a node that was ready before the agent's restart has for its hello.
+/// Time for a previously ready node to reconnect after an agent restart.
 pub const EXPECTATION: Duration = Duration::from_secs(5);
 
-/// What a node said last, kept over restarts of the agent.
+/// A node's last reported state; persisted across agent restarts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Known {
     /// Its last hello.
     pub hello: Option<Hello>,
-    /// What the certificate is revoked by that it showed with it.
+    /// The identifiers under which the node's certificate can be revoked.
     #[serde(default)]
     pub marks: Vec<Mark>,
     /// Its attached interfaces.
@@ -47,21 +47,18 @@ pub struct Known {
     pub applied: Option<Revision>,
 }
 
-/// One node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// What it has for instances.
     pub capacity: Requests,
-    /// What it said last.
     pub known: Known,
-    /// What it measured last; round-trip times are in [`Node::rtt`].
+    /// Its latest measurements; round-trip times are in [`Node::rtt`].
     pub measured: Measured,
     /// Its round-trip times without the noise.
     pub rtt: Smoother,
-    /// Since when it has not been ready, as the leads count it: neither a hello nor a restart of the agent begins
-    /// that anew. Current after [`Node::note`].
+    /// Start of its unready period as the leads count it; neither a hello nor an agent restart resets it. Updated by
+    /// [`Node::note`].
     pub unready: Option<Instant>,
-    /// Whether it has said who is attached, in this life of the agent or one before.
+    /// Whether it has listed its endpoints, before or after an agent restart.
     pub has_listed: bool,
     link: Link,
 }
@@ -80,12 +77,10 @@ enum Link {
     Down { since: Instant },
 }
 
-/// Whether a node can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It can.
     Ready,
-    /// It cannot, since then.
+    /// Unavailable since this instant.
     Away(Instant),
 }
 
@@ -111,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Its stream `stream` is up; an older stream of it counts no more.
+    /// Registers a new stream, which supersedes any older one.
     pub fn connected(&mut self, stream: u64, hello: Hello, now: Instant) {
         // Its endpoints stay as they were until it lists them: a NetManager that starts again takes them over.
         self.known.applied = hello.applied;
@@ -123,7 +118,7 @@ impl Node {
         };
     }
 
-    /// It said something on `stream`; `false` when that stream counts no more.
+    /// Handles a message; returns `false` if `stream` is superseded.
     pub fn said(&mut self, stream: u64, message: FromNode, now: Instant) -> bool {
         match &mut self.link {
             Link::Up {
@@ -151,7 +146,7 @@ impl Node {
         true
     }
 
-    /// Its stream `stream` broke; `false` when that stream counts no more.
+    /// Handles a disconnect; returns `false` if `stream` is superseded.
     pub fn broke(&mut self, stream: u64, now: Instant) -> bool {
         let current = matches!(self.link, Link::Up { stream: up, .. } if up == stream);
         if current {
@@ -160,8 +155,7 @@ impl Node {
         current
     }
 
-    /// Its certificate is revoked: it is away, and the leads are not told its key any more, so that no other node's tunnel takes
-    /// that.
+    /// Handles revocation: marks the node away and stops reporting its key, so that no peer's tunnel accepts it.
     pub fn shut_out(&mut self, now: Instant) {
         self.known = Known {
             endpoints: std::mem::take(&mut self.known.endpoints),
@@ -183,8 +177,7 @@ impl Node {
         }
     }
 
-    /// Since when what has one writer on it counts it as away. A node that is only expected has not said that it is
-    /// back.
+    /// The start of its absence, for fencing. A node that is merely expected does not count as back.
     #[must_use]
     pub fn away_since(&self, now: Instant) -> Option<Instant> {
         match self.standing(now) {
@@ -194,19 +187,19 @@ impl Node {
         }
     }
 
-    /// Remembers since when it is away; called before each report.
+    /// Records the start of its absence; called before each report.
     pub fn note(&mut self, now: Instant) {
         self.unready = self.away_since(now);
     }
 
-    /// The machine was suspended for `time` until just now: a node whose stream is up could not speak meanwhile.
+    /// Discounts a suspension of `time` that just ended: a connected node could not be heard during it.
     pub fn slept(&mut self, time: Duration, now: Instant) {
         if let Link::Up { heard, .. } = &mut self.link {
             *heard = (*heard + time).min(now);
         }
     }
 
-    /// When its standing changes if it stays silent.
+    /// The time at which its availability changes if it stays silent.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         match self.link {
@@ -216,7 +209,7 @@ impl Node {
         }
     }
 
-    /// The endpoint of an instance, if the node names one: the newest, where a pod takes another's place.
+    /// An instance's endpoint on this node; the newest one while a pod replaces another.
     #[must_use]
     pub fn endpoint(&self, id: &InstanceId) -> Option<EndpointFact> {
         self.known
@@ -234,10 +227,9 @@ impl Node {
     }
 }
 
-/// The nodes by name.
 pub type Nodes = BTreeMap<String, Node>;
 
-/// An instance in the leads' words.
+/// Converts a node's instance reference to the leads' ID.
 #[must_use]
 pub fn instance_id(instance: &InstanceRef) -> InstanceId {
     InstanceId {

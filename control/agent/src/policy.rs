@@ -1,7 +1,7 @@
-//! What the cluster's operator lets run there, whatever the leads place.
+//! The operator's admission policy for the cluster, which overrides the leads' placement.
 //!
-//! It is asked about what starts: a stricter one ends nothing. What it refuses is told to the leads with the reason, and they
-//! choose another cluster.
+//! It applies only to starts, so tightening it stops nothing. The agent reports each refusal with its reason, and the
+//! leads choose another cluster.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use serde::Deserialize;
 
 use crate::config::some_quantity;
 
-/// What may run; what is `None` is not bounded.
+/// Admission limits; `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
     /// The namespaces whose instances may run.
     #[serde(default)]
     pub namespaces: Option<BTreeSet<String>>,
-    /// The most processing power that one instance may ask for.
+    /// The largest CPU request of one instance.
     #[serde(default, deserialize_with = "some_quantity")]
     pub cpu: Option<Cpu>,
     /// The most memory that one instance may ask for.
@@ -32,7 +32,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Why the operator does not let an instance run here, with the values; nothing when it may.
+    /// The reason for refusing an instance, with the values; `None` if it is allowed.
     #[must_use]
     pub fn refusal(&self, id: &InstanceId, requests: Requests) -> Option<String> {
         let mut reasons = Vec::new();

@@ -1,13 +1,13 @@
-//! What to do next so that the cluster runs what it must: a pure function.
+//! Computes the actions that bring the cluster to its ordered state: a pure function.
 //!
 //! ```text
 //!  orders (leads) + statuses (driver) + nodes + ledger --reconcile--> [Stop.., Forget.., GiveUp.., Run..]
 //! ```
 //!
-//! Rules: stops come first, and after a contact that was broken nothing starts before they are done (I7). An
-//! instance whose node is away is placed on another node of the cluster with the same epoch only after the
-//! driver says that nothing of it is left. An instance that has one writer ends with the lease, or when its node
-//! was away for one. What no order names is left alone.
+//! Stops come first. After a lost contact nothing starts until they are done, so that an instance has one live binding.
+//! An instance whose node is away moves to another node under the same epoch only after the driver reports it gone. A
+//! single-writer instance stops when the lease expires, or when its node has been away for a whole lease. Instances
+//! that no order names are left alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,35 +28,35 @@ use crate::{
     room::{Booking, Found, Room, Usable},
 };
 
-/// How long an instance whose process died stays on a node that is away.
+/// Time that an instance with a dead process stays on an unavailable node.
 pub const NODE_GRACE: Duration = Duration::from_secs(2);
-/// How long an instance whose process serves on stays on a node whose NetManager is away: the kernel forwards
-/// without it, and it is usually back in a second.
+/// Time that a serving instance stays on a node whose NetManager is away. The kernel forwards without the NetManager,
+/// which is usually back within a second.
 pub const DETACHED_GRACE: Duration = Duration::from_secs(30);
-/// How long an instance that needs a node waits for one that went away.
+/// Time that an unplaced instance waits for an unavailable node to return.
 pub const START_PATIENCE: Duration = Duration::from_secs(10);
-/// A copy that was cut off is gone within two seconds of contact (I7); this leaves time to see it.
+/// A copy that was cut off must be gone within two seconds of contact; this leaves time to observe that.
 pub const CUT_OFF_GRACE: Duration = Duration::from_millis(1500);
 
 /// The orders by instance.
 pub type Orders = BTreeMap<InstanceId, Assignment>;
 
-/// What the agent decided for good and must remember over restarts.
+/// The agent's final decisions; persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     /// Instances that do not run any more in this epoch, whatever the orders say.
     #[serde(with = "pairs")]
     pub verdicts: BTreeMap<InstanceId, Verdict>,
-    /// What each instance books on its node.
+    /// The resources reserved for each instance on its node.
     #[serde(with = "pairs")]
     pub booked: BTreeMap<InstanceId, Requests>,
 }
 
-/// Why an instance does not run any more in its epoch.
+/// The reason an instance no longer runs in its epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// The cluster cannot run it; why.
+    /// The cluster cannot run it, for this reason.
     Refused(String),
     /// It has one writer and the lease ended.
     Fenced,
@@ -75,66 +75,50 @@ pub enum Contact {
     StopsFirst,
 }
 
-/// All that decides.
+/// The inputs of reconciliation.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The orders; `None` before the first.
     pub orders: Option<&'a Orders>,
-    /// What the driver has.
     pub statuses: &'a Statuses,
-    /// The nodes.
     pub nodes: &'a Nodes,
-    /// What the operator lets run here.
     pub policy: &'a Policy,
-    /// Somebody else chooses the nodes, and takes instances from those that are away.
+    /// An external scheduler chooses nodes and evicts instances from unavailable ones.
     pub has_scheduler: bool,
-    /// What was decided before.
     pub ledger: &'a Ledger,
-    /// The life in which each instance was last seen serving on a ready node.
+    /// The process generation in which each instance last served on a ready node.
     pub seen: &'a BTreeMap<InstanceId, u64>,
-    /// When the agent started.
     pub started: Instant,
-    /// When the lease ends; `None` when there is none.
+    /// Lease expiry; `None` without a lease.
     pub lease_ends: Option<Instant>,
-    /// How long a lease is; `None` before the first.
+    /// Lease duration; `None` before the first lease.
     pub lease: Option<Duration>,
-    /// Whether things may start.
     pub contact: Contact,
-    /// The leads gave the cluster up before this contact: what is to be stopped is a copy that was cut off.
+    /// The leads declared the cluster lost before this contact, so the instances to stop are stale copies.
     pub cut_off: bool,
-    /// What has been told since that contact to stop soon.
+    /// Instances that have been given the short grace since that contact.
     pub hurried: &'a BTreeSet<InstanceId>,
-    /// Now.
     pub now: Instant,
 }
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Stop it.
     Stop {
-        /// Which.
         id: InstanceId,
-        /// From the polite signal to the last one.
+        /// Time from the stop signal to SIGKILL.
         grace: Duration,
     },
-    /// Nobody asks for it any more.
+    /// No order names it any more.
     Forget {
-        /// Which.
         id: InstanceId,
     },
     /// It does not run in this epoch any more.
     GiveUp {
-        /// Which.
         id: InstanceId,
-        /// Why.
         verdict: Verdict,
     },
-    /// Run it.
     Run {
-        /// Which.
         id: InstanceId,
-        /// Where.
         node: String,
     },
 }
@@ -149,7 +133,7 @@ impl View<'_> {
         }
         match self.standing(&status.node) {
             Standing::Ready => true,
-            // Who forgot its key reaches nothing on it.
+            // Peers cannot reach a node whose key was withdrawn.
             Standing::Away(since) => {
                 let node = self.nodes.get(&status.node);
                 node.is_some_and(|node| node.known.hello.is_some())
@@ -165,8 +149,8 @@ impl View<'_> {
         self.lease_ends.is_some_and(|end| self.now < end)
     }
 
-    /// When an instance with one writer is fenced: with the lease, or when its node was away for one, because
-    /// the leads count on both.
+    /// The time at which single-writer instances on `node` are fenced: at lease expiry, or once the node has been away
+    /// for a whole lease. The leads rely on both.
     fn fence_at(&self, node: &str) -> Option<Instant> {
         let node = self.nodes.get(node);
         let away = node.map_or(Some(self.started), |node| node.away_since(self.now));
@@ -187,7 +171,7 @@ impl View<'_> {
         status.state == State::Serving && self.seen.get(id) == Some(&status.life)
     }
 
-    /// When the instance is taken from its node; `None` when its node is ready.
+    /// The time at which the instance is evicted; `None` if its node is ready.
     #[must_use]
     pub fn patience_ends(&self, id: &InstanceId, status: &Status) -> Option<Instant> {
         if self.has_scheduler {
@@ -202,7 +186,7 @@ impl View<'_> {
         }
     }
 
-    /// When this view alone, by time passing, may lead to other actions or another report.
+    /// The next time at which the actions or the report can change without new input.
     #[must_use]
     pub fn wakes(&self) -> Option<Instant> {
         let nodes = self.nodes.values().flat_map(|node| {
@@ -251,7 +235,7 @@ impl View<'_> {
     }
 }
 
-/// What to do now; carried out in this order, and asked again when anything changes.
+/// The actions to run now, in order. Call again after every change.
 #[must_use]
 pub fn reconcile(view: &View<'_>) -> Vec<Action> {
     let Some(orders) = view.orders else {
@@ -310,7 +294,7 @@ fn stop_ordered(
     let grace = grace.min(CUT_OFF_GRACE);
     let stops = status.is_some_and(|status| status.state == State::Stopping);
     if stops && !view.hurried.contains(id) {
-        // It was told before, and given longer.
+        // It is already stopping, with a longer grace.
         let id = id.clone();
         return Some(Action::Stop { id, grace });
     }
@@ -327,13 +311,11 @@ fn stop(id: &InstanceId, status: Option<&Status>, grace: Duration) -> Option<Act
     })
 }
 
-/// What becomes of an instance that is to run.
+/// The decision for an instance that is ordered to run.
 enum Keep {
-    /// Nothing is to be done.
     Nothing,
     /// It needs a node, another one if it has one.
     Start,
-    /// This.
     Do(Action),
 }
 

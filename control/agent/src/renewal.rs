@@ -1,8 +1,8 @@
 //! The agent's own certificate, renewed while the agent runs.
 //!
-//! What a lead signed lasts for weeks and is renewed by a lead, with another key, when a third of its life is left, or as
-//! soon as another authority signs than the one that vouches for it. What the authority itself signed is its operator's to
-//! renew (`weft renew`). The authorities that the agent goes by stay as they are: no lead replaces them.
+//! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when a third of its lifetime
+//! remains, or as soon as the signing authority changes. The operator renews certificates that the authority signed
+//! directly (`weft renew`). No lead can replace the agent's trusted authorities.
 
 use std::{
     net::SocketAddr,
@@ -17,27 +17,24 @@ use tonic::Status;
 
 use crate::lead::{Lines, connect};
 
-/// How often the certificate is looked at.
+/// Interval between certificate checks.
 const LOOK: Duration = Duration::from_secs(60);
-/// How long it stays as it is once it was renewed, also where a lead still signs for the authority of before.
+/// Pause after a renewal, even if the lead still signed under the previous authority.
 const RENEWED: Duration = Duration::from_secs(600);
-/// How long a lead may take: it writes to the log.
+/// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(20);
-/// How often it is said that nobody renews.
+/// Interval between warnings that the certificate is not being renewed.
 const COMPLAIN: Duration = Duration::from_secs(3_600);
 
-/// Renews the agent's certificate.
 pub(crate) struct Renewal {
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) leads: Vec<SocketAddr>,
-    /// The way to them.
     pub(crate) lines: Arc<dyn Lines>,
     /// The Secret of which the credentials are a read-only mount.
     #[cfg(feature = "kubernetes")]
     pub(crate) secret: Option<String>,
 }
 
-/// Why a lead did not renew it.
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
     #[error("no key could be made")]
@@ -55,7 +52,7 @@ enum RenewalError {
     Secret(#[from] kube::Error),
 }
 
-/// Whether it is time: `is_of_who_signs` says whether the authority that signs now vouches for it.
+/// Whether renewal is due. `is_of_who_signs` is true if the certificate chains to the current signing authority.
 fn is_due(shown: &Shown, is_of_who_signs: bool, now_ms: u64) -> bool {
     let lasts = shown.expires_ms.saturating_sub(shown.issued_ms);
     let is_late = now_ms >= shown.expires_ms.saturating_sub(lasts / 3);
@@ -85,7 +82,7 @@ impl Renewal {
         }
     }
 
-    /// Asks one lead after the other; why none renewed it.
+    /// Tries each lead in turn; the error explains why all failed.
     async fn renew(&self) -> Result<(), String> {
         let mut failures = Vec::new();
         for lead in &self.leads {
@@ -137,7 +134,7 @@ mod tests {
 
     const DAY_MS: u64 = 86_400_000;
 
-    /// What is shown with these certificates; the first one's times are set by the case.
+    /// A chain of `count` certificates; each case sets the validity of the first.
     fn shown(count: usize) -> Shown {
         let certificate = || {
             let mut params = CertificateParams::default();

@@ -1,8 +1,8 @@
-//! What the agent tells the leads: a pure function of what it knows.
+//! Builds the agent's report to the leads: a pure function.
 //!
-//! An instance is reported as ready when its process serves *and* its node names its endpoint *and* the node
-//! stands (or the process serves on undisturbed while its NetManager is away for a moment). What was told to
-//! stop is reported as stopped once nothing of it is left.
+//! An instance is ready when its process serves, its node lists its endpoint, and the node is ready (or the process
+//! serves undisturbed through a short NetManager outage). An instance that was ordered to stop is reported stopped once
+//! nothing of it remains.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -148,7 +148,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
     }
 }
 
-/// What callers must know of an instance that is ready.
+/// A note on the address families that a ready instance listens on.
 fn heard(families: Families) -> &'static str {
     match families {
         Families {
@@ -161,7 +161,7 @@ fn heard(families: Families) -> &'static str {
 
 fn endpoint(view: &View<'_>, id: &InstanceId, status: &Status) -> Option<EndpointFact> {
     let endpoint = view.nodes.get(&status.node)?.endpoint(id)?;
-    // Calls by IPv4 go to those that listen there.
+    // IPv4 calls go only to instances that listen on IPv4.
     let addr4 = endpoint.addr4.filter(|_| status.families.v4);
     Some(EndpointFact { addr4, ..endpoint })
 }

@@ -1,7 +1,7 @@
-//! Which node of the cluster takes an instance.
+//! Chooses the node for an instance within the cluster.
 //!
-//! Of the ready nodes with room: the one with the fewest instances of the same service, then the one with the
-//! most processing power left, then the smaller name. Pure. Placement among clusters is the leads'.
+//! Among ready nodes with enough capacity, it prefers the fewest instances of the same service, then the most free CPU,
+//! then the smaller name. Pure. The leads choose the cluster.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -10,7 +10,7 @@ use control_core::{
     report::InstanceId,
 };
 
-/// The nodes' room, as far as it is booked.
+/// Each node's capacity and reservations.
 #[derive(Clone, Debug, Default)]
 pub struct Room {
     nodes: BTreeMap<String, Space>,
@@ -20,47 +20,41 @@ pub struct Room {
 struct Space {
     usable: Usable,
     capacity: Requests,
-    /// Booked by what runs.
+    /// Reserved by running instances.
     booked: Requests,
-    /// Booked by what is being stopped.
+    /// Reserved by stopping instances.
     leaving: Requests,
-    /// How many instances of each service.
+    /// Instance count per service.
     services: BTreeMap<String, usize>,
 }
 
-/// Whether a node can be had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usable {
     /// New instances may start there.
     Ready,
     /// Not now, but it is worth waiting for.
     Soon,
-    /// No.
     Away,
 }
 
-/// Whether an instance stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Booking {
-    /// It holds its room.
+    /// The instance keeps its reservation.
     Held,
-    /// Its room is free soon.
+    /// The reservation will be released soon.
     Leaving,
 }
 
-/// What came of looking for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// This one.
     Node(String),
-    /// None now, but one may be free or back soon; why.
+    /// No node fits now, but one may soon; holds the reason.
     Wait(String),
-    /// None; why, with the numbers.
+    /// No node fits; holds the reason, with the numbers.
     Full(String),
 }
 
 impl Room {
-    /// Adds a node.
     pub fn add(&mut self, name: &str, usable: Usable, capacity: Requests) {
         self.nodes.insert(
             name.to_owned(),
@@ -74,7 +68,6 @@ impl Room {
         );
     }
 
-    /// Books room on `node` for `id`.
     pub fn book(&mut self, node: &str, id: &InstanceId, requests: Requests, booking: Booking) {
         let Some(space) = self.nodes.get_mut(node) else {
             return; // A node that is no longer configured has no room to book.
@@ -139,7 +132,7 @@ impl Room {
 }
 
 impl Space {
-    /// Whether `wanted` has room when what is `Leaving` counts as gone, or (`Held`) still counts.
+    /// Whether `wanted` fits. With `Leaving`, stopping instances count as gone; with `Held`, they still use resources.
     fn fits(&self, wanted: Requests, leaving: Booking) -> bool {
         let mut booked = sum(self.booked, wanted);
         if leaving == Booking::Held {

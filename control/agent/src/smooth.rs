@@ -1,13 +1,13 @@
-//! Takes the noise out of what nodes measure, so that noise does not become log entries.
+//! Filters noise from the nodes' measurements, so that it causes no log entries.
 //!
 //! A round-trip time is reported anew when three measurements in a row lie more than 10 % and more than
 //! 200 us away from the reported one, and then with two significant digits. Pure: one call per measurement.
 
 use std::collections::BTreeMap;
 
-/// How many measurements in a row must agree that a value has changed.
+/// Consecutive measurements needed to confirm a change.
 const CONFIRMATIONS: u8 = 3;
-/// Differences up to this are the scheduler's, not the network's, microseconds.
+/// Differences up to this many microseconds are scheduling noise.
 const FLOOR_US: u32 = 200;
 
 /// The round-trip times of one node as reported.
@@ -19,7 +19,7 @@ pub struct Smoother {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Peer {
     reported: u32,
-    /// How many measurements in a row said otherwise.
+    /// Consecutive measurements that disagreed with the reported value.
     doubts: u8,
 }
 

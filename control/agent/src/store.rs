@@ -1,9 +1,9 @@
-//! What the agent keeps over restarts: one JSON file per subject in its state directory.
+//! The agent's persistent state: one JSON file per subject in the state directory.
 //!
-//! Files are replaced whole (write, sync, rename, and their folders are synced), in order, by one task, so that the engine
-//! never waits for a disk. Without a shelf nothing is kept. A file that cannot be read stops the agent at its start: the
-//! ledger says what must *not* run. The lease is written several times while it lasts: it lies in the run directory,
-//! is not synced, waits for no other file, and needs no room on the disk that it does not have already.
+//! One task replaces files atomically and in order (write, sync, rename, sync the directory), so the engine never waits
+//! for the disk. Without storage nothing persists. An unreadable file fails startup, because the ledger lists instances
+//! that must *not* run. The lease is rewritten several times per period: it lives in the run directory, is not synced,
+//! waits for no other file and needs no new disk space.
 
 use std::{
     collections::BTreeMap,
@@ -28,94 +28,70 @@ use crate::{
     reconcile::Ledger,
 };
 
-/// Why the state cannot be kept or read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// A file or directory cannot be used.
     #[error("failed to use {path}")]
     Io {
-        /// Which.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// A file does not hold what it should.
     #[error("{path} cannot be read: move the state directory away to start without it")]
     Corrupt {
-        /// Which.
         path: PathBuf,
-        /// Why.
         #[source]
         source: serde_json::Error,
     },
-    /// The run directory is not where it was.
+    /// The run directory changed since the last start.
     #[error(
         "driver.local.run_dir = {own} was {found}, where instances may still run: set it back, or drain the cluster, \
          then remove {path}"
     )]
     Moved {
-        /// The file that says where it was.
+        /// The file that records the previous run directory.
         path: PathBuf,
-        /// Where it was.
         found: String,
-        /// Where it is to be.
         own: String,
     },
-    /// The directory belongs to somebody else.
+    /// The directory belongs to another agent.
     #[error(
         "{path} holds the state of {found}, and this is {own}: give each agent a directory of its own"
     )]
     Foreign {
-        /// The directory.
         path: PathBuf,
-        /// Whose it is.
         found: String,
-        /// Who asks.
         own: String,
     },
 }
 
-/// Work that waits for a disk.
+/// Blocking disk work.
 pub type Work = Box<dyn FnOnce() + Send>;
 
-/// Where the state is kept, by names with `/` between folder and file; shown as the place that it is.
+/// Storage for state files, named `file` or `folder/file`. `Display` prints its location.
 pub trait Shelf: fmt::Debug + fmt::Display + Send + Sync {
-    /// What a file holds; `None` when it is not there.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Reads a file; `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
     /// The names of the files in a folder.
-    ///
-    /// # Errors
-    /// When it cannot be listed.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
-    /// Replaces a file whole; what was there stays until the new one is on the disk.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Replaces a file atomically: the old content stays until the new content is on disk.
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes sure that a power cut takes back nothing that was replaced up to now, but for the lease.
-    ///
-    /// # Errors
-    /// When it cannot be.
+    /// Makes all replacements so far durable, except the lease.
     fn sync(&self) -> io::Result<()>;
 
-    /// Runs work that waits for the disk.
+    /// Runs blocking disk work.
     fn run(&self, work: Work) -> BoxFuture<'static, ()>;
 
-    /// The machine's boot and the time since then, suspended time included; `None` where nobody knows.
+    /// The boot ID and the time since boot, including suspension; `None` if unknown.
     fn boot_clock(&self) -> Option<BootClock>;
 }
 
-/// Directories of the machine's.
+/// Storage in local directories.
 #[derive(Clone, Debug)]
 pub struct Folder {
-    /// What outlives a reboot; without it only the lease is kept.
+    /// The directory that survives a reboot; without it only the lease is stored.
     pub state: Option<PathBuf>,
     /// The run directory, where the lease is.
     pub run: PathBuf,
@@ -131,10 +107,10 @@ impl Folder {
         dir.map(|dir| dir.join(name))
     }
 
-    /// Holds on to the run directory: what runs, and must not run twice, is found there alone.
+    /// Binds the state to the run directory, the only record of running instances that must not start twice.
     ///
     /// # Errors
-    /// When the state was kept beside another one, or cannot be used.
+    /// If the state belongs to another run directory or is unusable.
     pub fn hold_run_dir(&self) -> Result<(), StoreError> {
         const NAME: &str = "run_dir.json";
         let own = std::path::absolute(&self.run).map_err(|source| at(self, NAME, source))?;
@@ -191,7 +167,7 @@ impl Shelf for Folder {
         }
         let new = path.with_extension("new");
         let mut file = fs::File::create(&new)?;
-        // What instances run with may be secret.
+        // Orders may contain secrets.
         file.set_permissions(fs::Permissions::from_mode(0o600))?;
         file.write_all(bytes)?;
         file.sync_data()?;
@@ -202,7 +178,7 @@ impl Shelf for Folder {
         let Some(state) = &self.state else {
             return Ok(());
         };
-        // A rename is in its folder: fsync(2).
+        // A rename is durable only once its directory is synced: fsync(2).
         for folder in [state.clone(), state.join("tables"), state.join("nodes")] {
             match fs::File::open(folder) {
                 Ok(folder) => folder.sync_all()?,
@@ -226,7 +202,7 @@ impl Shelf for Folder {
     }
 }
 
-/// What the engine keeps.
+/// The engine's handle for queueing writes.
 #[derive(Debug)]
 pub struct Store(Option<Keeping>);
 
@@ -237,7 +213,7 @@ struct Keeping {
     leases: mpsc::UnboundedSender<File>,
 }
 
-/// A file's name, and what it is to hold.
+/// A file's name and content.
 type File = (String, Vec<u8>);
 
 /// Writes what the [`Store`] was given.
@@ -268,7 +244,7 @@ impl Store {
             claim(shelf, owner)?;
             let lease = shelf.read(lease::FILE);
             let lease = lease.map_err(|source| at(shelf, lease::FILE, source))?;
-            // Not synced: what a power cut left of it says nothing, and need not.
+            // The lease is not synced, so a power cut may corrupt it; a reboot invalidates it anyway.
             let lease = lease.and_then(|bytes| serde_json::from_slice::<Written>(&bytes).ok());
             let lease = lease.zip(shelf.boot_clock());
             let charge: Charge = load(shelf, "charge.json")?.unwrap_or_default();
@@ -299,32 +275,27 @@ impl Store {
         Ok((Self(keeping), writer, kept))
     }
 
-    /// Keeps what the leads said.
     pub fn keep_charge(&self, charge: &Charge) {
         self.put("charge.json", charge);
     }
 
-    /// Keeps what was decided for good.
     pub fn keep_ledger(&self, ledger: &Ledger) {
         self.put("ledger.json", ledger);
     }
 
-    /// Keeps a node's table.
     pub fn keep_table(&self, node: &str, table: &Table) {
         self.put(&format!("tables/{node}.json"), table);
     }
 
-    /// Keeps what a node said.
     pub fn keep_known(&self, node: &str, known: &Known) {
         self.put(&format!("nodes/{node}.json"), known);
     }
 
-    /// Keeps until when what has one writer may run.
     pub fn keep_lease(&self, lease: &Lease) {
         let Some(keeping) = &self.0 else {
             return;
         };
-        // The clock that goes on while the machine is suspended is read first: so it can only end too early.
+        // Read the boot clock first, so that a delay can only shorten the lease.
         let clock = keeping.shelf.boot_clock();
         let written = clock.and_then(|clock| Written::new(lease, now(), clock));
         if let Some(written) = written {
@@ -351,7 +322,7 @@ impl Writer {
     }
 }
 
-/// Writes what comes, the newest of what waits for the same file only.
+/// Writes queued files, skipping all but the newest version of each.
 async fn write(shelf: &Arc<dyn Shelf>, mut writes: mpsc::UnboundedReceiver<File>) {
     let mut waiting = BTreeMap::new();
     while let Some((name, bytes)) = writes.recv().await {
@@ -375,7 +346,7 @@ async fn write(shelf: &Arc<dyn Shelf>, mut writes: mpsc::UnboundedReceiver<File>
     }
 }
 
-/// Makes the shelf `owner`'s, unless it is somebody else's.
+/// Claims the storage for `owner`; fails if another agent owns it.
 fn claim(shelf: &dyn Shelf, owner: &str) -> Result<(), StoreError> {
     const NAME: &str = "owner.json";
     match load::<String>(shelf, NAME)? {

@@ -1,4 +1,4 @@
-//! How an agent says the state of its cluster: whole at first and now and then, in between what changed.
+//! Encodes reports for the lead stream: in full at first and periodically, as deltas in between.
 
 use std::{
     collections::BTreeSet,
@@ -9,29 +9,27 @@ use std::{
 use control_api::stream::FromAgent;
 use control_core::report::Report;
 
-/// After this all is said again, so that nothing that a lead has wrong stays so.
+/// Interval between full reports, which repair any divergence at the lead.
 const RESYNC: Duration = Duration::from_secs(300);
 
-/// What one stream was told.
+/// The delta state of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Telling {
     last: Option<Told>,
-    /// Whether the lead takes what changed.
     takes_changes: bool,
 }
 
-/// What a lead knows once a message is sent.
+/// The report that the lead has once a message is sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
     report: Arc<Report>,
-    /// When it was last said whole.
+    /// Time of the last full report.
     whole_at: Instant,
-    /// How many nodes and instances were named since.
+    /// Nodes and instances sent in deltas since then.
     named: usize,
 }
 
 impl Telling {
-    /// To a lead that takes what changed, or does not.
     pub(crate) fn to(takes_changes: bool) -> Self {
         Self {
             last: None,
@@ -45,13 +43,13 @@ impl Telling {
         last.is_some_and(|last| Arc::ptr_eq(&last.report, report) || last.report == *report)
     }
 
-    /// How to say `report` at `now`, new or not; [`Telling::said`] takes the rest once that is sent.
+    /// Encodes `report`, changed or not. Pass the second value to [`Telling::said`] once the message is sent.
     pub(crate) fn next(&self, report: Arc<Report>, now: Instant) -> (FromAgent, Told) {
         let last = self.last.as_ref();
         let last = last.filter(|it| self.takes_changes && now.duration_since(it.whole_at) < RESYNC);
         let changes = last.and_then(|last| {
             let changes = report.since(&last.report, &BTreeSet::new());
-            // Then it takes as much as to say all.
+            // Beyond this, the deltas cost as much as a full report.
             let is_much = last.named + changes.len() > report.nodes.len() + report.instances.len();
             (changes.is_empty() || !is_much).then_some((last, changes))
         });
@@ -101,7 +99,7 @@ mod tests {
         })
     }
 
-    /// What is said of each report, so many seconds after the first.
+    /// The encoding of each report, sent the given number of seconds after the first.
     fn said(takes_changes: bool, reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
         let mut telling = Telling::to(takes_changes);
         let start = Instant::now();

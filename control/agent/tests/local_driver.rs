@@ -362,7 +362,7 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
             .collect();
         wait_for("the new hosts file", || hosts().ends_with(&lines));
         assert!(hosts().starts_with("127.0.0.1 localhost\n") && !hosts().contains("10.24.0.7"));
-        // What the next agent finds is the newest, too.
+        // The next agent also finds the newest state.
         drop(driver);
         driver = site.open();
     }
@@ -467,7 +467,7 @@ fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
     ok("kill", &["-9", &pid.to_string()]);
     // Its namespaces are gone before it is: a driver that finds it so takes it over, and runs it again.
     waitpid(Pid::from_raw(pid.try_into().unwrap()), None).unwrap();
-    // A folder that says nothing any more goes too.
+    // A folder without readable state is removed too.
     let broken = site.path("run/pods/shop.bookinfo.ratings.0.1");
     fs::create_dir_all(&broken).unwrap();
     fs::write(broken.join("state.json"), "{").unwrap();
@@ -608,7 +608,7 @@ fn a_plugin_that_is_not_there_is_refused_by_its_path() {
     ));
 }
 
-/// What is heard of a call, by kind, and what comes of it; `said` is what its caller says.
+/// Runs a call with `said` as input; returns its frames by kind, and its outcome.
 fn call(said: &[Frame], begin: impl FnOnce(Ends) -> Called) -> (Vec<Frame>, Result<i32, String>) {
     let runtime = Runtime::new().unwrap();
     let (to_it, from) = mpsc::channel(16);
@@ -683,7 +683,7 @@ fn what_an_instance_writes_is_shown_and_commands_run_inside_it() {
     let (_, refused) = call(&[], |ends| inside.exec(&id(1), missing, ends));
     assert!(refused.unwrap_err().contains("/no/such"));
 
-    // What it left running ends with the instance, and what it wrote is there for the next one.
+    // Its background processes end with the instance, and its files remain for the next command.
     let (_, left) = call(&[], |ends| {
         inside.exec(&id(1), exec("sleep 1000 >/dev/null 2>&1 &"), ends)
     });

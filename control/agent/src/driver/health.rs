@@ -1,4 +1,4 @@
-//! The health of a running process, as its probes tell it: a state machine without I/O.
+//! Derives a process's health from probe results: a state machine without I/O.
 //!
 //! ```text
 //!            successes in a row                 failures in a row
@@ -7,7 +7,7 @@
 //!  failures in a row of liveness: the process is restarted
 //! ```
 //!
-//! Liveness is asked for the first time once the process was ready, or its time to start is over.
+//! Liveness probes begin once the process has been ready or its startup time has elapsed.
 
 use std::time::{Duration, Instant};
 
@@ -15,21 +15,20 @@ use control_core::goal::{Runtime, runtime::Probe};
 
 use crate::driver::State;
 
-/// Time to start where the goal file gives none.
+/// Default startup time.
 const STARTUP: Duration = Duration::from_secs(30);
-/// A process that is not ready yet is probed more often than its goal file says, at least so often.
+/// The longest probe interval until a process is first ready, whatever its goal file sets.
 const EAGER: Duration = Duration::from_secs(1);
 
-/// What a probe is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// Whether the process takes traffic.
+    /// Decides whether the process receives traffic.
     Readiness,
-    /// Whether the process goes on.
+    /// Decides whether the process is restarted.
     Liveness,
 }
 
-/// When a probe is due, and how many results in a row count.
+/// A probe's intervals and thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rhythm {
     /// From the start of the process to the first probe.
@@ -45,7 +44,7 @@ pub struct Rhythm {
 }
 
 impl Rhythm {
-    /// A look at the ports costs next to nothing.
+    /// Checking for listening ports is nearly free.
     const LISTENING: Self = Self {
         delay: Duration::ZERO,
         starting: Duration::from_millis(50),
@@ -87,7 +86,6 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// As the goal file says it.
     #[must_use]
     pub fn of(runtime: &Runtime) -> Self {
         let readiness = runtime.readiness.as_ref();
@@ -103,7 +101,7 @@ impl Plan {
 /// The results of one kind of probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Results {
-    /// When the next one is due; `None` while one is under way.
+    /// Time of the next probe; `None` while one is running.
     due: Option<Instant>,
     failures: u32,
     successes: u32,
@@ -137,7 +135,6 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Of a process that has just started.
     pub(super) fn new(plan: Plan, now: Instant) -> Self {
         let delay = plan.liveness.map_or(Duration::ZERO, |it| it.delay);
         Self {
@@ -149,7 +146,7 @@ impl Health {
         }
     }
 
-    /// Of a process that was found running.
+    /// The health of a process that was found running.
     pub(super) fn adopted(plan: Plan, serves: bool, now: Instant) -> Self {
         let new = Self {
             readiness: Results::due(now),
@@ -184,7 +181,7 @@ impl Health {
         }
     }
 
-    /// Takes the result of a probe; says whether the process must be restarted.
+    /// Records a probe result; returns whether the process must be restarted.
     pub(super) fn probed(&mut self, check: Check, is_well: bool, now: Instant) -> bool {
         match check {
             Check::Readiness => {

@@ -6,8 +6,8 @@
 //!                                        '--> statuses, nodes, which pod is which instance
 //! ```
 //!
-//! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. What runs goes on without the agent, and
-//! a new agent finds it by its labels. `manifest.rs` writes the objects.
+//! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. Pods keep running without the agent,
+//! and a new agent finds them by their labels. `manifest.rs` builds the objects.
 //!
 //! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
 //! the leads, and writes their answers back.
@@ -58,15 +58,14 @@ mod writes;
 pub use controller::withdraw;
 pub(crate) use shelf::{ClusterShelf, keep_credentials};
 
-/// How many services are changed at once.
+/// Limit of services updated concurrently.
 const AT_ONCE: usize = 16;
-/// How long the first lists may take.
+/// Timeout for the initial lists.
 const FIRST_LISTS: Duration = Duration::from_secs(30);
 
-/// Why the driver does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum KubernetesError {
-    /// Nothing says where the API server is.
+    /// No API server is configured.
     #[error("found no Kubernetes API server: run in a pod, or set KUBECONFIG")]
     Client(#[source] kube::Error),
     /// The run directory cannot be used.
@@ -74,7 +73,6 @@ pub enum KubernetesError {
     RunDir {
         /// `driver.kubernetes.run_dir`.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -198,7 +196,7 @@ impl Driver for KubernetesDriver {
 
     fn stop(&self, id: &InstanceId, _grace: Duration) {
         let known = self.shared.orders().get_mut(id).map(|order| {
-            // The pod's own grace counts.
+            // The pod's own grace period applies.
             *order = Order::Stop;
         });
         match known {
@@ -225,7 +223,7 @@ impl Driver for KubernetesDriver {
         }
     }
 
-    /// Kubernetes has no such count without further programs.
+    /// Kubernetes reports no CPU time without add-ons.
     fn used(&self) -> BTreeMap<InstanceId, Duration> {
         BTreeMap::new()
     }
@@ -265,7 +263,7 @@ impl Shared {
         });
     }
 
-    /// Changes an instance's state where it is one of these; one that is not known is over.
+    /// Sets an instance's state if the current one satisfies `before`. An unknown instance counts as ended.
     fn publish_if(&self, id: &InstanceId, state: State, before: impl Fn(State) -> bool) {
         self.statuses.send_if_modified(|statuses| {
             let have = statuses.get(id);

@@ -1,4 +1,4 @@
-//! The life of one instance, as a state machine without I/O.
+//! The lifecycle of one instance: a state machine without I/O.
 //!
 //! ```text
 //!                             .------------- Cleared (after a back-off) -----------.
@@ -11,10 +11,10 @@
 //!                             '--Detached--> Over
 //! ```
 //!
-//! Whoever ends does so politely: the stop signal, and SIGKILL after the grace for what is left then. The end of the
-//! first process is not the end of the others.
+//! Termination is graceful: the stop signal first, then SIGKILL for processes that outlast the grace. The main process
+//! may exit before the others.
 //!
-//! A keeper asks [`Life::todo`] what to do, does it, and says by [`Life::on`] what came of it.
+//! A keeper gets the next action from [`Life::todo`], runs it, and reports the outcome to [`Life::on`].
 
 use std::time::{Duration, Instant};
 
@@ -26,23 +26,22 @@ use crate::driver::{
 /// The first wait after a process ended or an attachment failed; doubles each time.
 const BACK_OFF: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
-/// A process that ran for so long is forgiven its earlier ends.
+/// Uptime after which the back-off resets.
 const FORGIVEN: Duration = Duration::from_secs(30);
-/// From the stop signal to SIGKILL where neither the goal file nor an order says it: Kubernetes' value.
+/// Default time from the stop signal to SIGKILL, as in Kubernetes.
 pub const GRACE: Duration = Duration::from_secs(30);
-/// All probes are under way: their results wake the keeper.
+/// The wait while all probes are running; their results wake the keeper.
 const IDLE: Duration = Duration::from_secs(1);
 /// Attempts to detach before the namespace is simply removed; the NetManager collects the rest.
 const DETACH_TRIES: u32 = 3;
 
-/// What to do now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Todo {
     /// Give it an interface.
     Attach,
     /// Start its process.
     Start,
-    /// Find out how it is.
+    /// Run this probe.
     Probe(Check),
     /// Send the stop signal.
     Terminate,
@@ -50,56 +49,53 @@ pub enum Todo {
     Kill,
     /// Detach, remove everything.
     Detach {
-        /// The plugin's help was sought in vain: do without.
+        /// The plugin kept failing, so skip it.
         by_force: bool,
     },
     /// Nothing before this instant, unless something happens.
     Wait(Instant),
-    /// It is over.
     End,
 }
 
-/// What happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// It has its interface.
     Attached,
-    /// It got none, and may get one at another attempt; why.
+    /// Attaching failed; a retry may succeed.
     AttachFailed(String),
     /// Its process runs.
     Started,
-    /// It can never start here; why.
+    /// Starting failed permanently.
     StartRefused(String),
-    /// It did not start this time; why.
+    /// Starting failed; a retry may succeed.
     StartFailed(String),
-    /// A probe ended; why it failed.
+    /// A probe finished.
     Probed(Check, Result<(), String>),
-    /// Its first process ended; how.
+    /// The main process exited, as described.
     Ended(String),
     /// No process of it is left.
     Cleared,
-    /// It is to end.
+    /// A stop was ordered.
     Stop {
-        /// From the polite signal to the last one.
+        /// Time from the stop signal to SIGKILL.
         grace: Duration,
     },
     /// Nothing of it is left.
     Detached,
-    /// Something may be left; why.
+    /// Detaching failed and may have left resources behind.
     DetachFailed(String),
 }
 
-/// The life of one instance.
 #[derive(Clone, Debug)]
 pub struct Life {
     plan: Plan,
-    /// From the stop signal to SIGKILL where nobody ordered the end.
+    /// Time from the stop signal to SIGKILL when no stop was ordered.
     grace: Duration,
     phase: Phase,
     reason: String,
-    /// How often in a row something failed.
+    /// Consecutive failures.
     failures: u32,
-    /// How it ends: refused with this reason, or gone.
+    /// Whether the final state is `Refused` rather than `Gone`.
     refused: bool,
 }
 
@@ -119,7 +115,7 @@ enum Phase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ending {
-    /// Whether it was told.
+    /// Whether the stop signal was sent.
     term: bool,
     kill_at: Instant,
     /// Whether it is started again.
@@ -127,7 +123,6 @@ struct Ending {
 }
 
 impl Life {
-    /// A new instance.
     pub fn new(now: Instant) -> Self {
         Self::at(Phase::Attaching { at: now })
     }
@@ -166,7 +161,7 @@ impl Life {
         }
     }
 
-    /// The same with the probes of `plan`, and `grace` for the ends that nobody ordered.
+    /// Sets the probes, and the grace for terminations that were not ordered.
     #[must_use]
     pub fn with(mut self, plan: Plan, grace: Duration) -> Self {
         (self.plan, self.grace) = (plan, grace);
@@ -176,7 +171,7 @@ impl Life {
         self
     }
 
-    /// How far it is, in the agent's words.
+    /// The state reported to the agent.
     pub fn state(&self) -> State {
         match self.phase {
             Phase::Attaching { .. } | Phase::Starting { again: false, .. } => State::Starting,
@@ -189,7 +184,7 @@ impl Life {
         }
     }
 
-    /// Why it does not serve; empty when it does.
+    /// The reason it does not serve; empty while it serves.
     pub fn reason(&self) -> &str {
         match self.state() {
             State::Serving => "",
@@ -202,7 +197,7 @@ impl Life {
         matches!(self.phase, Phase::Running(_) | Phase::Ending(_))
     }
 
-    /// When what is left of it is killed, once it was told to end.
+    /// The SIGKILL deadline, once it is terminating.
     pub fn killed_at(&self) -> Option<Instant> {
         match self.phase {
             Phase::Ending(ending) if ending.term => Some(ending.kill_at),
@@ -210,7 +205,6 @@ impl Life {
         }
     }
 
-    /// What to do now.
     pub fn todo(&self, now: Instant) -> Todo {
         let due = |at: Instant, todo| if now >= at { todo } else { Todo::Wait(at) };
         match self.phase {
@@ -230,7 +224,7 @@ impl Life {
         }
     }
 
-    /// Takes an order or the outcome of what was done; what does not fit the phase says nothing.
+    /// Handles an order or an action's outcome. Ignores events that do not fit the phase.
     pub fn on(&mut self, event: Event, now: Instant) {
         match (self.phase, event) {
             (Phase::Attaching { .. }, Event::Attached) => {
@@ -325,7 +319,7 @@ impl Life {
         }
     }
 
-    /// Ends what is left of a process that ran since then, and starts it again.
+    /// Terminates the remains of a process started at `since`, then starts it again.
     fn restart(&mut self, since: Instant, why: String, now: Instant) {
         if now >= since + FORGIVEN {
             self.failures = 0;

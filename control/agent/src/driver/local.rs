@@ -80,33 +80,28 @@ use crate::{
     lease::{self, since_boot},
 };
 
-/// For an instance whose node is configured no more.
+/// The grace for an instance whose node is no longer configured.
 const HOMELESS_GRACE: Duration = Duration::from_secs(5);
-/// A keeper calls nothing deep.
+/// Keepers have shallow call stacks.
 const KEEPER_STACK: usize = 256 << 10;
 
-/// Why the driver does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// The run directory cannot be used.
     #[error("failed to use the run directory {path}")]
     RunDir {
         /// `driver.local.run_dir`.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The data directory cannot be used.
     #[error("failed to use the data directory {path}: driver.local.data_dir names another one")]
     DataDir {
         /// `driver.local.data_dir`, or the one below `--state`.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// Instances would print into nothing.
+    /// The log recorder failed to start.
     #[error("failed to start the recorder of the instances' output")]
     Recorder(#[source] io::Error),
     /// Another agent works on the run directory.
@@ -120,7 +115,6 @@ pub enum LocalError {
     Plugin {
         /// `driver.local.cni_plugin`.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -138,20 +132,19 @@ pub struct LocalDriver {
     _locks: [Flock<File>; 2],
 }
 
-/// What the driver uses of the agent.
+/// The agent's paths that the driver needs.
 #[derive(Clone, Debug)]
 pub struct Own {
-    /// The program `weft`, which does a part of the work in processes of its own.
+    /// The `weft` binary, which the driver runs for its helper processes.
     pub weft: PathBuf,
     /// The agent's state directory: private directories are there, unless `driver.local.data_dir` says otherwise.
     pub state: Option<PathBuf>,
 }
 
-/// What the keepers share.
 #[derive(Debug)]
 struct Shared {
     pods: PathBuf,
-    /// Where the agent writes until when what has one writer may run.
+    /// The lease file, with the deadline for single-writer instances.
     lease: PathBuf,
     /// Private directories and volumes of instances.
     data: PathBuf,
@@ -219,13 +212,13 @@ impl LocalDriver {
         Ok(driver)
     }
 
-    /// Adopts what runs, cleans up what does not: whether it starts again is the agent's to say.
+    /// Adopts a running instance or cleans up a dead one. The agent decides about restarting it.
     fn take_over(&self, pod: Pod) {
         let Some(kept) = pod.kept() else {
             self.shared.clean(&pod);
             return;
         };
-        // What was ended earlier has nothing to do with its next end.
+        // Reset the count: earlier OOM kills do not explain the next exit.
         self.shared.cgroups.ended_for_memory(pod.name());
         let now = Instant::now();
         let alive = kept.process.filter(|process| is_alive(*process));
@@ -378,7 +371,7 @@ impl Driver for LocalDriver {
                 status.state = State::Stopping;
                 if let Some(handle) = self.keepers().get(id) {
                     handle.stopping.store(true, Ordering::Relaxed);
-                    // A keeper that has ended meanwhile has said how it stands.
+                    // A keeper that has exited has published its final status.
                     if handle.stops.send(grace).is_err() {
                         return;
                     }
@@ -432,7 +425,7 @@ impl Drop for LocalDriver {
         let threads: Vec<_> = handles
             .into_values()
             .map(|handle| {
-                // A plugin that is at work is not waited for; what it left is found by the next driver.
+                // Do not wait for a running plugin; the next driver finds its leftovers.
                 handle.stopping.store(true, Ordering::Relaxed);
                 handle.thread
             })
@@ -476,7 +469,7 @@ impl Shared {
         });
     }
 
-    /// How an instance ended, with the reason where the kernel ended it for want of memory.
+    /// Describes an instance's exit, mentioning any OOM kill.
     fn why_ended(&self, pod: &Pod, run: &Run, how: String) -> String {
         if self.cgroups.ended_for_memory(pod.name()) == 0 {
             return how;
@@ -490,7 +483,7 @@ impl Shared {
         format!("out of memory: it may have {memory} ({field}); {how}")
     }
 
-    /// Removes what has no readable state: nobody can say what it was.
+    /// Removes a pod that has no readable state.
     fn clean(&self, pod: &Pod) {
         kill_all(&pod.processes().unwrap_or_default());
         for plugin in self.nodes.values() {
@@ -505,7 +498,7 @@ impl Shared {
     }
 }
 
-/// Whether an instance can be run here at all; why not.
+/// Checks that an instance can run here at all.
 fn admit(shared: &Shared, id: &InstanceId, node: &str, run: &Run) -> Result<Pod, String> {
     if shared.plugin(node).is_none() {
         let known: Vec<_> = shared.nodes.keys().map(String::as_str).collect();
@@ -518,19 +511,19 @@ fn admit(shared: &Shared, id: &InstanceId, node: &str, run: &Run) -> Result<Pod,
     Pod::of(&shared.pods, id)
 }
 
-/// Makes a directory that is the agent's alone: environments are kept there.
+/// Creates a directory that only the agent can read, because it stores environments.
 fn make(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 
-/// `None` when somebody else has it.
+/// Returns `None` if another process holds the lock.
 fn lock(dir: &Path) -> io::Result<Option<Flock<File>>> {
     let file = File::create(dir.join("lock"))?;
     Ok(Flock::lock(file, FlockArg::LockExclusiveNonblock).ok())
 }
 
-/// Where private directories and volumes are: on a disk, if the agent has a directory there.
+/// The directory for private directories and volumes; on disk if the agent has a directory there.
 fn data_dir(
     config: &LocalConfig,
     state: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! What an agent exports: every family with its labels besides `cluster`.
+//! The metric families that an agent exports, each with its labels besides `cluster`.
 
 use netmanager_api::families;
 

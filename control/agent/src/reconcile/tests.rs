@@ -10,7 +10,7 @@ use crate::{
     nodes::{Known, Node},
 };
 
-/// A cluster in the middle of things, told by what differs from a quiet one.
+/// A cluster fixture; tests state only how it differs from an idle one.
 #[derive(Debug)]
 pub(crate) struct Scene {
     pub(crate) orders: Orders,
@@ -92,7 +92,7 @@ impl Scene {
         self.statuses.insert(id.clone(), status);
     }
 
-    /// Time passes; the nodes that are here speak.
+    /// Advances time; connected nodes keep reporting.
     pub(crate) fn after(&mut self, time: Duration) {
         self.now += time;
         for node in self.nodes.values_mut() {
@@ -408,7 +408,6 @@ fn a_ledger_survives_its_file() {
     assert_eq!(serde_json::from_str::<Ledger>(&text).unwrap(), ledger);
 }
 
-/// A state by its number.
 fn state(number: u8) -> Option<State> {
     let states = [
         State::Starting,
@@ -455,7 +454,7 @@ fn scenes() -> impl Strategy<Value = Scene> {
     })
 }
 
-/// What a perfect driver and the ledger make of an action.
+/// Applies an action as an ideal driver and the ledger would.
 fn carry_out(scene: &mut Scene, action: &Action) {
     match action {
         Action::Stop { id, .. } => scene.has(id, "n1", State::Gone),
@@ -531,7 +530,7 @@ proptest! {
                 carry_out(&mut scene, &action);
             }
         }
-        // What was stopping before is all that is still under way.
+        // Only the earlier stops are still in progress.
         let actions = scene.does();
         prop_assert!(actions.is_empty(), "{actions:?}");
     }

@@ -11,7 +11,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PublicKeyData, SanType,
 };
 
-/// A certificate authority.
 pub(crate) struct Authority {
     dir: tempfile::TempDir,
     certificate: String,
@@ -37,7 +36,7 @@ impl Authority {
         Credentials::load(&dir).expect("credentials")
     }
 
-    /// The files of a certificate for `weft://m/{who}` that `spoil` made another.
+    /// Writes a certificate for `weft://m/{who}`, modified by `spoil`.
     pub(crate) fn forge(
         &self,
         who: &str,
@@ -90,25 +89,24 @@ impl Authority {
         &self.certificate
     }
 
-    /// Where the credentials are, each in a folder.
+    /// The directory with one folder per set of credentials.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A directory for an agent's state.
     pub(crate) fn state(&self) -> PathBuf {
         self.dir.path().join("state")
     }
 }
 
-/// Who signs for an authority.
+/// An intermediate issuer.
 pub(crate) struct Signer {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Signer {
-    /// A chain for `weft://m/{who}` and this key, which `spoil` made another.
+    /// A chain for `weft://m/{who}` and this key, modified by `spoil`.
     pub(crate) fn sign(
         &self,
         who: &str,

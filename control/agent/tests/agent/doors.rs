@@ -1,4 +1,4 @@
-//! Knocking at the node door with every certificate that should not open it.
+//! The node server rejects every certificate that it should.
 
 use std::{
     io,
@@ -32,7 +32,7 @@ use crate::{
     tables,
 };
 
-/// TLS with the certificate in `dir`, or with none; it does not look at who answers.
+/// A TLS client with the certificate in `dir`, or none; it does not verify the server.
 fn tls(authority: &Authority, dir: Option<&Path>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(authority.root().as_bytes()).unwrap();
@@ -60,7 +60,7 @@ fn nobody() -> Vec<SocketAddr> {
     vec!["127.0.0.1:1".parse().unwrap()]
 }
 
-/// Whether the door says anything to this certificate.
+/// Succeeds if the server responds to this client.
 async fn knock(at: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<()> {
     let exchange = async {
         let tcp = TcpStream::connect(at).await?;
@@ -199,7 +199,7 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
     })
     .await;
     Log::says(&["a connection ends", "weft://m/node/edge/n1", "revoked"]).await;
-    // With the key went its place in the tunnels of other nodes.
+    // Without its key, other nodes drop it from their tunnels.
     stream.report("no key", |told| key(told).is_empty()).await;
     let refused = FakeNode::dial(agent.door, &credentials, hello("n1")).await;
     assert!(refused.is_err());
@@ -256,7 +256,7 @@ async fn nodes_are_told_which_agents_and_leads_count_no_more() {
         }
     };
     assert!(told.holders.into_iter().eq(holders.into_iter().take(2)));
-    // An earlier version would end the stream at a word that it does not know.
+    // An older version would close the stream on an unknown message.
     stream.say(tables(2)).await;
     loop {
         match older.word().await {
@@ -302,7 +302,7 @@ async fn a_node_that_says_nothing_or_no_word_of_http2_or_too_much_is_let_go() {
     };
     for said in ["", "GET / HTTP/1.1\r\n\r\n", &"\0\u{7f}x".repeat(1_000)] {
         let mut stream = connect().await;
-        // It may be let go before it has said all.
+        // The server may disconnect before the write completes.
         let _ = stream.write_all(said.as_bytes()).await;
         let mut answer = Vec::new();
         let _ = soon("the end", stream.read_to_end(&mut answer)).await;
@@ -311,7 +311,7 @@ async fn a_node_that_says_nothing_or_no_word_of_http2_or_too_much_is_let_go() {
     long.version = "x".repeat(17 << 20);
     let good = authority.issue("node/edge/n1");
     let refused = FakeNode::dial(agent.door, &good, long).await.err().unwrap();
-    // Who takes seconds to write so much is let go for its silence first.
+    // If the write takes seconds, the server disconnects for silence first.
     let is_let_go = [tonic::Code::OutOfRange, tonic::Code::Internal].contains(&refused.code());
     assert!(is_let_go, "{refused:?}");
     assert!(FakeNode::dial(agent.door, &good, hello("n1")).await.is_ok());

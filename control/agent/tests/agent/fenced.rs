@@ -1,5 +1,4 @@
-//! The `weft agent` that was built beside this test, with its local driver: what has one writer ends with the lease,
-//! also when no agent is there to end it.
+//! The real `weft agent` with the local driver: single-writer instances stop at lease expiry, even without an agent.
 
 use std::{
     fs,
@@ -190,7 +189,7 @@ async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Counts renewals until `condition` holds.
+/// Acknowledges renewals until `condition` holds.
 async fn renew_until(stream: &mut AgentStream, what: &str, condition: impl Fn() -> bool) {
     let waiting = wait_for(what, condition);
     tokio::select! {

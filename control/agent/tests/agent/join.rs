@@ -1,4 +1,4 @@
-//! Joining by a token, at a lead that does what the test says.
+//! Joining with a token, against a scripted lead.
 
 use std::{
     fs,
@@ -24,14 +24,14 @@ use crate::{
     fake::Tls,
 };
 
-/// What the lead answers, one after the other; then it gives certificates.
+/// Errors that the lead returns in order before it issues certificates.
 type Script = Arc<Mutex<Vec<Status>>>;
 
-/// A lead's door for joins.
+/// A lead's join service.
 struct Door {
     signer: Signer,
     authorities: String,
-    /// Whose certificate it gives.
+    /// The identity that it issues certificates for.
     who: String,
     script: Script,
     asked: Arc<Mutex<Vec<JoinRequest>>>,
@@ -69,7 +69,7 @@ impl Drop for Lead {
 }
 
 impl Lead {
-    /// One that gives certificates of `who`, and says that these authorities count beside its own.
+    /// Starts a lead that issues certificates for `who` and advertises `others` beside its own authority.
     async fn start(who: &str, others: &str) -> Self {
         let authority = Authority::new();
         let credentials: Credentials = authority.issue("lead/a");
@@ -156,7 +156,7 @@ async fn a_join_that_is_asked_again_is_the_same_request() {
     let lead = Lead::start("agent/edge", "").await;
     let refused = Status::permission_denied("the token has expired");
     *lead.script.lock().unwrap() = vec![refused, Status::unavailable("no leader")];
-    // What passes is asked for again, what is refused is said.
+    // Transient errors are retried; refusals are reported.
     let error = lead.join().await.unwrap_err().to_string();
     assert!(error.contains("the token has expired"), "{error}");
     assert_eq!(names(&lead.out()), ["join.csr", "join.key"]);

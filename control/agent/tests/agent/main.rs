@@ -120,7 +120,7 @@ impl Running {
         }
     }
 
-    /// What scrapers are told.
+    /// Fetches the metrics.
     async fn scrape(&self) -> String {
         let mut stream = TcpStream::connect(self.metrics).await.unwrap();
         let ask = b"GET /metrics HTTP/1.1\r\nHost: agent\r\n\r\n";
@@ -439,7 +439,7 @@ async fn an_instance_with_one_writer_is_fenced_when_renewals_are_not_counted() {
     // Long enough to bring it up, also where the machine stands still for a while.
     let lease = Duration::from_secs(8);
     let (stream, _node) = bring_up(&authority, &agent, &mut lead, Writers::One, lease).await;
-    // From here on nobody counts: the stream is up and says nothing.
+    // From here on the stream stays up but acknowledges no renewal.
     agent.driver.reaches(&id(1), State::Stopping).await;
     agent.driver.set(&id(1), State::Gone);
     drop(stream);

@@ -22,7 +22,7 @@ use crate::{
     log::Log,
 };
 
-/// Which certificate the agent shows.
+/// The certificate that the agent presents.
 async fn shown_at(door: SocketAddr, tls: Arc<ClientConfig>) -> String {
     let tcp = TcpStream::connect(door).await.unwrap();
     let name = SERVER_NAME.try_into().unwrap();

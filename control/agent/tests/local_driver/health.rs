@@ -1,4 +1,4 @@
-//! How instances become ready, are found hung, and end.
+//! Readiness, liveness and termination of instances.
 
 use std::{fs::File, io::Read};
 

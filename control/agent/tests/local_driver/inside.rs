@@ -1,4 +1,4 @@
-//! Commands inside an instance: whom they run as, and what they find there.
+//! The user and environment of commands run inside an instance.
 
 use control_core::{goal::runtime::SecretUse, name::Name, secret::Value};
 

@@ -1,4 +1,4 @@
-//! What an instance finds around it, and what it has to itself there.
+//! The sandbox of an instance: shared and private resources.
 
 use control_core::goal::{
     Runtime,
@@ -203,7 +203,7 @@ fn a_recorder_without_an_agent_ends_with_the_last_instance() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_instance_knows_its_host_name_its_limit_and_is_none_that_the_kernel_spares() {
-    // As a service manager may say it of an agent.
+    // A service manager may set this for the agent.
     fs::write("/proc/self/oom_score_adj", "100").unwrap();
     let site = Site::new();
     let driver = site.open();

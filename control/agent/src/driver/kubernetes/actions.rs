@@ -29,12 +29,12 @@ use super::{
 
 /// Reason of a refusal that is not the API server's.
 const FOREIGN_NAME: &str = "ForeignName";
-/// How long the API server may take for one call.
+/// Timeout for one API request.
 pub(super) const ANSWER: Duration = Duration::from_secs(10);
-/// How long a name counts as somebody else's before it is looked at again.
+/// Time before a name owned by someone else is checked again.
 const FOREIGN: Duration = Duration::from_secs(30);
 
-/// Why a service is not as it should be.
+/// The reason a service's plan failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Failure {
     /// The API server refuses: another cluster may take the service.
@@ -45,13 +45,13 @@ pub(super) enum Failure {
     Passes(String),
 }
 
-/// The way to the API server, and what was applied there.
+/// The API client, and a record of the Deployments applied with it.
 pub(super) struct Actions {
     client: Client,
     writer: Writer,
     /// The UID and generation that each Deployment had after it was applied.
     applied: Mutex<BTreeMap<String, (String, i64)>>,
-    /// Names that others have, and until when that counts.
+    /// Names owned by someone else, each with the entry's expiry.
     foreign: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -84,7 +84,7 @@ impl Actions {
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Carries out a service's plan; gives it back with what failed.
+    /// Runs a service's plan and returns it with any failure.
     pub(super) async fn follow(
         self: Arc<Self>,
         service: ServiceName,
@@ -140,7 +140,7 @@ impl Actions {
         let (namespace, name) = (service.namespace.as_str(), object_name(service));
         let key = format!("{namespace}/{name}");
         let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
-        // Each time: somebody may have put their own in the place of ours.
+        // Check every time: someone may have replaced our Deployment with theirs.
         let found = deployments
             .get_metadata_opt(&name)
             .await?
@@ -205,7 +205,7 @@ where
     gone_is_done(api.delete(name, params).await.map(|_| ()))
 }
 
-/// What is not there any more needs nothing.
+/// Treats "not found" as success.
 pub(super) fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Err(Error::Api(status)) if status.code == 404 => Ok(()),
@@ -219,7 +219,7 @@ fn refusal(message: String) -> Error {
     ))
 }
 
-/// Whether another try may succeed.
+/// Classifies an error as transient or permanent.
 fn judge(service: &ServiceName, error: &Error) -> Failure {
     let namespace = &service.namespace;
     match error {

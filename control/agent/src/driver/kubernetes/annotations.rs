@@ -1,4 +1,4 @@
-//! The annotations that people write, and the words for their mistakes.
+//! Parses and validates user-written annotations.
 
 use std::{collections::BTreeSet, str::FromStr};
 
@@ -26,7 +26,6 @@ pub(super) const VIP: &str = "weft.dev/vip.";
 /// The most namespaces that one Service allows.
 const MAX_ALLOWED: usize = 256;
 
-/// A namespace, as far as it counts here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamespaceFacts {
     pub(super) object: Object,
@@ -48,7 +47,7 @@ pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
     )
 }
 
-/// The wish of a pod or namespace as the CNI plugin reads it, and a mistake in its annotations.
+/// Whether a pod or namespace requests attachment, as the CNI plugin reads it, and any annotation error.
 pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
     let checked = check_keys(metadata, &[ATTACH]).and(flag(metadata, ATTACH));
     (
@@ -59,7 +58,7 @@ pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
 
 /// The export that a Service asks for, without ports and pods, and the first mistake in its annotations.
 ///
-/// A mistake spoils only its own annotation: it must not keep a permission alive that another one has taken away.
+/// An error invalidates only its own annotation: it must not preserve a permission that another annotation removed.
 pub(super) fn export(metadata: &ObjectMeta) -> (Option<Export>, Option<String>) {
     let mistake = check_keys(metadata, &[POLICIES, ALLOW_NAMESPACES, ALLOW_HOSTS]).err();
     let Some(policies) = annotation(metadata, POLICIES).map(policies) else {

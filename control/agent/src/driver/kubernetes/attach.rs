@@ -1,4 +1,4 @@
-//! Pods' wishes for an interface, compared with the interfaces that their nodes list: a pure function.
+//! Compares the interfaces that pods request with those that their nodes list: a pure function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,7 @@ pub(super) struct PodFacts {
     is_own: bool,
     /// It runs in a network namespace of its own, and is not being deleted.
     has_sandbox: bool,
-    /// `None` leaves it to its namespace.
+    /// Whether it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
     mistake: Option<String>,
 }
@@ -52,7 +52,7 @@ impl PodFacts {
         }
     }
 
-    /// Only the node that the API server names speaks for a pod.
+    /// The pod's endpoint, trusted only from the node that the API server assigns the pod to.
     pub(super) fn endpoint<'a>(&self, attached: &'a Attached) -> Option<&'a EndpointFact> {
         attached.get(&self.node)?.endpoints.get(&self.object.uid)
     }
@@ -74,7 +74,7 @@ impl Residents {
             .values()
             .filter(|it| !it.is_own && !it.node.is_empty())
         {
-            // One that only asks counts already, so that its node has the table before its first call.
+            // Include pods that are not attached yet, so that their node has the table before their first call.
             if (self.asks(pod) || pod.endpoint(attached).is_some())
                 && let Ok(namespace) = pod.object.namespace.parse()
             {

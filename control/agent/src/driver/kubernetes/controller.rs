@@ -34,12 +34,13 @@ use crate::{
     driver::{Attached, update},
 };
 
-/// The least time between two rounds; changes within it make one.
+/// Minimum interval between rounds; changes within it are batched.
 const PACE: Duration = Duration::from_millis(100);
 /// The most bytes of all exports, and of all goals: a message beyond the stream's limit would end the cluster's lease.
 const BUDGET: usize = MESSAGE_LIMIT / 2;
 
-/// Lets objects of one kind pass to the leads. Callers offer those first that passed before, so that a new one displaces none.
+/// Admits objects of one kind for the leads. Callers offer previously admitted objects first, so that a new one
+/// displaces none.
 pub(super) struct Admission<'a> {
     open: &'a BTreeSet<String>,
     objects: usize,
@@ -164,7 +165,7 @@ impl Controller {
         }
     }
 
-    /// Declares what is completely known: a part would withdraw the rest.
+    /// Declares only complete lists, because a partial list would withdraw the rest.
     fn round(&self) -> Vec<Write> {
         let (residents, answers) = (self.residents.borrow(), self.answers.borrow());
         let admission = || Admission::new(&self.open);
@@ -199,7 +200,7 @@ impl Controller {
 /// Removes the annotations, DNS names and finalizers that the agent wrote in a namespace. The agent must have ended.
 ///
 /// # Errors
-/// The first of what the API server refused; the rest is done.
+/// The first API error; the remaining writes are still attempted.
 pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Error> {
     let (all, mut seen, mut writes) = (ListParams::default(), Services::default(), Vec::new());
     let services = Api::namespaced(client.clone(), namespace)

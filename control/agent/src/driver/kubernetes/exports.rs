@@ -156,7 +156,7 @@ impl Services {
         self.services.is_complete && self.slices.is_complete
     }
 
-    /// The exports; warns of the Services that are none although they ask.
+    /// Returns the exports, and warns about annotated Services that cannot be exported.
     pub(super) fn declare(
         &self,
         residents: &Residents,
@@ -322,7 +322,7 @@ impl Services {
     }
 }
 
-/// The head of an object that goes with the exported Service.
+/// The type and metadata of an object owned by the exported Service.
 fn manifest(object: &Object, owner: &Object) -> Value {
     let resource = object.kind.resource();
     json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": {

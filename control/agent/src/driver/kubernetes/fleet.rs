@@ -1,12 +1,12 @@
-//! What one service's Deployment and pods should be, and how its instances stand: a pure function.
+//! Plans one service's Deployment and pods, and derives its instances' statuses: a pure function.
 //!
 //! ```text
 //!  orders (agent) + pods, Deployment (API server) --plan--> [Step..], which pod is which instance, statuses
 //! ```
 //!
-//! All pods of one version are alike, so that any of them may be any instance of that version. Which one it is stands in
-//! the pod's annotation [`INSTANCE`], and stays. An update runs both versions for a while: the Deployment has the newest,
-//! and the older pods are taken out of its hands (their ReplicaSet is deleted and they are not), until the leads end them.
+//! Pods of one version are interchangeable, so any of them can be any instance of that version. The annotation
+//! [`INSTANCE`] records the assignment permanently. During an update both versions run: the Deployment has the newest,
+//! and the older pods are orphaned (their ReplicaSet is deleted without them) until the leads stop them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +15,19 @@ use control_core::name::ServiceName;
 use super::manifest::{Manifest, object_name};
 use crate::driver::State;
 
-/// Which instance a pod is: `NUMBER@EPOCH`.
+/// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
 pub(super) const INSTANCE: &str = "weft.dev/instance";
 
 /// An instance of a service: its number and epoch.
 pub(super) type Life = (u32, u64);
 
-/// What the agent wants of an instance.
+/// The desired state of an instance.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Order {
-    /// It runs like this.
+    /// Run with this manifest.
     Run(Manifest),
-    /// Nobody asks for it (any more, or yet), and nobody said that it ends: it goes on with this version.
+    /// Ordered neither to run nor to stop: it continues with this version.
     Keep(String),
-    /// It ends.
     Stop,
 }
 
@@ -43,21 +42,20 @@ impl Order {
     }
 }
 
-/// A pod of the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pod {
     pub(super) uid: String,
     pub(super) name: String,
     /// Empty before it is scheduled.
     pub(super) node: String,
-    /// Of the template that it was made of.
+    /// The version of its pod template.
     pub(super) version: String,
     pub(super) instance: Option<Life>,
-    /// `None` once it was taken out of its Deployment's hands.
+    /// `None` once the pod is orphaned.
     pub(super) replica_set: Option<String>,
-    /// Of [`State`]: `Starting`, `Serving`, `Silent`, `Restarting` or `Refused`.
+    /// One of `Starting`, `Serving`, `Silent`, `Restarting` or `Refused`.
     pub(super) state: State,
-    /// Why it does not serve.
+    /// The reason it does not serve.
     pub(super) reason: String,
     /// It is being deleted.
     pub(super) leaves: bool,
@@ -72,11 +70,11 @@ pub(super) struct Deployment {
     pub(super) replicas: usize,
     /// Whether Weft made it.
     pub(super) is_ours: bool,
-    /// Whether it is as Weft applied it last; unknown, as after a start, is no.
+    /// Unchanged since Weft last applied it; false if unknown, as after a restart.
     pub(super) is_untouched: bool,
 }
 
-/// One thing to do, in this order.
+/// The steps of a plan, in execution order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// Notes which instance a pod is.
@@ -87,13 +85,13 @@ pub(super) enum Step {
     Apply { manifest: Manifest, replicas: usize },
     /// Deletes a ReplicaSet and leaves its pods.
     Release { replica_set: String },
-    /// Ends a pod that no ReplicaSet has.
+    /// Deletes an orphaned pod.
     End { pod: String },
     /// Deletes the Deployment with its pods.
     Delete,
 }
 
-/// How an instance stands, and its pod's name and node.
+/// An instance's state, pod and node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Standing {
     pub(super) state: State,
@@ -103,7 +101,6 @@ pub(super) struct Standing {
     pub(super) pod: Option<String>,
 }
 
-/// What follows for one service.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
@@ -213,7 +210,7 @@ fn foreign(service: &ServiceName, orders: &BTreeMap<Life, Order>) -> Plan {
     }
 }
 
-/// How many instances run a version.
+/// The number of instances that run a version.
 fn count(orders: &BTreeMap<Life, Order>, version: &str) -> usize {
     let versions = orders.values().filter_map(Order::version);
     versions.filter(|it| *it == version).count()
@@ -234,9 +231,9 @@ fn assign<'a>(
             _ => free.push(pod),
         }
     }
-    // One that serves comes first, so that a move goes on.
+    // Prefer a serving pod, so that a migration can proceed.
     free.sort_by_key(|pod| (pod.state != State::Serving, &pod.name));
-    // A ReplicaSet that has no more pods than it should ends none, whichever was marked: another instance has it now.
+    // A ReplicaSet without surplus pods deletes none, not even a marked one, so another instance takes that pod.
     let kept = pods.iter().filter(|pod| {
         let is_newest = newest.is_some_and(|newest| newest.version == pod.version);
         !pod.leaves && pod.replica_set.is_some() && is_newest
@@ -265,7 +262,8 @@ fn assign<'a>(
     owned.into_iter().collect()
 }
 
-/// ReplicaSets of older versions, whose pods end when they are told to: a rollout would end them when the newest are ready.
+/// Older ReplicaSets to release. Their pods must stop on order, whereas a rollout would stop them once the new ones are
+/// ready.
 fn releases<'a>(
     orders: &BTreeMap<Life, Order>,
     owned: &[(Life, &'a Pod)],

@@ -21,7 +21,7 @@ use super::{
 };
 
 const FINALIZER: &str = "weft.dev/instances";
-/// Ends the wait of a deletion.
+/// The annotation that lets a deletion finish without waiting.
 const ABANDON: &str = "weft.dev/abandon";
 /// The time without an answer after which the leads count as away; longer than an election.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub(super) struct SeenGoal {
     finalizers: Vec<String>,
     is_deleted: bool,
     is_abandoned: bool,
-    /// An error where its name is no application's.
+    /// An error if its name is not a valid application name.
     goal: Result<(AppName, Goal), String>,
     status: Status,
 }

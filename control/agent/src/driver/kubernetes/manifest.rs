@@ -1,4 +1,4 @@
-//! A service as a person would have written it for Kubernetes: a Deployment, and a Secret for its files and secrets.
+//! Renders a service as conventional Kubernetes objects: a Deployment, and a Secret for its files and secrets.
 //!
 //! All instances of a service share one pod template, so that nothing in it names a single one.
 
@@ -20,20 +20,20 @@ use super::annotations::{ATTACH, NETWORKS};
 
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
-/// `app.kubernetes.io/managed-by` of what is Weft's.
+/// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub(super) const MANAGER: &str = "weft";
 /// The labels that select a service's pods.
 pub(super) const NAME: &str = "app.kubernetes.io/name";
 pub(super) const PART_OF: &str = "app.kubernetes.io/part-of";
 pub(super) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
-/// How long a pod serves on once it is to end, as when its node is drained: so that nobody is sent there any more by then.
+/// Time that a terminating pod keeps serving, as during a node drain, so that traffic moves away first.
 const WITHDRAWAL_S: u64 = 3;
 
-/// How a pod asks for its interface in the mesh.
+/// The mechanism that gives a pod its mesh interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Attach {
-    /// `weft-cni` stands in the cluster's own chain of plugins.
+    /// `weft-cni` is part of the cluster's plugin chain.
     Chained,
     /// Multus attaches this network.
     Multus(String),
@@ -59,7 +59,7 @@ impl fmt::Debug for Manifest {
 
 /// The name of a service's objects. Two applications of one namespace may have services of one name.
 pub(super) fn object_name(service: &ServiceName) -> String {
-    /// A Deployment's pods have 17 more characters, and 63 at the most.
+    /// Pod names add 17 characters and are limited to 63.
     const LONGEST: usize = 46;
     let name = format!("{}-{}", service.application, service.service);
     if name.len() <= LONGEST {
@@ -71,7 +71,7 @@ pub(super) fn object_name(service: &ServiceName) -> String {
 }
 
 impl Manifest {
-    /// The objects for `run`; why a pod cannot be that.
+    /// Builds the objects for `run`, or explains why it cannot run as a pod.
     pub(super) fn of(service: &ServiceName, run: &Run, attach: &Attach) -> Result<Self, String> {
         let image = run.image.as_ref().ok_or(
             "image: there is none, and a Kubernetes cluster runs images only: name one, or keep the service out by its constraints",
@@ -92,7 +92,7 @@ impl Manifest {
         }
         let name = object_name(service);
         if let Some(volume) = runtime.volumes.first() {
-            // The agent's rights are not the owner's: a path of the host would be a way to all of it.
+            // The service's owner must not gain the agent's privileges: a host path would expose the whole host.
             return Err(format!(
                 "volumes.{}: a Kubernetes cluster gives services no directories of its nodes yet: keep the service out by its \
                  constraints",
@@ -108,7 +108,7 @@ impl Manifest {
         let mut env: Vec<Value> = run
             .env
             .iter()
-            // Those of a single instance.
+            // These variables differ per instance.
             .filter(|(key, _)| !matches!(key.as_str(), "WEFT_INSTANCE" | "WEFT_EPOCH"))
             .map(|(key, value)| json!({ "name": key, "value": literal(value) }))
             .collect();
@@ -206,7 +206,7 @@ impl Manifest {
         })
     }
 
-    /// The Secret, which goes with the Deployment of this UID; `None` where there is nothing to keep.
+    /// The Secret, owned by the Deployment with UID `owner`; `None` if it would be empty.
     pub(super) fn secret(&self, service: &ServiceName, owner: &str) -> Option<Value> {
         if self.secret.is_empty() {
             return None;
@@ -226,7 +226,7 @@ impl Manifest {
     }
 }
 
-/// What the Secret holds, and how its keys become files.
+/// The Secret's data, and the mapping of its keys to files.
 #[derive(Default)]
 struct Contents {
     data: BTreeMap<String, String>,
@@ -235,7 +235,7 @@ struct Contents {
 
 impl Contents {
     fn file(&mut self, file: &ConfigFile) -> Value {
-        // Another content is another template, whose pods wait for their key.
+        // New content changes the template, and the new pods wait for their key.
         let key = format!("file-{}", &fingerprint(file.content.as_bytes())[..10]);
         let text = BASE64_STANDARD.encode(&file.content);
         self.data.insert(key.clone(), text);
@@ -248,7 +248,7 @@ impl Contents {
         key
     }
 
-    /// Puts a key at `path`, alone: what else is in that folder stays.
+    /// Mounts one key at `path` without hiding the rest of the directory.
     fn mount(&mut self, key: &str, path: &str, mode: u32) -> Value {
         let own = format!("{key}-{}", self.items.len());
         self.items
@@ -266,7 +266,7 @@ fn labels(service: &ServiceName) -> Map<String, Value> {
     ])
 }
 
-/// A text as Kubernetes gives it on unchanged: it would replace `$(NAME)`, and `$$` by one `$`.
+/// Escapes text against Kubernetes' expansion of `$(NAME)` and `$$`.
 fn literal(text: &str) -> String {
     if text.contains("$(") || text.contains("$$") {
         text.replace('$', "$$")
@@ -316,7 +316,7 @@ fn resources(run: &Run) -> Value {
         amounts
     };
     let asked = amounts(requests.cpu, requests.memory);
-    // Where no limit is given, the requested memory is one.
+    // The memory limit defaults to the request.
     let memory = Some(limits.memory).filter(|it| *it > Bytes::default());
     let mut most = amounts(limits.cpu, memory.unwrap_or(requests.memory));
     if requests.gpus > 0 {
@@ -374,7 +374,7 @@ fn readiness(run: &Run) -> Value {
     )
 }
 
-/// While an instance has not answered yet, its liveness does not count.
+/// The startup probe, which suspends liveness checks until the instance first answers.
 fn startup(run: &Run) -> Value {
     const PERIOD_S: u32 = 2;
     let runtime = &run.runtime;

@@ -1,4 +1,4 @@
-//! What the API server says, as far as it counts here: a copy of pods, Deployments and nodes that its watches keep.
+//! A watch-driven cache of the relevant fields of pods, Deployments and nodes.
 
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr, sync::Arc};
 
@@ -52,11 +52,11 @@ where
     events.map(move |event| event.map(wrap)).boxed()
 }
 
-/// A kind of object, by key.
+/// The cached objects of one kind, by key.
 #[derive(Debug)]
 pub(super) struct Mirror<V> {
     pub(super) known: BTreeMap<String, V>,
-    /// Of a list that is still coming.
+    /// Items of a list that is still in progress.
     listed: BTreeMap<String, V>,
     /// Whether a whole list has come.
     pub(super) is_complete: bool,
@@ -73,7 +73,7 @@ impl<V> Default for Mirror<V> {
 }
 
 impl<V> Mirror<V> {
-    /// Follows a watch; `read` gives an object's key and what counts of it.
+    /// Applies a watch event; `read` extracts an object's key and cached value.
     pub(super) fn take<K>(&mut self, event: Event<K>, read: impl Fn(&K) -> (String, V)) {
         match event {
             Event::Init => self.listed.clear(),
@@ -93,11 +93,11 @@ impl<V> Mirror<V> {
 pub(super) struct SeenPod {
     pub(super) facts: Arc<PodFacts>,
     pub(super) node: String,
-    /// What it takes of its node; nothing once it is over.
+    /// Its resource requests; zero once it has terminated.
     pub(super) requests: Requests,
-    /// Of a service of Weft's.
+    /// Set if it belongs to a Weft service.
     pub(super) own: Option<(ServiceName, fleet::Pod)>,
-    /// How often its container was started again.
+    /// Its container's restart count.
     pub(super) restarts: u64,
 }
 
@@ -110,12 +110,12 @@ pub(super) struct SeenDeployment {
     pub(super) generation: i64,
 }
 
-/// A node and what it has for pods.
+/// A node and its allocatable resources.
 #[derive(Clone, Debug)]
 pub(super) struct SeenNode {
     pub(super) pod_cidrs: Vec<IpNet>,
     allocatable: Requests,
-    /// New pods may come.
+    /// The node is schedulable.
     is_open: bool,
 }
 
@@ -213,7 +213,8 @@ pub(super) fn node(node: &Node) -> (String, SeenNode) {
     (node.metadata.name.clone().unwrap_or_default(), seen)
 }
 
-/// What each node has for instances: without what the pods of others take, and of a cordoned one what it runs.
+/// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned node offers only its current
+/// use.
 pub(super) fn capacity(nodes: &Mirror<SeenNode>, pods: &Mirror<SeenPod>) -> Capacity {
     let mut capacity: Capacity = nodes
         .known
@@ -270,7 +271,7 @@ fn life(text: &str) -> Option<Life> {
     Some((number.parse().ok()?, epoch.parse().ok()?))
 }
 
-/// How a pod stands, and why it does not serve.
+/// A pod's state, and the reason if it does not serve.
 fn standing(pod: &Pod) -> (State, String) {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
@@ -305,7 +306,7 @@ fn standing(pod: &Pod) -> (State, String) {
     }
 }
 
-/// How a container ended, if it has.
+/// Describes a container's termination, if any.
 fn ended(state: &ContainerState) -> Option<String> {
     let terminated = state.terminated.as_ref()?;
     Some(match terminated.reason.as_deref() {
@@ -323,7 +324,7 @@ fn amounts(quantities: &BTreeMap<String, Quantity>) -> Requests {
     }
 }
 
-/// An amount of memory, also in a form that people seldom write.
+/// Parses a memory quantity, including rare notations.
 fn bytes(text: &str) -> Bytes {
     let plain = || u64::from_str(text).ok().map(Bytes::new);
     let milli = || {

@@ -1,7 +1,7 @@
-//! The agent's session, kept in the cluster itself: its next pod may start on another node, where none of its files are.
+//! Stores the agent's session in the cluster, because its next pod may start on another node, without its files.
 //!
-//! Without it the leads would take the new agent for a second one, and let it in only when the lease of the first has ended.
-//! All else is told again by leads, nodes and the API server.
+//! Without the session, the leads would treat the new agent as a duplicate and admit it only after the old lease
+//! expired. Leads, nodes and the API server resend all other state.
 
 use std::{
     fmt, io,
@@ -24,7 +24,7 @@ use crate::{
     store::{Folder, Shelf, Work},
 };
 
-/// The file of which a part is kept.
+/// The state file that contains the session.
 const CHARGE: &str = "charge.json";
 /// The ConfigMap, in the agent's own namespace.
 const NAME: &str = "weft-agent-session";
@@ -35,12 +35,12 @@ pub(crate) struct ClusterShelf {
     files: Folder,
     maps: Api<ConfigMap>,
     runtime: Handle,
-    /// What the ConfigMap has.
+    /// The ConfigMap's current content.
     kept: Mutex<Option<String>>,
 }
 
 impl ClusterShelf {
-    /// Reads what an agent before this one has kept.
+    /// Loads the previous agent's session.
     pub(crate) async fn open(files: Folder) -> Result<Self, kube::Error> {
         let client = Client::try_default().await?;
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
@@ -88,7 +88,7 @@ pub(crate) async fn keep_credentials(
         .map(drop)
 }
 
-/// Of what the leads said the part that makes this agent the same one.
+/// Extracts the part of the state file that identifies this agent to the leads.
 fn session(charge: &[u8]) -> Option<String> {
     let charge: Charge = serde_json::from_slice(charge).ok()?;
     charge.session?;

@@ -1,4 +1,4 @@
-//! The loop that makes Deployments and pods what was ordered, and tells how they stand.
+//! The loop that reconciles Deployments and pods with the orders and publishes their statuses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::driver::{Capacity, Families, State, Status, update};
 
-/// One object that is another than before.
+/// A watch event for one object.
 pub(super) enum Change {
     Namespace(Event<Namespace>),
     Pod(Event<Pod>),
@@ -73,7 +73,7 @@ impl Seen {
     }
 }
 
-/// Makes the cluster what was ordered.
+/// Reconciles the cluster with the orders.
 #[derive(Debug)]
 pub(super) struct Worker {
     shared: Arc<Shared>,
@@ -84,7 +84,7 @@ pub(super) struct Worker {
     pub(super) seen: Seen,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
-    /// The pod and restarts that an instance was last seen in, and how many of these there were.
+    /// Per instance: its last pod and restart count, and the number of such pairs seen so far.
     lives: BTreeMap<InstanceId, ((String, u64), u64)>,
     /// The steps that failed last. The same ones wait for their back-off, whatever else changes.
     failed: BTreeMap<ServiceName, (Vec<Step>, Failure, Backoff)>,
@@ -116,7 +116,7 @@ impl Worker {
                 change = changes.next() => {
                     let Some(change) = change else { return };
                     self.note(change);
-                    // Those that wait already are one look.
+                    // Batch the changes that are already queued.
                     while let Some(Some(change)) = futures::FutureExt::now_or_never(changes.next()) {
                         self.note(change);
                     }
@@ -147,7 +147,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Compares what there is with what was ordered, acts, and says how it stands.
+    /// Runs one round: plans, acts and publishes statuses.
     pub(super) async fn work(&mut self) {
         self.adopt();
         self.tell();
@@ -187,7 +187,7 @@ impl Worker {
         }
     }
 
-    /// Takes over pods that an agent before this one was asked for.
+    /// Adopts a previous agent's pods.
     fn adopt(&mut self) {
         let mut orders = self.shared.orders();
         for pod in self.seen.pods.known.values() {
@@ -251,7 +251,7 @@ impl Worker {
         plan(service, orders, own, deployment.or(foreign).as_ref())
     }
 
-    /// Says how the instances of a service stand, unless something else was ordered meanwhile.
+    /// Publishes the statuses of a service's instances, unless their orders changed meanwhile.
     fn publish(
         &mut self,
         service: &ServiceName,
@@ -282,7 +282,7 @@ impl Worker {
                 continue;
             }
             if standing.state == State::Refused {
-                // Nothing of it is to be left; the word stays.
+                // Remove its objects, but keep the reported status.
                 orders.insert(id.clone(), Order::Stop);
                 self.shared.ordered.notify_one();
             }
@@ -319,7 +319,7 @@ impl Worker {
         }
     }
 
-    /// Tells of nodes, and which instance each pod is.
+    /// Publishes the nodes and the pod-to-instance mapping.
     fn tell(&self) {
         let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
         let namespaces = &self.seen.namespaces.known;

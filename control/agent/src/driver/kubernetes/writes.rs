@@ -109,7 +109,7 @@ pub(super) enum Op {
 pub(super) struct Write {
     pub(super) object: Object,
     pub(super) op: Op,
-    /// The time for which it must have been wanted: its cause may pass by itself.
+    /// Time that the write must stay wanted before it runs, because its cause may be transient.
     pub(super) delay: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! The user that an instance runs as: found by the agent, taken on by the process that becomes the instance.
+//! The user that an instance runs as. The agent resolves it, and the launcher switches to it.
 
 use std::{
     collections::BTreeMap,
@@ -29,11 +29,11 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// The user of a goal file: a name or a number, perhaps with `:group`. A number that the machine has no user for is in
-    /// the group of the same number.
+    /// Resolves a goal file's user: a name or UID, optionally with `:group`. An unknown UID gets the GID of the same
+    /// number.
     ///
     /// # Errors
-    /// When the machine does not know it, for people.
+    /// If the host does not know the user or group.
     pub(super) fn find(text: &str) -> Result<Self, String> {
         let (name, group) = match text.split_once(':') {
             Some((name, group)) => (name, Some(group)),
@@ -84,27 +84,27 @@ impl Account {
         })
     }
 
-    /// Variables that say who it is.
+    /// The user's environment variables.
     pub(super) fn env(&self) -> &BTreeMap<String, String> {
         &self.env
     }
 
-    /// Gives it a file or directory.
+    /// Makes the user the owner of a path.
     pub(super) fn own(&self, path: &Path) -> io::Result<()> {
         chown(path, Some(self.uid), Some(self.gid))
     }
 
-    /// Gives it what is open.
+    /// Makes the user the owner of an open file.
     pub(super) fn own_open(&self, file: impl AsFd) -> io::Result<()> {
         fchown(file, Some(self.uid), Some(self.gid))
     }
 
-    /// Has `command` run as this user, without its further groups: the standard library sets none.
+    /// Runs `command` as this user, without supplementary groups: the standard library sets none.
     pub(super) fn lend(&self, command: &mut Command) {
         command.uid(self.uid).gid(self.gid);
     }
 
-    /// Makes the calling process, which has one thread, this user's for good.
+    /// Permanently switches the calling process, which must be single-threaded, to this user.
     pub(super) fn take_on(&self) -> io::Result<()> {
         let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
         setgroups(&groups)?;

@@ -1,9 +1,9 @@
-//! Control groups: an instance's share of the processor, its limit of memory and what it uses, where the host lets us.
+//! Control groups: an instance's CPU share, memory limit and usage, if the host permits them.
 //!
-//! Requested processing power is a share, not a ceiling: what nobody uses is anybody's. Requested memory is a ceiling: what
-//! an instance booked is all it gets, or others would pay. Limits are ceilings for both. One group per instance and hierarchy, right below the
-//! hierarchy's root, under cgroup v2 or (where `cpu`, `cpuacct` and `memory` are mounted on their own) v1. An instance
-//! joins its groups before its program begins, and sees no others: programs size themselves by them.
+//! A CPU request is a share, so idle CPU is available to all. A memory request is a ceiling, because overuse would harm
+//! other instances. Limits are ceilings for both. Each instance has one group directly below each hierarchy's root,
+//! under cgroup v2 or (if `cpu`, `cpuacct` and `memory` are mounted separately) v1. It joins them before its program
+//! starts and sees no others, because programs size themselves by their cgroups.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The group of the processes that keep instances; they would otherwise end with the agent's service.
+/// The group for helper processes, which would otherwise be killed with the agent's service.
 const KEEPERS: &str = "keepers";
 
 /// The hierarchies of this host.
@@ -33,7 +33,7 @@ pub(super) struct Cgroups {
     /// Tells the groups of one run directory from those of another.
     prefix: String,
     complained: AtomicBool,
-    /// How many processes of each instance had been ended for memory when that was asked last.
+    /// Each instance's OOM kill count at the last query.
     ended: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -46,7 +46,7 @@ struct Hierarchy {
 /// An instance's group in one hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Group {
-    /// Where the hierarchy is mounted.
+    /// The hierarchy's mount point.
     root: PathBuf,
     dir: PathBuf,
     kind: Kind,
@@ -61,7 +61,7 @@ enum Kind {
 }
 
 impl Cgroups {
-    /// What there is below `root` (`/sys/fs/cgroup`).
+    /// Discovers the hierarchies below `root` (`/sys/fs/cgroup`).
     pub(super) fn find(root: &Path, run_dir: &Path) -> Self {
         let v2 = fs::read_to_string(root.join("cgroup.controllers")).is_ok_and(|controllers| {
             ["cpu", "memory"]
@@ -122,7 +122,7 @@ impl Cgroups {
 
     /// Takes a process that must outlive the agent out of the agent's group.
     pub(super) fn keep(&self, pid: u32) {
-        // Services are in a hierarchy of their own in version 1, which nobody leaves.
+        // Under v1, services have a separate hierarchy, and the process stays in it.
         let mut kinds = self.hierarchies.iter().map(|hierarchy| hierarchy.kind);
         if kinds.all(|kind| kind != Kind::V2) {
             return;
@@ -134,7 +134,7 @@ impl Cgroups {
         }
     }
 
-    /// Puts another process into an instance's groups, whose limits are as they are.
+    /// Adds a process to an instance's groups without changing their limits.
     pub(super) fn join(&self, name: &str, pid: i32) {
         for hierarchy in &self.hierarchies {
             let procs = self.dir(hierarchy, name).join("cgroup.procs");
@@ -144,7 +144,7 @@ impl Cgroups {
         }
     }
 
-    /// How many processes of an instance the kernel has ended for want of memory since this was asked last.
+    /// The number of an instance's OOM kills since the last call.
     pub(super) fn ended_for_memory(&self, name: &str) -> u64 {
         let counts = self.hierarchies.iter().filter_map(|hierarchy| {
             let file = match hierarchy.kind {
@@ -188,7 +188,7 @@ impl Cgroups {
         hierarchy.root.join(format!("{}{name}", self.prefix))
     }
 
-    /// Once, not for every instance.
+    /// Warns once, not per instance.
     fn complain(&self, why: &str) {
         if !self.complained.swap(true, Ordering::Relaxed) {
             tracing::warn!(why, "instances run without limits");
@@ -213,8 +213,8 @@ impl Group {
         fs::write(self.dir.join("cgroup.procs"), "0")
     }
 
-    /// Shows the calling process its group where the whole hierarchy was, read-only; it has mounts and a `/run` of its own.
-    /// The hierarchy's own mount goes: Java believes the first that it finds.
+    /// Mounts the group read-only in place of the whole hierarchy. The caller must have its own mount namespace and
+    /// `/run`. Unmounts the hierarchy, because Java uses the first mount that it finds.
     pub(super) fn show(&self) -> io::Result<()> {
         let (none, place) = (None::<&str>, Path::new("/run/.weft-group"));
         let read_only =
@@ -254,9 +254,9 @@ impl Hierarchy {
     }
 }
 
-/// What is written for an instance; nothing for what it did not ask for.
+/// The cgroup files to write for the requests and limits that are set.
 fn settings(kind: Kind, requests: Requests, limits: Limits) -> Vec<(&'static str, String)> {
-    /// The kernel's own, microseconds; it takes no less than a hundredth as a quota.
+    /// The kernel's default period, microseconds. The minimum quota is a hundredth of it.
     const PERIOD: u64 = 100_000;
     let cpu = requests.cpu.as_milli();
     // Kubernetes' own conversion: 1024 shares per vCPU, at least 2; shares 2..=262144 map to weights 1..=10000.

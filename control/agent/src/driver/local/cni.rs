@@ -32,13 +32,12 @@ pub(super) struct Plugin {
     pub(super) binary: PathBuf,
     /// The CNI socket of the node's NetManager.
     pub(super) socket: PathBuf,
-    /// The namespace that plays the node; `None` is the agent's own.
+    /// The node's network namespace; `None` means the agent's.
     pub(super) netns: Option<PathBuf>,
     /// The agent's own network namespace.
     pub(super) own: File,
 }
 
-/// Why the plugin did not do its work.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CniError {
     /// The node's namespace cannot be entered.
@@ -50,16 +49,16 @@ pub(super) enum CniError {
     /// It answered with an error object.
     #[error("{message} (CNI code {code})")]
     Refused { code: u64, message: String },
-    /// Its answer is none.
+    /// Its output is not valid.
     #[error("the answer of {binary:?} is no CNI result: {text:?}")]
     Strange { binary: PathBuf, text: String },
-    /// It took too long, or was not waited for any more.
+    /// It timed out or was cancelled.
     #[error("{binary:?} did not answer in time")]
     Late { binary: PathBuf },
 }
 
 impl Plugin {
-    /// Attaches a pod; its addresses. Gives up when `stop` is set.
+    /// Attaches a pod and returns its addresses. Gives up when `stop` is set.
     pub(super) fn add(
         &self,
         pod: &Pod,
@@ -70,7 +69,7 @@ impl Plugin {
         addresses(&answer).ok_or_else(|| self.strange(&answer))
     }
 
-    /// Detaches a pod; succeeds when it is not attached, and when its node is no more.
+    /// Detaches a pod. Also succeeds if it is not attached or its node is gone.
     pub(super) fn del(&self, pod: &Pod) -> Result<(), CniError> {
         match self.call("DEL", pod, "IgnoreUnknown=1", &AtomicBool::new(false)) {
             Ok(_) | Err(CniError::NoNode { .. }) => Ok(()),
@@ -151,7 +150,7 @@ impl Plugin {
     }
 }
 
-/// `CNI_ARGS`: who is attached.
+/// `CNI_ARGS`, which identify the instance.
 fn arguments(pod: &Pod, id: &InstanceId) -> String {
     let namespace = id.service.split('/').next().unwrap_or_default();
     format!(

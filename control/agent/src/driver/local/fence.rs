@@ -1,15 +1,15 @@
-//! The fence of an instance with one writer: a process that ends the instance with the lease, whatever became of
-//! the agent.
+//! The fence of a single-writer instance: a process that stops the instance at lease expiry, even if the agent is dead
+//! or hung.
 //!
 //! ```text
 //!  agent --Order--> fence: first process of a PID namespace --launch.rs--> the instance's command, and what that forks
 //!    '--RUN_DIR/lease.json--^  read when the lease that it knows ends
 //! ```
 //!
-//! The kernel ends a PID namespace with its first process, and none leaves it. So nothing of the instance outlives
-//! its fence, whoever ends that, and no process is ever found by its number. A fence ends when its instance has: the
-//! command and what it left, which is told to end and has the rest of the grace. It does not start the command again,
-//! and does not know why a lease ended.
+//! The kernel kills a PID namespace when its first process exits, and no process can leave it. So no part of the
+//! instance outlives the fence, however the fence dies, and no process is looked up by PID. The fence exits after the
+//! command and its leftover processes, which get the stop signal and the rest of the grace. It never restarts the
+//! command and does not know why a lease ended.
 
 use std::{
     fs,
@@ -45,26 +45,27 @@ use super::{
 };
 use crate::lease::{Written, boot, since_boot};
 
-/// As a shell says it: ended by SIGKILL.
+/// The shell's exit code for SIGKILL.
 const KILLED: u8 = 128 + Signal::SIGKILL as u8;
 
-/// What a fence is to do.
+/// The agent's instructions to a fence.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Order {
     /// The instance.
     pub(super) launch: Launch,
     /// The node that it runs on.
     pub(super) node: String,
-    /// Where the agent writes until when it may run.
+    /// The lease file, with the deadline for single-writer instances.
     pub(super) lease: PathBuf,
-    /// The name of the polite signal.
+    /// The stop signal's name.
     pub(super) stop_signal: String,
-    /// From the polite signal to SIGKILL when the lease ended: the leads count on it when they bind elsewhere.
+    /// Time from the stop signal to SIGKILL after lease expiry. The leads rely on it when they bind the instance
+    /// elsewhere.
     pub(super) grace: Duration,
 }
 
 impl Order {
-    /// How long what has one writer may take to end when its lease ended.
+    /// Time that a single-writer instance has to stop after lease expiry.
     pub(super) fn grace(run: &Run) -> Duration {
         let given = run.runtime.grace_s.map(|s| Duration::from_secs(s.into()));
         given.unwrap_or(Duration::from_millis(STOP_GRACE_MS))
@@ -75,10 +76,9 @@ impl Order {
     }
 }
 
-/// Why `weft fence` does not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
-    /// Somebody else than an agent started it.
+    /// It was not started by an agent.
     #[error("a fence is the first process of an instance: weft agent starts it, nobody else")]
     NotFirst,
     /// It cannot do its work; the instance ends with it.
@@ -86,7 +86,7 @@ pub enum FenceError {
     Io(#[from] io::Error),
 }
 
-/// Is the fence of an instance: takes the order from standard input, and returns with what the process must exit with.
+/// Runs `weft fence`: reads the order from standard input and returns the exit code.
 ///
 /// # Errors
 /// When no agent started it, or it cannot do its work.
@@ -101,14 +101,14 @@ pub fn fence() -> Result<u8, FenceError> {
     Ok(runtime.block_on(keep(&order, line))?)
 }
 
-/// Starts the instance, and keeps it until it or its lease ends.
+/// Starts the instance and supervises it until it exits or the lease expires.
 async fn keep(order: &Order, mut line: UnixStream) -> io::Result<u8> {
-    // What is not listened for does not reach the first process of a namespace.
+    // The first process of a PID namespace receives only the signals that it handles.
     let mut told = signal(SignalKind::terminate())?;
     let mut ended = signal(SignalKind::child())?;
     let mut alarm = Alarm::new()?;
     let boot = boot()?;
-    // The time is read last: so an instance can only end too early.
+    // Read the clock last, so that a delay can only stop the instance early.
     let look = || (ends(order, &boot), since_boot());
     let started = start(order, look());
     let (mut instance, mut term) = match started {
@@ -160,7 +160,7 @@ fn start(
         return Err(NotStarted::NotNow(why.to_owned()));
     };
     let run = |error: io::Error| NotStarted::NotNow(format!("failed to run it: {error}"));
-    // What is left of the instance is found there.
+    // The fence finds leftover processes through its own /proc.
     let mounted = own_mounts(&order.launch.surroundings.pods).and_then(|()| own_processes());
     mounted.map_err(run)?;
     let pod = &order.launch.surroundings.pod;
@@ -177,7 +177,7 @@ fn start(
     Ok((instance, Term::new(ends, order.grace)))
 }
 
-/// When the instance must end, since the machine's boot; `None` when the agent's word cannot be read.
+/// The instance's deadline as time since boot; `None` if the lease file is unreadable.
 fn ends(order: &Order, boot: &str) -> Option<Duration> {
     let lease: Written = serde_json::from_slice(&fs::read(&order.lease).ok()?).ok()?;
     lease.fence_at(&order.node, boot)
@@ -188,19 +188,18 @@ fn ends(order: &Order, boot: &str) -> Option<Duration> {
 struct Instance {
     /// The command.
     child: Pid,
-    /// How it ended.
+    /// The command's exit code.
     code: Option<u8>,
     signal: Signal,
     is_told: bool,
     told: Told,
 }
 
-/// Who of an instance still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Left {
     /// The command, perhaps with others.
     All,
-    /// What the command left.
+    /// Only the command's leftover processes.
     Others,
     Nobody,
 }
@@ -216,7 +215,7 @@ impl Instance {
         }
     }
 
-    /// Tells the command and its group to end.
+    /// Sends the stop signal to the command's process group.
     fn terminate(&mut self, why: &str) {
         if std::mem::replace(&mut self.is_told, true) {
             return;
@@ -229,7 +228,7 @@ impl Instance {
         }
     }
 
-    /// Tells what the command left to end.
+    /// Sends the stop signal to leftover processes.
     fn tell_others(&mut self) {
         let all = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -237,7 +236,7 @@ impl Instance {
         self.told.tell(&others, self.signal);
     }
 
-    /// Takes note of every process that has ended: orphans are children of the first process.
+    /// Reaps all exited processes, including orphans, which the first process inherits.
     fn reap(&mut self) -> Left {
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -250,7 +249,7 @@ impl Instance {
                 Ok(WaitStatus::StillAlive) if self.code.is_none() => return Left::All,
                 Ok(WaitStatus::StillAlive) => return Left::Others,
                 Err(Errno::ECHILD) => return Left::Nobody,
-                // Who ended by a real-time signal is reaped, and not named.
+                // A process killed by a real-time signal is reaped, but its PID is not returned.
                 Err(_) if kill(self.child, None::<Signal>) == Err(Errno::ESRCH) => {
                     self.code.get_or_insert(KILLED);
                 }
@@ -260,22 +259,22 @@ impl Instance {
     }
 }
 
-/// Until when an instance runs, by the machine's boot clock.
+/// An instance's deadline, on the boot clock.
 #[derive(Debug)]
 struct Term {
     ends: Duration,
     is_over: bool,
-    /// From its end to SIGKILL.
+    /// Time from the deadline to SIGKILL.
     grace: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
-    /// Nothing, and then to look again.
+    /// Let it run, and check again at `until`.
     Run { until: Duration },
-    /// It is told to end.
+    /// Send the stop signal.
     End { by: Duration },
-    /// It is over.
+    /// The grace has elapsed.
     Kill,
 }
 
@@ -288,15 +287,15 @@ impl Term {
         }
     }
 
-    /// It ended by itself at `now`, and left others.
+    /// The command exited at `now` and left processes behind.
     fn end(&mut self, now: Duration) {
         if !std::mem::replace(&mut self.is_over, true) {
             self.ends = self.ends.min(now);
         }
     }
 
-    /// What to do at `now`, when the agent's last word is `lease`. Without a word the last one counts, and what was told
-    /// to end ends, also where the lease is renewed meanwhile.
+    /// The next action, given the deadline read from the lease file. With `None` the previous deadline applies. Once
+    /// termination has begun, a renewal does not cancel it.
     fn next(&mut self, lease: Option<Duration>, now: Duration) -> Next {
         if !self.is_over {
             self.ends = lease.unwrap_or(self.ends);
@@ -313,7 +312,7 @@ impl Term {
     }
 }
 
-/// Rings at a time since the machine's boot; at once on a machine that was suspended then.
+/// A timer on the boot clock. It fires on resume if it expired during suspension.
 #[derive(Debug)]
 struct Alarm {
     timer: Arc<TimerFd>,

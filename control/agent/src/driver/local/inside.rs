@@ -1,4 +1,4 @@
-//! The way to what an instance writes, and into it.
+//! Log and exec access to local instances.
 //!
 //! ```text
 //!  logs   pods/POD/log, log.1 --------------------------------------> Output ...
@@ -43,14 +43,14 @@ use super::{
 };
 use crate::driver::{Called, Ends, Inside, State};
 
-/// How often it is looked whether an instance has written more.
+/// Polling interval for new log output.
 const LOOK: Duration = Duration::from_millis(200);
-/// How long the rest of a command's output is waited for: what it left running may hold it open.
+/// Timeout for a command's remaining output, which its background processes may hold open.
 const REST: Duration = Duration::from_secs(1);
-/// Ends what reads a terminal (control-D).
+/// End of file on a terminal (control-D).
 const END_OF_INPUT: u8 = 4;
 
-/// See the module.
+/// The local driver's [`Inside`].
 #[derive(Debug)]
 pub(super) struct Visits(pub(super) Arc<Shared>);
 
@@ -90,7 +90,7 @@ async fn tell(
     }
     let mut was_over = false;
     loop {
-        // Looked at first, and once more: its last words may still be on their way to the file.
+        // Check the status first and read once more: the final output may not have reached the file yet.
         let status = shared.status(id);
         let is_over = status.is_none_or(|it| matches!(it.state, State::Gone | State::Refused));
         loop {
@@ -112,10 +112,10 @@ async fn tell(
     }
 }
 
-/// A command inside an instance, ended with this.
+/// Kills a command inside an instance on drop.
 struct Running {
     pid: Pid,
-    /// Whether its number may be another's by now.
+    /// Set once its PID may have been reused.
     is_over: Arc<AtomicBool>,
 }
 
@@ -130,10 +130,10 @@ impl Drop for Running {
 /// Makes a frame of what was read.
 type Framed = fn(bytes::Bytes) -> Frame;
 
-/// What a command is spoken to by.
+/// A spawned command and its streams.
 struct Started {
     child: Child,
-    /// Its input, and its outputs with what they are.
+    /// Its input, and its outputs with their frame types.
     input: Option<Box<dyn Write + Send>>,
     outputs: Vec<(Box<dyn Read + Send>, Framed)>,
     terminal: Option<File>,
@@ -193,14 +193,14 @@ async fn run(
     Ok(code(status))
 }
 
-/// As a shell says it.
+/// The exit code, by the shell's convention.
 fn code(status: ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
     let signal = status.signal().unwrap_or_default();
     status.code().unwrap_or(128 + signal)
 }
 
-/// Hands the caller's input on.
+/// Forwards the caller's input.
 fn listen(
     mut from: mpsc::Receiver<Frame>,
     mut input: Option<Box<dyn Write + Send>>,
@@ -231,7 +231,7 @@ fn listen(
     }
 }
 
-/// Hands an output on, until it ends or nobody hears it.
+/// Forwards an output until it ends or the caller disconnects.
 fn pass(mut output: Box<dyn Read + Send>, frame: Framed, to: &mpsc::Sender<Frame>) {
     let mut text = vec![0; CHUNK];
     loop {
@@ -243,7 +243,7 @@ fn pass(mut output: Box<dyn Read + Send>, frame: Framed, to: &mpsc::Sender<Frame
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // A terminal that nobody has open any more is an error.
+            // Reading a terminal fails once its other end is closed.
             Ok(0) | Err(_) => return,
         }
     }
@@ -267,8 +267,8 @@ struct Streams {
 }
 
 impl Streams {
-    /// A terminal of so many rows and columns, else three pipes. They are the account's, which may open them by name as well
-    /// (`/dev/stderr`).
+    /// Opens a terminal of (rows, columns), or else three pipes. The account owns them, so that it can reopen them by
+    /// name (`/dev/stderr`).
     fn new(terminal: Option<(u16, u16)>, account: Option<&Account>) -> io::Result<Self> {
         let give = |end: BorrowedFd<'_>| account.map_or(Ok(()), |account| account.own_open(end));
         if let Some((rows, columns)) = terminal {
@@ -313,7 +313,7 @@ fn start(
     let streams = streams.map_err(|error| format!("failed to prepare {program:?}: {error}"))?;
     let mut env = environment(&shared.pods, kept);
     let mut command = match query.terminal {
-        // A session with a terminal of its own is begun from within it.
+        // Only the child itself can start a session with a controlling terminal.
         Some(_) => {
             env.entry("TERM".to_owned())
                 .or_insert_with(|| "xterm".to_owned());
@@ -353,7 +353,7 @@ fn start(
     })
 }
 
-/// A new terminal: its outer end, and the one for who runs in it.
+/// Opens a pseudoterminal; returns master and slave.
 fn open_terminal(rows: u16, columns: u16) -> io::Result<(File, OwnedFd)> {
     let outer = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&outer)?;
@@ -365,10 +365,7 @@ fn open_terminal(rows: u16, columns: u16) -> io::Result<(File, OwnedFd)> {
     Ok((File::from(outer), inner.into()))
 }
 
-/// Begins a session whose terminal is standard input, and becomes `command` in it; returns only where that does not work.
-///
-/// # Errors
-/// Always: why.
+/// Starts a session with standard input as its terminal and executes `command`. Returns only on failure.
 pub fn session(command: &[String]) -> io::Error {
     let begin = || {
         rustix::process::setsid()?;

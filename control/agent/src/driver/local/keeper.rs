@@ -1,7 +1,8 @@
-//! The keeper of one instance: a thread that does what the instance's [`Life`] says.
+//! The keeper: a thread that supervises one instance by running the actions of its [`Life`].
 //!
-//! From its first probe on the thread lives in the pod's network namespace, where it sees who listens. It ends when the
-//! instance is over, or when the driver is dropped; then the instance runs on, and the next driver adopts it.
+//! From its first probe on, the thread stays in the pod's network namespace, where it sees the listening sockets. It
+//! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
+//! driver to adopt.
 
 mod checks;
 mod end;
@@ -33,10 +34,9 @@ use crate::driver::{
     life::{Event, Life, Todo},
 };
 
-/// From one look at the process to the next.
+/// Polling interval for the process.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The keeper of one instance.
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) shared: Arc<Shared>,
@@ -47,7 +47,7 @@ pub(super) struct Keeper {
     pub(super) stops: Receiver<Duration>,
     /// Set as soon as a stop was ordered, before it is read.
     pub(super) stopping: Arc<AtomicBool>,
-    /// What it is to know from now on, if that is other than before.
+    /// An updated `Run` that is not applied yet.
     pub(super) renewed: Arc<Mutex<Option<Run>>>,
     /// Its process, when this agent started it.
     pub(super) child: Option<Child>,
@@ -55,12 +55,12 @@ pub(super) struct Keeper {
     pub(super) inside: bool,
     /// The probes of its goal file that are under way.
     pub(super) probing: Vec<(Check, Probing)>,
-    /// Who of it was told to end.
+    /// The processes that have received the stop signal.
     pub(super) told: Told,
 }
 
 impl Keeper {
-    /// Keeps the instance until it is over or the driver is dropped.
+    /// Supervises the instance until it is gone or the driver is dropped.
     pub(super) fn run(mut self) {
         loop {
             self.look();
@@ -105,7 +105,7 @@ impl Keeper {
         }
     }
 
-    /// Looks whether its processes are still there.
+    /// Checks whether its processes still exist.
     fn look(&mut self) {
         if !self.life.has_process() {
             return;
@@ -133,7 +133,7 @@ impl Keeper {
             self.probing.clear();
             self.life.on(Event::Ended(how), Instant::now());
         }
-        // What cannot be listed is found again before anything starts or is removed.
+        // A failed listing is repeated before anything is started or removed.
         let left = self.pod.processes().unwrap_or_default();
         if left.is_empty() {
             self.told = Told::default();
@@ -145,8 +145,7 @@ impl Keeper {
         }
     }
 
-    /// Takes the newest addresses of whom it calls: its process finds them in its hosts file, the next one in its
-    /// environment as well.
+    /// Applies new callee addresses: to the hosts file now, and to the environment at the next start.
     fn renew(&mut self) {
         let renewed = self
             .renewed
@@ -161,7 +160,7 @@ impl Keeper {
         }
         (self.kept.run.env, self.kept.run.hosts) = (env, hosts);
         self.keep();
-        // Its start writes the file for whoever has no process yet.
+        // Without a process, the next start writes the file.
         if self.life.has_process()
             && let Err(error) = self.pod.write_hosts(&self.kept)
         {
@@ -173,7 +172,7 @@ impl Keeper {
         let state = match self.life.state() {
             State::Gone => State::Gone,
             State::Refused => State::Refused,
-            // The order is as good as read.
+            // A stop is queued.
             _ if self.stopping.load(Ordering::Relaxed) => State::Stopping,
             state => state,
         };
@@ -220,7 +219,7 @@ impl Keeper {
         let plugin = self.shared.plugin(&self.kept.node);
         let plugin = plugin.ok_or_else(|| format!("there is no node {:?}", self.kept.node))?;
         let io = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
-        // Kept first: whatever follows is found again.
+        // Persist first, so that the next driver finds everything created below.
         self.pod.keep(&self.kept).map_err(io("keep its state"))?;
         self.pod
             .make_netns()
@@ -237,7 +236,7 @@ impl Keeper {
     }
 
     fn start(&mut self) -> Event {
-        // What an earlier process left would hold its ports.
+        // Leftovers of an earlier process would hold its ports.
         if let Err(reason) = self.kill_rest() {
             return Event::StartFailed(reason);
         }

@@ -1,6 +1,6 @@
-//! From an order to an instance: the process that takes the order puts itself into the instance's surroundings and becomes its
-//! program. So everything holds before the program's first instruction, and the agent, which has many threads, needs no
-//! code between fork and exec.
+//! The launcher: a process that reads an order, enters the instance's sandbox and executes its program. The sandbox is
+//! thus complete before the program's first instruction, and the multi-threaded agent runs no code between fork and
+//! exec.
 //!
 //! ```text
 //!  agent (or fence) --Launch--> weft launch --exec--> the instance's command
@@ -30,40 +30,38 @@ use super::{
     surroundings::Surroundings,
 };
 
-/// How long a process may take to start the command.
+/// Timeout for starting the command.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a process is to become.
+/// The order for a launcher.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Launch {
     /// The program and its arguments.
     pub(super) command: Vec<String>,
-    /// Its whole environment.
     pub(super) env: BTreeMap<String, String>,
-    /// Its own when left out.
+    /// Defaults to the instance's private working directory.
     pub(super) working_dir: Option<String>,
     pub(super) surroundings: Surroundings,
 }
 
-/// Why `weft launch` does not serve.
 #[derive(Debug, thiserror::Error)]
 #[error("weft agent starts the processes of its instances, nobody else")]
 pub struct LaunchError(#[source] io::Error);
 
-/// Becomes the instance's program by the order on standard input.
+/// Runs `weft launch`: reads the order from standard input and executes the program.
 ///
 /// # Errors
-/// When no agent started it. Any other reason goes to who gave the order.
+/// If no agent started it. All other errors go to the order's sender.
 pub fn launch() -> Result<(), LaunchError> {
     let (mut line, order) = take::<Launch>().map_err(LaunchError)?;
     let why = order.start();
-    // Without somebody who listens there is nobody to tell.
+    // The sender may be gone.
     let _ = serde_json::to_writer(&mut line, &why);
     Ok(())
 }
 
 impl Launch {
-    /// Becomes the program; returns why it cannot.
+    /// Executes the program; returns only on failure.
     fn start(&self) -> NotStarted {
         let Some((program, arguments)) = self.command.split_first() else {
             return NotStarted::Never("it has no command".to_owned());
@@ -93,8 +91,8 @@ impl Launch {
     }
 }
 
-/// The command `weft VERB POD`, and the line on which it waits for its order: this program, also where its file was replaced
-/// meanwhile.
+/// Builds the command `weft VERB POD` and the socket on which it awaits its order. It runs this binary, even if the
+/// file has been replaced.
 pub(super) fn waiting(weft: &Path, verb: &str, pod: &str) -> io::Result<(Command, UnixStream)> {
     let (own, its) = UnixStream::pair()?;
     let mut command = Command::new(weft);
@@ -108,7 +106,7 @@ pub(super) fn waiting(weft: &Path, verb: &str, pod: &str) -> io::Result<(Command
     Ok((command, own))
 }
 
-/// Hands the order to a process that waits for it; says what came of it. One that has become its program says nothing.
+/// Sends the order and returns the outcome. A successful exec sends no reply.
 pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<(), NotStarted> {
     let mut talk = || {
         line.set_read_timeout(Some(PATIENCE))?;
@@ -129,7 +127,7 @@ pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<
     }
 }
 
-/// Takes an order from standard input; the line is for the answer.
+/// Reads an order from standard input; returns it with the socket for the reply.
 pub(super) fn take<T: DeserializeOwned>() -> io::Result<(UnixStream, T)> {
     let mut line = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     line.peer_addr()?;

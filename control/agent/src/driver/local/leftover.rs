@@ -1,6 +1,7 @@
-//! What an instance leaves when its first process ends: told to end as well, by the same signal, each process once.
+//! Sends the stop signal, once each, to processes that outlive an instance's main process.
 //!
-//! Only orphans are told. Whose parent still runs is left to it: a server ends its workers as it sees fit.
+//! Only orphans are signalled. A process with a live parent is left to it, because a server stops its workers in its
+//! own way.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +12,16 @@ use nix::{
 
 use super::process::{self, Stat};
 
-/// Who was told to end.
+/// The processes that have received the stop signal.
 #[derive(Debug, Default)]
 pub(super) struct Told {
-    /// A process group that was told as a whole.
+    /// A process group that was signalled as a whole.
     pub(super) group: Option<i32>,
     processes: BTreeSet<i32>,
 }
 
 impl Told {
-    /// When a whole process group was told before.
+    /// Starts with `group` already signalled.
     pub(super) fn of(group: Option<i32>) -> Self {
         Self {
             group,
@@ -28,14 +29,14 @@ impl Told {
         }
     }
 
-    /// Sends `signal` to those of `processes` whose parent is not among them and who were not told yet.
+    /// Signals each of `processes` that has no parent among them and was not signalled before.
     pub(super) fn tell(&mut self, processes: &[i32], signal: Signal) {
         let all = processes.iter();
         let all: Vec<_> = all
             .filter_map(|pid| Some((*pid, process::stat(*pid)?)))
             .collect();
         for pid in self.choose(&all) {
-            // It may end between the look and the signal.
+            // It may have exited since the check.
             let _ = kill(Pid::from_raw(pid), signal);
         }
     }
@@ -49,7 +50,7 @@ impl Told {
     }
 }
 
-/// Ends those of `processes` that the agent ran inside the instance, with their groups: they end with its first process.
+/// Kills the process groups of commands that the agent ran inside the instance; they end with its main process.
 pub(super) fn end_visits(processes: &[i32]) {
     let agent = getpid().as_raw();
     // Orphans are children of the machine's first process.

@@ -1,4 +1,4 @@
-//! Who listens in a network namespace, and by which family, as the kernel says (sock_diag(7)): no connection is opened.
+//! Lists a network namespace's listening sockets and their families through sock_diag(7), without connecting.
 
 use std::{
     io,
@@ -31,19 +31,18 @@ const V6ONLY: u16 = 11;
 /// As much as the kernel puts into one datagram of a dump.
 const DATAGRAM: usize = 32 << 10;
 
-/// A socket that listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Listener {
     address: IpAddr,
     port: u16,
     /// An IPv6 listener that takes no IPv4.
     is_v6only: bool,
-    /// No connection has room until the process accepts one.
+    /// Its accept queue is full.
     is_full: bool,
 }
 
 impl Listener {
-    /// The families by which it takes connections to one of `addresses`.
+    /// The families on which it accepts connections to one of `addresses`.
     fn hears(&self, addresses: &[IpAddr]) -> Families {
         let is_any = self.address.is_unspecified();
         let has = |family: fn(&IpAddr) -> bool| {
@@ -62,18 +61,16 @@ impl Listener {
     }
 }
 
-/// Why an instance takes no connections.
+/// The reason an instance accepts no connections.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Deaf {
-    /// The kernel does not say who listens.
+    /// The sock_diag query failed.
     #[error("failed to ask the kernel who listens")]
     Unknown(#[from] io::Error),
     /// One of its ports takes no connections.
     #[error("it takes no connection on TCP port {port}: {why}")]
     Port {
-        /// The port.
         port: u16,
-        /// Why, for people.
         why: String,
     },
 }
@@ -147,7 +144,7 @@ fn dump(family: u8, all: &mut Vec<Listener>) -> io::Result<()> {
     }
 }
 
-/// Takes the messages of one datagram; says whether more follow.
+/// Parses one datagram; returns whether more follow.
 fn take(mut datagram: &[u8], all: &mut Vec<Listener>) -> io::Result<bool> {
     let short = || io::Error::other("a message of the kernel ends early");
     while !datagram.is_empty() {
@@ -193,7 +190,7 @@ fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     }
 }
 
-/// Where the next message or attribute begins (`NLMSG_ALIGN`, `NLA_ALIGN`).
+/// The offset of the next message or attribute (`NLMSG_ALIGN`, `NLA_ALIGN`).
 fn aligned(length: usize) -> usize {
     length.next_multiple_of(4)
 }

@@ -1,7 +1,6 @@
-//! What an instance writes: read from its folder, from the older file on, and on while it is written.
+//! Reads and follows an instance's log, starting with the rotated file.
 //!
-//! A log that is long becomes the older file, and another one is begun. Whoever reads has the files open, so that they miss
-//! nothing when that happens, nor when the instance ends and its folder goes.
+//! The reader holds the files open, so it misses nothing when the log rotates or the instance's folder is removed.
 
 use std::{
     collections::VecDeque,
@@ -17,18 +16,18 @@ const CHUNK: usize = 32 << 10;
 /// A reader of an instance's output.
 #[derive(Debug)]
 pub(super) struct Output {
-    /// The file that is written.
+    /// The current log file.
     path: PathBuf,
-    /// What is still to be read, the oldest first.
+    /// Files still to read, oldest first.
     files: VecDeque<File>,
-    /// Up to where the first of them was read.
+    /// The read offset in the first file.
     at: u64,
 }
 
 impl Output {
-    /// Of a log and the older part of it, from the beginning, or the last `tail` lines.
+    /// Opens a log and its rotated file, at the start or at the last `tail` lines.
     pub(super) fn open([path, older]: [PathBuf; 2], tail: Option<u64>) -> io::Result<Self> {
-        // The newer one first: where it is put aside meanwhile it is found twice, and no other is missed.
+        // Open the newer file first: a concurrent rotation then yields it twice instead of skipping a file.
         let newer = open(&path)?;
         let older = open(&older)?;
         let mut files: VecDeque<_> = older.into_iter().chain(newer).collect();
@@ -53,7 +52,7 @@ impl Output {
             file.read_to_end(&mut text)?;
             ends.push(text.len());
         }
-        // A line that is not ended counts.
+        // An unterminated last line counts.
         let last = text.len().saturating_sub(1);
         let ends_before = (0..last).rev().filter(|at| text[*at] == b'\n');
         let begins = ends_before.map(|at| at + 1).chain([0]);
@@ -69,12 +68,12 @@ impl Output {
         Ok(())
     }
 
-    /// What was written since; `None` where that is nothing yet.
+    /// Reads the next chunk; `None` if there is no new output.
     pub(super) fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut text = vec![0; CHUNK];
         loop {
             let is_last = self.files.len() < 2;
-            // Looked at first: what is written to it afterwards is read with the next file.
+            // Check before reading: later output is read with the next file.
             let is_over = is_last && self.is_over()?;
             if let Some(file) = self.files.front() {
                 let read = file.read_at(&mut text, self.at)?;
@@ -95,7 +94,7 @@ impl Output {
         }
     }
 
-    /// Whether another file is written by now, or the same anew.
+    /// Whether the log was rotated or truncated.
     fn is_over(&self) -> io::Result<bool> {
         let written = match fs::metadata(&self.path) {
             Ok(written) => written,

@@ -1,4 +1,4 @@
-//! What a goal file puts into an instance's view of the machine: volumes and files.
+//! Mounts a goal file's volumes and files into an instance.
 //!
 //! ```text
 //!  volume with hostPath   the host's directory
@@ -6,7 +6,7 @@
 //!  file                   in memory, below /run, until it is bound to its path
 //! ```
 //!
-//! A path that is not there is made on the host, as systemd does: something must be there to mount on.
+//! Missing mount points are created on the host, as systemd does.
 
 use std::{
     fmt,
@@ -26,10 +26,10 @@ use super::{
     process::NotStarted,
 };
 
-/// Where files are until they are bound to their paths; the instance has `/run` to itself.
+/// The staging directory for files, in the instance's private `/run`.
 const WRITTEN: &str = "/run/.weft-files";
 
-/// A directory that is to be seen at another path.
+/// A bind mount of a directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Bind {
     from: PathBuf,
@@ -37,7 +37,7 @@ pub(super) struct Bind {
     read_only: bool,
 }
 
-/// A file that an instance is given.
+/// A file to mount into an instance.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Given {
     pub(super) path: String,
@@ -85,12 +85,12 @@ pub(super) fn volumes(
             read_only: volume.read_only,
         });
     }
-    // What is mounted below another comes after it.
+    // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
 }
 
-/// Makes a slot's directory: its user's, else like the one of the host that it takes the place of.
+/// Creates a slot's volume, owned by its user or else like the host directory that it covers.
 fn make(dir: &Path, place: &Path, account: Option<&Account>) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
@@ -107,7 +107,7 @@ fn make(dir: &Path, place: &Path, account: Option<&Account>) -> io::Result<()> {
     fs::set_permissions(dir, like.permissions())
 }
 
-/// Volumes that are held before anything lies over them.
+/// Volumes opened before other mounts can hide them.
 #[derive(Debug)]
 pub(super) struct Volumes<'a>(Vec<(Held, &'a Bind)>);
 
@@ -117,7 +117,7 @@ impl<'a> Volumes<'a> {
         held.collect::<io::Result<_>>().map(Self)
     }
 
-    /// Shows them to the calling process, which has mounts of its own.
+    /// Mounts them in the caller's private mount namespace.
     pub(super) fn show(&self) -> io::Result<()> {
         for (held, bind) in &self.0 {
             held.bind_new(&bind.to)?;
@@ -136,7 +136,7 @@ pub(super) fn read_only(path: &Path) -> io::Result<()> {
     done.map_err(|error| at("protect", path)(error.into()))
 }
 
-/// Writes the files and shows each at its path.
+/// Writes the files and bind-mounts each at its path.
 pub(super) fn write(files: &[Given], account: Option<&Account>) -> io::Result<()> {
     if files.is_empty() {
         return Ok(());
@@ -154,6 +154,6 @@ pub(super) fn write(files: &[Given], account: Option<&Account>) -> io::Result<()
         fs::set_permissions(&written, fs::Permissions::from_mode(file.mode))?;
         Held::new(&written)?.bind_new(Path::new(&file.path))?;
     }
-    // They stay at their paths.
+    // The bind mounts keep the files alive.
     fs::remove_dir_all(dir)
 }

@@ -6,9 +6,9 @@
 //!                         agent --names of pods--^
 //! ```
 //!
-//! The recorder (`weft output`) outlives the agent; the next agent's takes its place. An instance has its pipe open in both
-//! directions, so that it gets no SIGPIPE while there is no recorder: what it prints waits in the pipe. A full disk costs
-//! output, never the instance.
+//! The recorder (`weft output`) outlives the agent until the next agent's recorder replaces it. An instance opens its
+//! pipe read-write, so it gets no SIGPIPE without a recorder; its output waits in the pipe. A full disk loses output
+//! but never stops the instance.
 
 use std::{
     collections::BTreeMap,
@@ -50,17 +50,18 @@ use super::{
     process::{is_alive, this_process},
 };
 
-/// A log file is put aside when it is longer, bytes; two of them are kept.
+/// Rotation threshold, bytes. Two files are kept.
 pub(super) const LOG_MAX: u64 = 4 << 20;
 /// Read at once, bytes: the size of a pipe by default.
 const CHUNK: usize = 64 << 10;
-/// What a pipe holds while there is no recorder, bytes: the kernel's limit for one (`/proc/sys/fs/pipe-max-size`).
+/// Pipe capacity, bytes, which buffers output while no recorder runs: the kernel's limit
+/// (`/proc/sys/fs/pipe-max-size`).
 const PIPE: i32 = 1 << 20;
-/// How long a recorder may take to open a pipe.
+/// Timeout for the recorder to open a pipe.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// From the end of a recorder to the start of the next.
+/// Delay before restarting a recorder.
 const BACK_OFF: Duration = Duration::from_millis(250);
-/// From one look whether the last recorder has ended to the next.
+/// Polling interval while the previous recorder exits.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// The agent's end: keeps a recorder running.
@@ -103,7 +104,7 @@ impl Recorder {
 
     /// The pipe that an instance is to print into; the recorder reads it already, so that nothing gets lost.
     pub(super) fn pipe(&self, pod: &Pod) -> io::Result<File> {
-        // Whoever looks for the log finds one, also of an instance that prints nothing.
+        // The log exists even if the instance prints nothing.
         File::options().create(true).append(true).open(pod.log())?;
         let path = pod.output();
         match mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
@@ -111,9 +112,9 @@ impl Recorder {
             Err(error) => return Err(error.into()),
         }
         let pipe = File::options().read(true).write(true).open(&path)?;
-        // Whoever it runs as may open /dev/stdout.
+        // Any user must be able to open /dev/stdout.
         fchmod(&pipe, Mode::from_bits_truncate(0o622))?;
-        // Where the kernel allows less, it stays as it is.
+        // If the kernel refuses, the default size stays.
         let _ = fcntl(&pipe, FcntlArg::F_SETPIPE_SZ(PIPE));
         let mut line = self.line();
         let told = line.as_mut().map(|line| -> io::Result<()> {
@@ -166,10 +167,9 @@ impl Recorder {
     }
 }
 
-/// Why `weft output` does not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
-    /// Somebody else than an agent started it.
+    /// It was not started by an agent.
     #[error("weft agent starts the recorder of its instances' output, nobody else")]
     NoAgent,
     /// It cannot do its work; the agent starts another one.
@@ -177,8 +177,8 @@ pub enum OutputError {
     Io(#[from] io::Error),
 }
 
-/// Is the recorder of `run_dir`: takes names of pods from the socket that is its standard input, until that ends and
-/// the last instance too.
+/// Runs `weft output`: reads pod names from the socket on standard input, until it is closed and the last instance has
+/// exited.
 ///
 /// # Errors
 /// When no agent started it, or it cannot do its work.
@@ -193,7 +193,7 @@ pub fn record(run_dir: &Path) -> Result<(), OutputError> {
     Ok(runtime.block_on(serve(&run_dir.join("pods"), line))?)
 }
 
-/// Ends the recorder that `path` names, if one runs, and puts this process there.
+/// Stops the recorder registered at `path`, if any, and registers this process.
 fn take_over(path: &Path) -> io::Result<Flock<File>> {
     loop {
         let file = File::options()
@@ -273,8 +273,8 @@ impl Pipes {
     }
 }
 
-/// Opens the pipe of an instance and reads what is in it; `None` when nobody has it open any more, which the kernel tells
-/// only once to who waits. An instance of an earlier version has none: it prints into its log itself.
+/// Opens and drains an instance's pipe. Returns `None` if it has no writer left, which the kernel signals only once.
+/// Instances of an earlier version have no pipe and write their logs directly.
 fn open(pod: &Pod, log: &mut Log) -> Option<pipe::Receiver> {
     let mut pipe = File::options()
         .read(true)
@@ -294,11 +294,11 @@ fn open(pod: &Pod, log: &mut Log) -> Option<pipe::Receiver> {
 /// Reads the pipe until nobody has it open any more.
 async fn carry(pipe: pipe::Receiver, mut log: Log) {
     let mut chunk = vec![0; CHUNK];
-    // A lock of the pipe would be in the hands of the instance, which has it open, too.
+    // Lock the folder: the instance has the pipe open and could hold a lock on that.
     let folder = log.path.parent().and_then(|folder| File::open(folder).ok());
     let lock = |operation| folder.as_ref().map(|folder| flock(folder, operation));
     while pipe.readable().await.is_ok() {
-        // What is read is written before anybody else takes the rest: see `Pod::take_output`.
+        // Read and write under the lock to keep output in order: see `Pod::take_output`.
         let _ = lock(FlockOperation::LockExclusive);
         let read = pipe.try_read(&mut chunk);
         if let Ok(length @ 1..) = read {
@@ -319,7 +319,7 @@ async fn carry(pipe: pipe::Receiver, mut log: Log) {
 #[derive(Debug)]
 struct Log {
     path: PathBuf,
-    /// Bytes that found no room since the last that did.
+    /// Bytes dropped since the last successful write.
     lost: usize,
 }
 
@@ -340,13 +340,13 @@ impl Log {
         let Err(error) = outcome else {
             return;
         };
-        // The newest counts most.
+        // Prefer new output to old.
         let made_room = error.kind() == ErrorKind::StorageFull && fs::remove_file(&old).is_ok();
         let more = if made_room { self.append(rest).0 } else { 0 };
         self.lost += rest.len() - more;
     }
 
-    /// How much of `bytes` was written, and why not all.
+    /// Returns the number of bytes written, and any error.
     fn append(&mut self, bytes: &[u8]) -> (usize, io::Result<()>) {
         let mut written = 0;
         let mut write = || -> io::Result<()> {

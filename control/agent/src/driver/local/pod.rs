@@ -1,4 +1,4 @@
-//! What an instance has on disk: one folder, which is all that a driver needs to take it over.
+//! An instance's folder, which holds everything a driver needs to adopt it.
 //!
 //! ```text
 //!  RUN_DIR/pods/NAMESPACE.APPLICATION.SERVICE.INSTANCE.EPOCH/
@@ -35,18 +35,18 @@ use super::{
 };
 use crate::driver::Families;
 
-/// Where the last output of instances is that have ended.
+/// The folder for logs of ended instances.
 const ENDED: &str = ".ended";
-/// Of so many slots.
+/// Limit of slots whose last logs are kept.
 const ENDED_KEPT: usize = 256;
-/// And no more bytes than that: the run directory may be small.
+/// Size limit of those logs, because the run directory may be small.
 const ENDED_BYTES: u64 = 32 << 20;
-/// Where private directories are below the driver's data directory, each with its pod's name.
+/// The folder below the data directory that holds private directories, by pod name.
 const PRIVATE: &str = "pods";
 /// No pipe holds more, bytes.
 const OUTPUT_MAX: u64 = 1 << 20;
 
-/// What outlives the agent.
+/// An instance's state that outlives the agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Kept {
     pub(super) id: InstanceId,
@@ -54,25 +54,25 @@ pub(super) struct Kept {
     pub(super) run: Run,
     /// Counts the starts.
     pub(super) life: u64,
-    /// Whether it served when it was last looked at.
+    /// Whether it served at the last check.
     pub(super) serves: bool,
     /// Its process, while there is one.
     pub(super) process: Option<Process>,
     /// Its addresses, once attached.
     pub(super) addresses: Vec<IpAddr>,
-    /// By which families it takes connections.
+    /// The families on which it accepts connections.
     #[serde(default)]
     pub(super) families: Families,
-    /// When what is left of it is killed, since the machine's boot; `None` unless it is ending.
+    /// The SIGKILL deadline as time since boot; `None` unless it is terminating.
     #[serde(default)]
     pub(super) ends: Option<Duration>,
 }
 
-/// A process that no other can be mistaken for.
+/// A process identity that is safe against PID reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) pid: i32,
-    /// When it started, clock ticks after boot (`starttime` of proc_pid_stat(5)).
+    /// Start time, clock ticks after boot (`starttime` of proc_pid_stat(5)).
     pub(super) start: u64,
 }
 
@@ -87,7 +87,7 @@ impl Pod {
     /// The folder of `id`.
     ///
     /// # Errors
-    /// When the id does not name a service, for people.
+    /// If the ID does not name a service.
     pub(super) fn of(pods: &Path, id: &InstanceId) -> Result<Self, String> {
         let parts: Vec<_> = id.service.split('/').collect();
         let label = |part: &&str| netmanager_api::identity::is_label(part);
@@ -143,19 +143,19 @@ impl Pod {
         self.dir.join("log")
     }
 
-    /// What it writes, and what it wrote before.
+    /// The current and the rotated log file.
     pub(super) fn logs(&self) -> [PathBuf; 2] {
         [self.log(), self.dir.join("log.1")]
     }
 
-    /// The same of the instance that ran here before it for the same slot.
+    /// The log files of the slot's previous instance.
     pub(super) fn previous_logs(&self) -> [PathBuf; 2] {
         let ended = self.dir.with_file_name(ENDED);
         let slot = self.name.rsplit_once('.').map_or("", |(slot, _)| slot);
         ["", ".older"].map(|end| ended.join(format!("{slot}{end}")))
     }
 
-    /// Takes what the instance printed last into its log: the recorder may not have come to it yet.
+    /// Drains the pipe into the log, because the recorder may lag.
     fn take_output(&self) -> io::Result<()> {
         let mut options = File::options();
         options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
@@ -167,7 +167,7 @@ impl Pod {
         let folder = File::open(&self.dir)?;
         let _ = flock(&folder, FlockOperation::LockExclusive);
         let mut last = Vec::new();
-        // An error says that nothing more is in it; what was read before is there.
+        // An error means that the pipe is empty; the bytes read so far are in `last`.
         let _ = pipe.take(OUTPUT_MAX).read_to_end(&mut last);
         if last.is_empty() {
             return Ok(());
@@ -176,7 +176,7 @@ impl Pod {
         log.write_all(&last)
     }
 
-    /// Puts aside what the instance wrote, for [`Pod::previous_logs`]; of many slots only the last ones are kept.
+    /// Archives the logs for [`Pod::previous_logs`], keeping only the most recent slots.
     fn keep_logs(&self) -> io::Result<()> {
         if !self.log().exists() {
             return Ok(());
@@ -210,12 +210,12 @@ impl Pod {
         self.dir.join("output")
     }
 
-    /// What is kept; `None` when there is nothing or nothing that can be read.
+    /// Loads the stored state; `None` if it is missing or unreadable.
     pub(super) fn kept(&self) -> Option<Kept> {
         serde_json::from_slice(&fs::read(self.dir.join("state.json")).ok()?).ok()
     }
 
-    /// Keeps `kept`; a reader sees it whole or not at all.
+    /// Stores the state atomically.
     pub(super) fn keep(&self, kept: &Kept) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
         let new = self.dir.join(".state.json");
@@ -239,8 +239,8 @@ impl Pod {
         })
     }
 
-    /// Puts the namespace of a running process back where its file is no namespace any more (another mount
-    /// namespace than its maker's).
+    /// Mounts a running process's network namespace again if the file is no longer one, as seen from another mount
+    /// namespace.
     pub(super) fn mend_netns(&self, process: Process) -> io::Result<()> {
         let path = self.netns();
         if is_netns(&path) {
@@ -265,7 +265,7 @@ impl Pod {
     pub(super) fn join(&self, process: Process, run: &Run) -> io::Result<()> {
         let pid = self.member(process)?;
         let of = |kind: &str| File::open(format!("/proc/{pid}/ns/{kind}"));
-        // The way to /proc leads through the mounts: they come last.
+        // Enter the mount namespace last, because it changes /proc.
         let namespaces = [
             (of("net")?, CloneFlags::CLONE_NEWNET),
             (of("uts")?, CloneFlags::CLONE_NEWUTS),
@@ -324,8 +324,9 @@ impl Pod {
         Ok(found)
     }
 
-    /// Writes its host name, and its hosts file in place: a running instance has this very file over its /etc/hosts. Whoever reads it
-    /// meanwhile finds whole lines, because the rest of a longer one is overwritten before it is cut off.
+    /// Writes the host name and the hosts file. The latter is written in place, because it is mounted over a running
+    /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
+    /// truncation.
     pub(super) fn write_hosts(&self, kept: &Kept) -> io::Result<()> {
         fs::write(self.host_name(), host_name(&kept.id) + "\n")?;
         let mut text = hosts(kept);
@@ -355,7 +356,7 @@ impl Pod {
         Ok(dir)
     }
 
-    /// Writes who it is, for itself: service, instance and epoch.
+    /// Writes the identity file: service, instance and epoch.
     pub(super) fn write_identity(&self, kept: &Kept) -> io::Result<()> {
         let about = self.about();
         let file = identity(&about);
@@ -386,7 +387,7 @@ impl Pod {
     }
 }
 
-/// Removes the private directories of pods that are no more: the run directory may have gone with a reboot.
+/// Removes private directories without a pod; a reboot may have cleared the run directory.
 pub(super) fn sweep(pods: &Path, data: &Path) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(data.join(PRIVATE)) else {
         return Ok(());
@@ -406,7 +407,7 @@ fn remove_all(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Where an instance finds who it is, when all folders are in `pods`.
+/// The path of the identity file as an instance sees it.
 pub(super) fn identity(pods: &Path) -> PathBuf {
     pods.join("identity")
 }

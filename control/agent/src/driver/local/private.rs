@@ -8,8 +8,8 @@
 //! | `/run` | what packages expect there, empty, and what the host's own services offer | as long as the process |
 //! | `/dev/shm` | shared memory | as long as the process |
 //!
-//! What is in the host's `/tmp` or `/var/tmp` and named by the command or the environment stays the host's: directories
-//! anywhere in them, files where the path is all of an argument.
+//! Paths in the host's `/tmp` or `/var/tmp` stay shared if the command or environment names them: directories anywhere
+//! in the text, files only as a whole argument.
 
 use std::{
     collections::BTreeMap,
@@ -31,13 +31,13 @@ use nix::{
 /// The directories on disk: where the instance sees each, and its name below the instance's private directory.
 const ON_DISK: [(&str, &str); 2] = [("/tmp", "tmp"), ("/var/tmp", "var-tmp")];
 pub(super) const RUN: &str = "/run";
-/// Whoever it runs as may write there.
+/// Writable by any user.
 const OPEN: u32 = 0o1777;
-/// Where an instance works that names no other directory.
+/// The default working directory.
 pub(super) const WORKING_DIR: &str = "/run/instance";
 const WORK: &str = "work";
 
-/// Makes what lasts as long as the instance, in `private`.
+/// Creates the directories that last as long as the instance, in `private`.
 pub(super) fn make(private: &Path) -> io::Result<()> {
     for name in ON_DISK.map(|(_, name)| name).into_iter().chain([WORK]) {
         let dir = private.join(name);
@@ -49,7 +49,7 @@ pub(super) fn make(private: &Path) -> io::Result<()> {
 
 /// Mounts the directories for the calling process, which has mounts of its own; `words` are its command and environment.
 pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
-    // What is held before anything lies over it.
+    // Open these before other mounts hide them.
     let work = Held::new(&private.join(WORK))?;
     let mut own = Vec::new();
     for (path, name) in ON_DISK {
@@ -89,7 +89,7 @@ pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> 
     Ok(())
 }
 
-/// Whether `path` of the host's, which `word` names, is meant to be found there.
+/// Whether the host's `path`, named in `word`, stays visible to the instance.
 fn is_given(word: &str, path: &Path) -> bool {
     let is_leftover = path
         .extension()
@@ -99,7 +99,7 @@ fn is_given(word: &str, path: &Path) -> bool {
     })
 }
 
-/// What a text names right below `/tmp` and `/var/tmp`, whether it exists or not.
+/// The paths directly below `/tmp` and `/var/tmp` that a text names, existing or not.
 fn named_paths(text: &str) -> Vec<PathBuf> {
     let ends = |c: char| c.is_whitespace() || "/\"'`:;=,|&<>(){}[]$*?\\".contains(c);
     let mut found = Vec::new();
@@ -122,12 +122,12 @@ fn named_paths(text: &str) -> Vec<PathBuf> {
     found
 }
 
-/// A file or directory that can be bound elsewhere, also when something lies over it.
+/// An `O_PATH` handle that can be bind-mounted even after another mount hides its path.
 #[derive(Debug)]
 pub(super) struct Held(File);
 
 impl Held {
-    /// Holds what is at `path` in the calling process's mounts.
+    /// Opens `path` in the caller's mount namespace.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
         let file = File::options()
@@ -137,7 +137,7 @@ impl Held {
         file.map(Self).map_err(at("find", path))
     }
 
-    /// Shows it at `path` too, with all that is mounted below it.
+    /// Bind-mounts it recursively at `path`.
     pub(super) fn bind(&self, path: &Path) -> io::Result<()> {
         let own = format!("/proc/self/fd/{}", self.0.as_raw_fd());
         let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
@@ -163,7 +163,7 @@ impl Held {
     }
 }
 
-/// Says which path an error is about.
+/// Adds the path to an error.
 pub(super) fn at(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| {
         io::Error::new(
@@ -183,10 +183,10 @@ fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
 /// Something right below the host's `/run`.
 #[derive(Debug)]
 enum Entry {
-    /// The host's own: what its services offer to everybody.
+    /// Shared with the host: its system services.
     Host(Held),
     Link(PathBuf),
-    /// Where a program keeps its sockets and locks: there, and empty.
+    /// A program's directory for sockets and locks; recreated empty.
     Own(Metadata),
 }
 
@@ -208,7 +208,7 @@ fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
     let mut entries = BTreeMap::new();
     for entry in fs::read_dir(RUN)?.flatten() {
         let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
-        // What has gone meanwhile is not there.
+        // Skip entries that have vanished.
         let Ok(metadata) = entry.metadata() else {
             continue;
         };
@@ -227,8 +227,8 @@ fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
     Ok(entries)
 }
 
-/// Whether a directory of `/run` is what the system offers (systemd, D-Bus, name resolution, a container engine), rather
-/// than where a program that may run in several instances keeps its own.
+/// Whether a directory in `/run` belongs to a system service (systemd, D-Bus, name resolution, a container engine)
+/// rather than to a program that may run in several instances.
 fn is_of_the_system(path: &Path, metadata: &Metadata) -> bool {
     let is_used = fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
     metadata.uid() == 0 && metadata.mode() & 0o022 == 0 && is_used
@@ -282,7 +282,7 @@ impl Expected {
         })
     }
 
-    /// Makes it, unless it is there or its owner is not.
+    /// Creates it, unless it exists or its owner is unknown.
     fn make(&self) -> io::Result<()> {
         let user = match self.user.parse() {
             Ok(uid) => Some(uid),

@@ -1,7 +1,7 @@
 //! The probes of a goal file: each runs on a thread of its own, so that none holds up its keeper.
 //!
-//! Connections are made in the instance's network namespace, to its own addresses. A command runs as the instance
-//! does; it is killed when its time is over, or nobody waits for it any more.
+//! Probes connect to the instance's own addresses from its network namespace. A command runs like the instance, and is
+//! killed on timeout or cancellation.
 
 use std::{
     io::{self, Read, Write},
@@ -30,11 +30,11 @@ use super::{
 
 /// Bytes of an answer that are read, as many as Kubernetes reads.
 const ANSWER: usize = 10 << 10;
-/// For the rest of an answer whose status is known: a server that is cut off logs an error.
+/// Time to drain a response after its status, because a server logs an error when it is cut off.
 const REST: Duration = Duration::from_millis(100);
 /// Bytes of a command's output that are shown.
 const SHOWN: usize = 200;
-/// From one look at a command to the next.
+/// Polling interval for the process.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Starts a command as a part of the instance.
@@ -47,7 +47,7 @@ pub(super) struct Probing {
     _wanted: Wanted,
 }
 
-/// Ends a command that nobody waits for any more.
+/// Cancels a probe's command on drop.
 #[derive(Debug)]
 struct Wanted(Arc<AtomicBool>);
 
@@ -85,7 +85,7 @@ impl Probing {
         self.thread.is_finished()
     }
 
-    /// What came of it; waits for that.
+    /// Waits for the result.
     pub(super) fn result(self) -> Result<(), String> {
         let result = self.thread.join();
         result.unwrap_or_else(|_| Err("the probe panicked".to_owned()))
@@ -155,7 +155,7 @@ fn ask(addresses: &[IpAddr], port: u16, path: &str, deadline: Instant) -> io::Re
     found.ok_or_else(|| io::Error::other("the answer is no HTTP/1.1"))
 }
 
-/// The path as a request names it: what would end the request's first line is encoded (RFC 3986 section 2.1).
+/// The request target, with characters that would break the request line percent-encoded (RFC 3986 section 2.1).
 fn target(path: &str) -> String {
     let mut target = String::new();
     if !path.starts_with('/') {
@@ -190,7 +190,7 @@ fn status(mut answer: &[u8]) -> Option<u16> {
     }
 }
 
-/// Runs a command to its end, which must be 0.
+/// Runs a command; exit code 0 is success.
 fn execute(
     command: &[String],
     start: Start,
@@ -226,7 +226,7 @@ fn execute(
         }
         if Instant::now() >= deadline || !is_wanted.load(Ordering::Relaxed) {
             let group = Pid::from_raw(child.id().cast_signed());
-            // Nobody waited for it yet, so its number is its own.
+            // It is not reaped yet, so its PID cannot have been reused.
             let _ = killpg(group, Signal::SIGKILL);
             child.wait().map_err(failed)?;
             return Err(with(format!("{program:?} did not end in time"), &said));
@@ -235,7 +235,7 @@ fn execute(
     }
 }
 
-/// Reads what is there: the beginning is kept, and a command that says more is not held up for long.
+/// Drains available output and keeps the beginning, so that a verbose command does not block for long.
 fn drain(output: &mut impl Read, said: &mut Vec<u8>) {
     let mut part = [0; 4 << 10];
     for _ in 0..16 {

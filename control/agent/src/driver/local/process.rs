@@ -1,5 +1,5 @@
-//! Processes: started inside a pod, looked at, ended. What has one writer is started by a fence (`fence.rs`), which
-//! is then the instance's process for everybody else.
+//! Starts, inspects and signals a pod's processes. A single-writer instance runs under a fence (`fence.rs`), which the
+//! rest of the driver treats as the instance's process.
 
 use std::{
     collections::BTreeMap,
@@ -31,15 +31,14 @@ use super::{
     surroundings::Surroundings,
 };
 
-/// The variable that names the file in which an instance finds who it is.
+/// The variable that holds the path of the identity file.
 pub(super) const IDENTITY_FILE: &str = "WEFT_IDENTITY_FILE";
 
-/// Why a process did not start.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum NotStarted {
-    /// It never will; why.
+    /// A permanent failure.
     Never(String),
-    /// It may another time; why.
+    /// A transient failure.
     NotNow(String),
 }
 
@@ -73,7 +72,7 @@ pub(super) fn start(
         content: file.content.clone().into_bytes(),
         mode: file.mode,
     });
-    // Without a user the command may take on one by itself; nobody else sees them.
+    // Without a configured user the command may switch users itself. Only the instance sees these files.
     let mode = if account.is_some() { 0o400 } else { 0o444 };
     let files = files.chain(secrets::files(&kept.run, mode)).collect();
     let private = pod.private(&shared.data);
@@ -120,8 +119,8 @@ pub(super) fn start(
             return hand_over(line, &launch);
         }
         shared.cgroups.keep(child.id());
-        // Kept first: whenever the agent ends, the next one finds what has one writer. A fence without an order ends by
-        // itself.
+        // Persist before sending the order, so that the next agent finds every single-writer instance after a crash. A
+        // fence without an order exits by itself.
         let started = Kept {
             life: kept.life + 1,
             serves: false,
@@ -146,14 +145,13 @@ pub(super) fn start(
     Ok((child, process))
 }
 
-/// The polite signal of an instance.
 pub(super) fn stop_signal(run: &Run) -> Signal {
     let signal = run.runtime.stop_signal;
     let signal = signal.and_then(|signal| signal.name().parse().ok());
     signal.unwrap_or(Signal::SIGTERM)
 }
 
-/// The program of an instance and its arguments; why there is none.
+/// The instance's program and arguments, or the reason it has none.
 pub(super) fn program(run: &Run) -> Result<(&String, &[String]), String> {
     run.command.split_first().ok_or_else(|| match &run.image {
         Some(image) => format!(
@@ -163,8 +161,8 @@ pub(super) fn program(run: &Run) -> Result<(&String, &[String]), String> {
     })
 }
 
-/// Why a program does not run, for people. The kernel's answer for one that is in no directory of PATH is that of a
-/// directory which is closed to the user, if there is one.
+/// Explains a failed exec. For a program that is not in PATH, the error is "permission denied" if the user cannot
+/// access one of PATH's directories.
 pub(super) fn not_run(program: &str, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::PermissionDenied && !program.contains('/') {
         return format!(
@@ -186,11 +184,11 @@ pub(super) fn refused(program: &str, error: &io::Error) -> NotStarted {
     }
 }
 
-/// The whole environment: the instance's, where it runs, where it finds who it is, and the agent's PATH and its user's
-/// variables unless it has its own.
+/// The full environment: the instance's variables, its location and identity file, and as defaults the agent's PATH and
+/// the user's variables.
 pub(super) fn environment(pods: &Path, kept: &Kept) -> BTreeMap<String, String> {
     let mut env = kept.run.env.clone();
-    // An instance that lacks any is not started.
+    // An instance with a missing secret is not started.
     env.extend(given(kept).unwrap_or_default());
     env.insert("WEFT_NODE".to_owned(), kept.node.clone());
     let identity = identity(pods).to_string_lossy().into_owned();
@@ -198,7 +196,7 @@ pub(super) fn environment(pods: &Path, kept: &Kept) -> BTreeMap<String, String> 
     if let Ok(path) = std::env::var("PATH") {
         env.entry("PATH".to_owned()).or_insert(path);
     }
-    // One that is unknown here is refused before.
+    // An unknown user was refused earlier.
     let account = kept.run.runtime.user.as_deref().map(Account::find);
     for (name, value) in account.iter().flatten().flat_map(Account::env) {
         env.entry(name.clone()).or_insert_with(|| value.clone());
@@ -212,7 +210,7 @@ fn given(kept: &Kept) -> Result<BTreeMap<String, String>, String> {
     secrets::variables(namespace, &kept.run)
 }
 
-/// How a process ended, for people.
+/// Describes an exit status.
 pub(super) fn ending(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("its process exited with {code}"),
@@ -236,15 +234,15 @@ pub(super) fn is_fence(process: Process) -> bool {
     its.is_some() && its != namespace("self")
 }
 
-/// Sends a signal to the process and its group; nobody else is hit when it is gone.
+/// Signals the process and its group, unless the process is gone.
 pub(super) fn signal(process: Process, signal: Signal) {
     if is_alive(process) {
-        // It may end between the look and the signal; its group has its number as long as anybody is in it.
+        // It may have exited since the check, but the group ID is not reused while the group has members.
         let _ = killpg(Pid::from_raw(process.pid), signal);
     }
 }
 
-/// Ends every process of `pids` at once; says whether there was one.
+/// Kills all `pids`; returns whether there were any.
 pub(super) fn kill_all(pids: &[i32]) -> bool {
     for pid in pids {
         let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
@@ -252,8 +250,8 @@ pub(super) fn kill_all(pids: &[i32]) -> bool {
     !pids.is_empty()
 }
 
-/// Puts the log aside when it is long, where the instance writes it itself: an earlier version started it. It goes on at the
-/// (new) end, because it appends.
+/// Rotates the log of an instance that writes it directly, because an earlier version started it. The instance appends,
+/// so it continues at the new end.
 pub(super) fn rotate(pod: &Pod) -> io::Result<()> {
     let log = pod.log();
     if pod.output().exists() || fs::metadata(&log)?.len() <= LOG_MAX {
@@ -275,7 +273,7 @@ pub(super) fn this_process() -> Process {
     Process { pid, start }
 }
 
-/// What proc_pid_stat(5) says of a process.
+/// Fields of proc_pid_stat(5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stat {
     pub(super) runs: bool,

@@ -9,7 +9,7 @@ use super::mounts::Given;
 /// The variables that hold the secrets which a service of `namespace` names.
 ///
 /// # Errors
-/// When one is not set, or cannot be handed over, for people; the value itself is never named.
+/// If a secret is unset or cannot be passed. The message never contains the value.
 pub(super) fn variables(namespace: &str, run: &Run) -> Result<BTreeMap<String, String>, String> {
     let mut variables = BTreeMap::new();
     for used in &run.runtime.secrets {

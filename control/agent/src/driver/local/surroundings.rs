@@ -1,5 +1,4 @@
-//! Surroundings of an instance: its groups and namespaces, and its view of the machine's files. The process that becomes
-//! the instance puts them around itself (`launch.rs`).
+//! An instance's sandbox: its cgroups, namespaces and view of the file system. The launcher enters it (`launch.rs`).
 
 use std::{
     fs, io,
@@ -20,31 +19,28 @@ use super::{
     private::{self, Held, at},
 };
 
-/// What is around an instance.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Surroundings {
     /// The folder of all pods.
     pub(super) pods: PathBuf,
-    /// Its pod's name.
     pub(super) pod: String,
-    /// Its host name.
     pub(super) host: String,
     /// The driver's data directory, and its private directories there.
     pub(super) data: PathBuf,
     pub(super) private: PathBuf,
-    /// Its control groups.
     pub(super) groups: Vec<Group>,
     pub(super) volumes: Vec<Bind>,
     /// Files of the goal file, and secrets.
     pub(super) files: Vec<Given>,
-    /// Whom it runs as; root without one.
+    /// The user to run as; root if `None`.
     pub(super) account: Option<Account>,
 }
 
 impl Surroundings {
-    /// Puts the calling process, which has one thread, into them; `words` are its command and environment.
+    /// Moves the calling process, which must be single-threaded, into the sandbox. `words` are its command and
+    /// environment.
     pub(super) fn enter<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
-        // The agent may be one that the kernel is to spare. Where it is to end first, in a small container, that may have to stay.
+        // Do not inherit the agent's OOM protection. Lowering a positive score, as in a small container, may be denied.
         match fs::write("/proc/self/oom_score_adj", "0") {
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
             _ => {}
@@ -52,10 +48,10 @@ impl Surroundings {
         own_mounts(&self.pods)?;
         unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
         fs::write("/proc/sys/kernel/hostname", &self.host)?;
-        // Its ports are nobody else's, whoever it runs as.
+        // The network namespace is private, so any user may bind any port.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         self.mount(words)?;
-        // Last, because what it has used until now counts for the agent.
+        // Join last, so that the setup is charged to the agent.
         for group in &self.groups {
             group.join()?;
         }
@@ -65,7 +61,7 @@ impl Surroundings {
         Ok(())
     }
 
-    /// Shows it its own hosts file, host name and directories, and what it may know of itself over all pods' folders.
+    /// Mounts its hosts file, host name and private directories, and its identity over the folder of all pods.
     fn mount<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let pod = Pod::named(&self.pods, self.pod.clone());
         let about = Held::new(&pod.about())?;
@@ -85,7 +81,7 @@ impl Surroundings {
             }
         }
         mounts::write(&self.files, self.account.as_ref())?;
-        // Nothing of the others. Its own directories are where programs expect them.
+        // Hide other instances' data. Its own directories are already mounted.
         if self.data.exists() {
             about.bind(&self.data)?;
             mounts::read_only(&self.data)?;
@@ -95,8 +91,8 @@ impl Surroundings {
     }
 }
 
-/// Gives the calling process mounts of its own, without the network namespaces of the pods: they would live as long as
-/// this process.
+/// Unshares the mount namespace and unmounts the pods' network namespaces, which this process would otherwise keep
+/// alive.
 pub(super) fn own_mounts(pods: &Path) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
@@ -110,7 +106,7 @@ pub(super) fn own_mounts(pods: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Shows the first process of a PID namespace, which has mounts of its own, the processes there by their numbers there.
+/// Mounts a new /proc for the first process of a PID namespace, which must have its own mount namespace.
 pub(super) fn own_processes() -> io::Result<()> {
     let (path, flags) = (
         Path::new("/proc"),

@@ -12,7 +12,6 @@ fn service() -> ServiceName {
     "shop/web/front".parse().unwrap()
 }
 
-/// Of an image of this version.
 fn manifest(version: u64) -> Manifest {
     let run = Run {
         image: Some(format!("front:{version}")),
@@ -21,7 +20,7 @@ fn manifest(version: u64) -> Manifest {
     Manifest::of(&service(), &run, &Attach::Chained).unwrap()
 }
 
-/// What Kubernetes does with one Deployment: ReplicaSets with their pods, one controller step at a time.
+/// A model of one Deployment's ReplicaSets and pods, advanced one controller step at a time.
 #[derive(Clone, Debug, Default)]
 struct Cluster {
     deployment: Option<Deployment>,
@@ -136,7 +135,7 @@ impl Cluster {
         }
     }
 
-    /// Plans and acts until nothing is to be done; the standings then.
+    /// Plans and acts until convergence; returns the final statuses.
     fn settle(&mut self, orders: &BTreeMap<Life, Order>) -> BTreeMap<Life, Standing> {
         for _ in 0..20 {
             let plan = plan(&service(), orders, &self.pods, self.deployment.as_ref());
@@ -245,7 +244,7 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever is bound, ended and lost: it comes to rest, no pod serves two instances, and none is left over.
+    /// After any sequence of changes the plan converges, no pod serves two instances, and no pod is left over.
     #[test]
     fn every_instance_of_the_newest_version_gets_a_pod_of_its_own(changes in prop::collection::vec(change(), 1..20)) {
         let mut cluster = Cluster::default();

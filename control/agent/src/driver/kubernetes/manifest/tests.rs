@@ -84,7 +84,7 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
         BASE64_STANDARD.encode("quiet")
     );
     assert_eq!(secret["data"]["secret-key"], BASE64_STANDARD.encode("hush"));
-    // Another value is no other template: a hash of it would tell who guesses it.
+    // A new secret value must not change the template: its hash would let anyone confirm a guess.
     let other = control_core::secret::Value::new(b"other");
     run.secrets.insert("key".parse().unwrap(), other);
     assert_eq!(of(&run).unwrap().version, manifest.version);

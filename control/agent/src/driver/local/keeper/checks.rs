@@ -1,4 +1,4 @@
-//! How a keeper finds out how its instance is: who listens, and what the probes of the goal file say.
+//! A keeper's health checks: listening ports and the goal file's probes.
 
 use std::{
     io,
@@ -20,11 +20,11 @@ use crate::driver::{
     },
 };
 
-/// How long a connection to a ready port may take; it never leaves the machine.
+/// Connect timeout; the connection never leaves the machine.
 const CONNECT: Duration = Duration::from_millis(250);
 
 impl Keeper {
-    /// Takes the results of the probes that are over.
+    /// Collects the results of finished probes.
     pub(super) fn hear(&mut self) {
         let all = std::mem::take(&mut self.probing);
         let (over, open) = all.into_iter().partition(|(_, probing)| probing.is_over());
@@ -40,9 +40,9 @@ impl Keeper {
         }
     }
 
-    /// Finds out how it is, or begins to.
+    /// Runs a check, or starts it in the background.
     pub(super) fn probe(&mut self, check: Check) -> Option<Event> {
-        // From anywhere else its addresses are somebody else's, or nobody's.
+        // Outside the pod's namespace, its addresses are unreachable or belong to someone else.
         if !self.inside {
             if let Err(error) = self.pod.enter() {
                 let why = format!("its network namespace is out of reach: {error}");
@@ -81,7 +81,7 @@ impl Keeper {
         }
     }
 
-    /// The families by which all of its TCP ports take connections; why one takes none.
+    /// The families on which all its TCP ports accept connections, or the reason one port accepts none.
     fn listens(&self) -> Result<Families, String> {
         let (ports, addresses) = (&self.kept.run.ports, &self.kept.addresses);
         match listening::listens(ports, addresses) {

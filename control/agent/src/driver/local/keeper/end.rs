@@ -1,4 +1,4 @@
-//! How a keeper ends its instance, and removes what is left of it.
+//! Termination and cleanup of a keeper's instance.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,16 @@ use crate::{
     lease::since_boot,
 };
 
-/// How long killed processes may take to be gone.
+/// Timeout for killed processes to disappear.
 const DYING: Duration = Duration::from_millis(500);
 const DYING_LOOK: Duration = Duration::from_millis(5);
 
 impl Keeper {
-    /// Tells it to end: its process with its group; what that leaves is told when it has ended.
+    /// Sends the stop signal to the main process group. Leftovers get it after the main process exits.
     pub(super) fn terminate(&mut self) {
         self.probing.clear();
         if let Some(process) = self.kept.process {
-            // A fence passes on what its instance is to hear.
+            // A fence sends the configured stop signal itself.
             let signal = match is_fence(process) {
                 true => Signal::SIGTERM,
                 false => process::stop_signal(&self.kept.run),
@@ -41,7 +41,7 @@ impl Keeper {
         self.life.killed(Instant::now());
     }
 
-    /// Keeps until when it may take to end: the next agent gives it no more.
+    /// Persists the SIGKILL deadline, so that an agent restart does not extend it.
     pub(super) fn keep_end(&mut self) {
         let left = self.life.killed_at();
         let left = left.map(|at| at.saturating_duration_since(Instant::now()));
