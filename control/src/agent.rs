@@ -23,20 +23,20 @@ pub(crate) struct Agent {
 
 #[derive(Debug, Subcommand)]
 enum Step {
-    /// Joins a mesh as a cluster, by what an admin's weft cluster join-string has printed: standard input has it.
+    /// Joins a mesh as a cluster; reads the output of weft cluster join-string from standard input.
     Join(JoinArgs),
 }
 
-/// Processes that keep an agent's instances; weft agent starts them.
+/// Helper processes that weft agent starts for its instances.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Keepers {
-    /// Ends an instance that has one writer when its lease ends.
+    /// Stops a single-writer instance when its lease expires.
     #[command(hide = true)]
     Fence(Instance),
-    /// Becomes an instance.
+    /// Sets up an instance's sandbox and executes its program.
     #[command(hide = true)]
     Launch(Instance),
-    /// Carries what instances print into their logs.
+    /// Copies instances' output into their logs.
     #[command(hide = true)]
     Output {
         /// The agent's run directory.
@@ -44,7 +44,7 @@ pub(crate) enum Keepers {
     },
 }
 
-/// An instance, for who looks at the processes.
+/// Identifies the instance in process listings.
 #[derive(Debug, Args)]
 pub(crate) struct Instance {
     /// Its name.
@@ -56,7 +56,7 @@ impl Keepers {
         match self {
             Self::Fence(_) => {
                 let code = weft_agent::fence()?;
-                // As the instance ended.
+                // Pass on the instance's exit code.
                 std::process::exit(code.into())
             }
             Self::Launch(_) => Ok(weft_agent::launch()?),

@@ -8,10 +8,10 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use netmanager_api::identity::{Access, Role};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, Wish, rotation};
 
-/// Makes a mesh.
+/// Creates a mesh.
 #[derive(Debug, Args)]
 pub(crate) struct Init {
-    /// Where the authority's key, its certificate and the mesh file go.
+    /// The output directory for the authority's key and certificate and the mesh file.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// The mesh's name.
@@ -48,7 +48,7 @@ impl Init {
     }
 }
 
-/// What a certificate's holder may be.
+/// The role of the certificate's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum RoleKind {
     Lead,
@@ -63,23 +63,23 @@ pub(crate) struct Cert {
     /// The folder that `weft init` made.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// What the holder may be.
+    /// The role of the certificate's holder.
     #[arg(long, value_enum)]
     role: RoleKind,
-    /// The lead's, node's or user's name; of an agent the cluster's.
+    /// The name of the lead, node or user; for an agent, the cluster's name.
     #[arg(long, value_name = "NAME")]
     name: String,
     /// The cluster of a node.
     #[arg(long, value_name = "CLUSTER", required_if_eq("role", "node"))]
     cluster: Option<String>,
-    /// What a user may do: viewer, deployer/NAMESPACE[/NAMESPACE...] or admin.
+    /// A user's access: viewer, deployer/NAMESPACE[/NAMESPACE...] or admin.
     #[arg(long, value_name = "ACCESS", default_value_t = Access::Admin)]
     access: Access,
-    /// Lets a lead sign certificates of agents, for clusters that join by a token: issuer.crt and issuer.key, beside its
-    /// own certificate, which is issued, too, where there is none.
+    /// Also write issuer.crt and issuer.key, with which a lead signs certificates for clusters that join by token. The
+    /// lead's own certificate is issued if it is missing.
     #[arg(long)]
     issuer: bool,
-    /// Where tls.crt, tls.key and ca.crt go.
+    /// The output directory for tls.crt, tls.key and ca.crt.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -119,13 +119,14 @@ impl Cert {
     }
 }
 
-/// Issues new certificates to their holders.
+/// Renews certificates.
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
     /// The folder that `weft init` made.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// Folders that `weft cert` made: tls.crt, tls.key and ca.crt are replaced, whoever runs with them takes them in seconds.
+    /// Folders that `weft cert` made. Their tls.crt, tls.key and ca.crt are replaced; running processes reload them
+    /// within seconds.
     #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
 }
@@ -140,18 +141,18 @@ impl Renew {
     }
 }
 
-/// Puts another authority in the place of the mesh's, without an interruption.
+/// Rotates the mesh's certificate authority without downtime.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Authority {
-    /// Makes the next authority, which counts from now on.
+    /// Creates the next authority and adds it to the trusted ones.
     Prepare(Folder),
     /// Lets the next authority sign, and deletes the old one's key.
     Switch(Folder),
-    /// Lets the old authority count no more.
+    /// Stops trusting the old authority.
     Retire(Folder),
 }
 
-/// Where the authority is.
+/// The authority's location.
 #[derive(Debug, Args)]
 pub(crate) struct Folder {
     /// The folder that `weft init` made.

@@ -18,7 +18,7 @@ use crate::{
     user::Common,
 };
 
-/// Writes all that the leads know into a file.
+/// Writes a backup of the leads' state to a file.
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
     /// The file, which must not exist; only its owner may read it.
@@ -57,10 +57,10 @@ fn write_new(path: &Path, content: &[u8]) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// Makes the mesh what a backup says: its applications and their addresses, in another incarnation.
+/// Restores applications and their addresses from a backup, as a new incarnation of the mesh.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// What weft backup wrote.
+    /// A file written by weft backup.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -94,18 +94,18 @@ impl Restore {
     }
 }
 
-/// Makes one stopped lead's data a group of their own, when a majority of the leads is lost for good.
+/// Turns one stopped lead into a single-member group after a majority of the leads is permanently lost.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     /// The stopped lead's data.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Do it; without this it is only said what would be lost.
+    /// Perform the recovery; without this flag, only show what would be lost.
     #[arg(long)]
     accept_loss: bool,
 }
 
-/// What the loss of a majority means.
+/// The warning about the consequences of losing a majority.
 const RISK: &str = "\
 what may be lost: every change that the lost leads acknowledged and this one had not received. Take the surviving \
 lead with the highest term, and among those the highest entry.

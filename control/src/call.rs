@@ -1,4 +1,4 @@
-//! `weft logs` and `weft exec`: what instances write, and commands inside them.
+//! `weft logs` and `weft exec`.
 
 use std::{
     io::{self, Read, Write, stderr, stdin, stdout},
@@ -28,12 +28,12 @@ use weft_lead::dial::{DialError, Lines, dial_by, talk};
 
 use crate::client::{ANSWER, Ask, Leads, Proof, Refused, runtime};
 
-/// Parts that wait for a slow lead.
+/// Chunks buffered for a slow lead.
 const QUEUE: usize = 8;
-/// So many instances are followed at once, as many as a lead lets.
+/// Limit of instances followed at once; equal to a lead's limit.
 const MOST: usize = 64;
 
-/// Instances of a service: all, those of a slot, or one life of it.
+/// Selects a service's instances: all, one slot, or one epoch of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target {
     service: ServiceName,
@@ -68,7 +68,6 @@ impl FromStr for Target {
     }
 }
 
-/// An instance that is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Instance {
     number: u32,
@@ -89,7 +88,7 @@ impl Instance {
     }
 }
 
-/// A lead that answers, and what it takes to ask it.
+/// A responsive lead and the credentials for it.
 #[derive(Clone)]
 struct Way {
     lead: SocketAddr,
@@ -97,7 +96,7 @@ struct Way {
 }
 
 impl Target {
-    /// The instances that are meant, and a lead that knows them.
+    /// Resolves the target to instances, and returns the lead that answered.
     async fn find(&self, leads: &Leads) -> anyhow::Result<(Way, Vec<Instance>)> {
         let proof = leads.proof()?;
         let path = format!("/v1/services/{}/instances", self.service);
@@ -118,7 +117,7 @@ impl Target {
 }
 
 impl Way {
-    /// Sends a request, whose body may go on while it is answered; the answer that begins.
+    /// Sends a request with a streaming body; returns once the response begins.
     async fn open(
         &self,
         ask: &Ask<'_>,
@@ -146,13 +145,13 @@ pub(crate) struct Logs {
     /// namespace/application/service, with #INSTANCE for one; weft get bindings also knows the epochs for #INSTANCE@EPOCH.
     #[arg(value_name = "SERVICE[#INSTANCE]")]
     target: Target,
-    /// Go on with what they write, until they end.
+    /// Stream new output until the instances end.
     #[arg(short, long)]
     follow: bool,
-    /// What the instance wrote that ran before it in the same place.
+    /// Show the output of the previous instance in the same place.
     #[arg(long, conflicts_with = "follow")]
     previous: bool,
-    /// Only the last lines of each.
+    /// Show only this many final lines of each instance.
     #[arg(long, value_name = "LINES")]
     tail: Option<u64>,
     #[command(flatten)]
@@ -181,7 +180,7 @@ impl Logs {
         };
         if let Some(number) = self.target.instance {
             let life = found.iter().find(|it| it.is_active).or(found.last());
-            // Where it is not known, the lead says why.
+            // If the epoch is unknown, the lead explains why.
             let epoch = life.map(|it| it.epoch).or(self.target.epoch);
             return reader(number, epoch, String::new()).tell().await;
         }
@@ -219,21 +218,21 @@ impl Logs {
     }
 }
 
-/// An answer that is not whole.
+/// The error for a truncated response.
 fn broke_off(error: DialError) -> anyhow::Error {
     anyhow!("the lead broke off: {}", anyhow!(error).root_cause())
 }
 
-/// Writes what one instance has written.
+/// Prints one instance's log.
 struct Reader {
     way: Way,
     path: String,
-    /// What stands before each line.
+    /// Printed before each line.
     prefix: String,
 }
 
 impl Reader {
-    /// Whether it worked; says why not.
+    /// Prints any error; returns whether it succeeded.
     async fn try_tell(self) -> bool {
         let told = self.tell().await;
         told.inspect_err(|error| eprintln!("{}{error:#}", self.prefix))
@@ -253,7 +252,7 @@ impl Reader {
             let Some(text) = text else { return Ok(()) };
             let mut out = stdout().lock();
             match out.write_all(&text).and_then(|()| out.flush()) {
-                // Whoever reads has seen enough.
+                // The reader closed the pipe.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written.context("failed to write the output")?,
             }
@@ -270,7 +269,7 @@ pub(crate) struct Exec {
     /// Give the command a terminal.
     #[arg(short, long)]
     tty: bool,
-    /// Taken for kubectl's sake: standard input is always passed on.
+    /// Accepted for kubectl compatibility; standard input is always forwarded.
     #[arg(short = 'i', long = "stdin", hide = true)]
     _stdin: bool,
     /// The program and its arguments.
@@ -283,7 +282,7 @@ pub(crate) struct Exec {
 impl Exec {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let code = runtime()?.block_on(self.talk())?;
-        // As the command ended; a thread may still read standard input.
+        // Exit with the command's code now: a thread may still be reading standard input.
         std::process::exit(code)
     }
 
@@ -363,7 +362,7 @@ fn window() -> io::Result<(u16, u16)> {
     Ok((size.ws_row, size.ws_col))
 }
 
-/// Says whenever the terminal has another size.
+/// Sends every change of the terminal's size.
 async fn follow_size(to: mpsc::Sender<Bytes>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else {
         return;
@@ -380,7 +379,7 @@ async fn follow_size(to: mpsc::Sender<Bytes>) {
     }
 }
 
-/// A terminal that passes on every key as it is, until this is dropped.
+/// Keeps the terminal in raw mode until dropped.
 struct Raw(Termios);
 
 impl Raw {
@@ -395,7 +394,7 @@ impl Raw {
 
 impl Drop for Raw {
     fn drop(&mut self) {
-        // There is nobody to tell.
+        // `drop` cannot report an error.
         let _ = tcsetattr(stdin(), OptionalActions::Now, &self.0);
     }
 }

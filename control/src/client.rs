@@ -1,4 +1,4 @@
-//! Asking the control API: the given leads in turn, until one answers.
+//! The control API client: tries the leads in turn until one answers.
 
 use std::{
     fmt::Write,
@@ -23,13 +23,13 @@ use weft_lead::dial::{dial_for, follow};
 pub(crate) use crate::reach::{Leads, Proof};
 use crate::show::moment;
 
-/// How long one lead may be silent; longer than it looks for a leader and waits for the plan.
+/// Timeout per lead; longer than a lead waits for a leader and for the plan.
 pub(crate) const ANSWER: Duration = Duration::from_secs(20);
 
-/// The key of a change: asked again with the same one, it is carried out once.
+/// The idempotency key of a change.
 #[derive(Debug, Args)]
 pub(crate) struct Once {
-    /// A key of this change's own, up to 64 characters: repeat it to ask again without doing it again.
+    /// A unique key for this change, up to 64 characters; a retry with the same key does not repeat the change.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
@@ -48,12 +48,11 @@ pub(crate) struct Ask<'a> {
     pub(crate) body: Bytes,
     /// The idempotency key of a change, if its user gave one.
     pub(crate) key: Option<String>,
-    /// The one that it has otherwise: a lead may carry it out and not answer, and the next one is asked then.
+    /// The generated default key: a lead may apply a change without answering, and the client then retries at the next.
     pub(crate) own_key: String,
 }
 
 impl<'a> Ask<'a> {
-    /// A GET.
     pub(crate) fn get(path: &'a str) -> Self {
         Self {
             method: Method::GET,
@@ -66,19 +65,18 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// A lead's refusal: what was asked for was not done.
+/// A lead refused the request, so it had no effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Refused(String);
 
 impl Refused {
-    /// By what the lead answered.
+    /// Builds the error from a response body.
     pub(crate) fn new(answer: &[u8]) -> Self {
         Self(explain(answer))
     }
 }
 
-/// Where requests are made.
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build();
@@ -92,28 +90,28 @@ impl Leads {
             .context("the lead's answer cannot be read: is it another version?")
     }
 
-    /// The same where there is a runtime already.
+    /// Like `ask`, inside an existing runtime.
     pub(crate) async fn ask_within<T: DeserializeOwned>(&self, ask: &Ask<'_>) -> anyhow::Result<T> {
         let (_, answer) = self.in_turn(&self.proof()?, ask).await?;
         serde_json::from_slice(&answer)
             .context("the lead's answer cannot be read: is it another version?")
     }
 
-    /// Asks the leads in turn; the answer of the first that gives one, as it is.
+    /// Like `ask`, but returns the raw body.
     pub(crate) fn ask_bytes(&self, ask: &Ask<'_>) -> anyhow::Result<Bytes> {
         let proof = self.proof()?;
         let (_, answer) = runtime()?.block_on(self.in_turn(&proof, ask))?;
         Ok(answer)
     }
 
-    /// Asks the leads in turn; the first that gives an answer, and that.
+    /// Tries the leads in turn; returns the first that answers, and its response.
     pub(crate) async fn in_turn(
         &self,
         proof: &Proof,
         ask: &Ask<'_>,
     ) -> anyhow::Result<(SocketAddr, Bytes)> {
         let mut failures = String::new();
-        // Whether somebody may have done it all the same.
+        // Whether a failed attempt may have taken effect.
         let mut may_be_done = false;
         for lead in &self.leads {
             match one(*lead, proof, ask).await {
@@ -145,7 +143,6 @@ impl Leads {
 }
 
 impl Proof {
-    /// The request for what is asked.
     pub(crate) fn request(&self, ask: &Ask<'_>) -> anyhow::Result<Request<Bytes>> {
         let mut request = Request::builder()
             .method(&ask.method)
@@ -164,7 +161,7 @@ impl Proof {
     }
 }
 
-/// A key that no other command has.
+/// Generates a unique idempotency key.
 fn own_key() -> String {
     let random = || RandomState::new().hash_one(0);
     format!("weft-{:016x}{:016x}", random(), random())
@@ -207,7 +204,7 @@ async fn one(
     }
 }
 
-/// The side of a certificate's time on which a lead's clock is, as far as this machine's tells.
+/// Guesses from the local clock whether a lead sees the certificate as expired or as not yet valid.
 fn verdict(from_ms: u64, until_ms: u64) -> &'static str {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     match now < Duration::from_millis(from_ms.midpoint(until_ms)) {
@@ -216,22 +213,22 @@ fn verdict(from_ms: u64, until_ms: u64) -> &'static str {
     }
 }
 
-/// Whether a lead refused a certificate for its time; the alert is the same for one that does not count yet.
+/// Whether a lead rejected a certificate's validity period. The TLS alert is the same for expired and not yet valid.
 fn is_by_time(cause: &(dyn std::error::Error + 'static)) -> bool {
     cause.to_string().ends_with("CertificateExpired")
 }
 
-/// Nobody was there to hear the request.
+/// The request reached no lead.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unheard(String);
 
-/// Whether what was asked for was certainly not done.
+/// Whether the request certainly had no effect.
 pub(crate) fn is_undone(error: &anyhow::Error) -> bool {
     error.is::<Refused>() || error.is::<Unheard>()
 }
 
-/// A problem as people read it.
+/// Formats an error response.
 pub(crate) fn explain(body: &[u8]) -> String {
     match serde_json::from_slice::<Problem>(body) {
         Ok(problem) => lines(&problem),

@@ -1,4 +1,4 @@
-//! `weft cluster`: which clusters there are, letting one join or leave, emptying one, and taking it out of the mesh.
+//! `weft cluster`: lists, invites, drains and removes clusters.
 
 use std::{
     net::SocketAddr,
@@ -26,10 +26,10 @@ use crate::{
     user::Common,
 };
 
-/// How often what is still in a cluster is looked at.
+/// Polling interval while a cluster drains.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// How many instances are named that are in the way.
+/// Limit of blocking instances named in a message.
 const NAMED: usize = 5;
 
 /// The clusters of the mesh.
@@ -37,15 +37,15 @@ const NAMED: usize = 5;
 pub(crate) enum Clusters {
     /// Lists the clusters: their state, and how much runs there.
     List(ListClusters),
-    /// Prints what another machine joins with as this cluster, once (weft agent join).
+    /// Prints a single-use string with which another machine joins as this cluster (weft agent join).
     JoinString(Invite),
-    /// Empties a cluster: it gets nothing new, and what runs there moves to others, make before break.
+    /// Drains a cluster: it gets no new instances, and its instances move to other clusters, make before break.
     Drain(Drain),
-    /// Uses a cluster again that was drained.
+    /// Returns a drained cluster to service.
     Undrain(Undrain),
-    /// Lets a cluster leave the mesh: it is emptied, its certificates are revoked, and it is forgotten.
+    /// Removes a cluster from the mesh: drains it, revokes its certificates and forgets it.
     Leave(Leave),
-    /// Takes a cluster out of the mesh whose agent is stopped and to which nothing is bound.
+    /// Forgets a cluster that has no running agent and no bindings.
     Forget(Forget),
 }
 
@@ -64,7 +64,7 @@ impl Clusters {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListClusters {
-    /// Answer without a leader, from what the asked lead knows.
+    /// Read the contacted lead's local state, which needs no leader but may be stale.
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
@@ -82,14 +82,14 @@ impl ListClusters {
 pub(crate) struct Invite {
     /// The cluster.
     name: Name,
-    /// How long it is good for.
+    /// The string's lifetime.
     #[arg(long, value_name = "MINUTES", default_value_t = 15)]
     minutes: u64,
-    /// Take back what was printed before, and print nothing.
+    /// Invalidate the earlier join string instead of printing one.
     #[arg(long, conflicts_with_all = ["minutes", "out"])]
     withdraw: bool,
-    /// Where that machine reaches the leads, if not at the addresses that they have among themselves: a load balancer, or ports
-    /// of nodes.
+    /// The leads' addresses as the joining machine reaches them, such as a load balancer or node ports; defaults to the
+    /// addresses that the leads use among themselves.
     #[arg(
         long,
         value_name = "IP:PORT",
@@ -97,7 +97,7 @@ pub(crate) struct Invite {
         value_delimiter = ','
     )]
     at: Vec<SocketAddr>,
-    /// Write it into this file, which must not exist and only its owner may read, in the place of standard output.
+    /// Write the string to this new file, readable only by its owner, instead of standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -171,7 +171,7 @@ impl Invite {
 pub(crate) struct Drain {
     /// The cluster.
     name: Name,
-    /// Wait so long until nothing runs there any more.
+    /// Wait up to this long for the cluster to be empty.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -218,7 +218,7 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
     }
 }
 
-/// What is still in a cluster, for people.
+/// Describes the instances that remain in a cluster.
 fn stuck(name: &Name, wait: Duration, bindings: &[Binding]) -> String {
     let slots: Vec<_> = bindings
         .iter()
@@ -248,10 +248,11 @@ fn find(common: &Common, name: &Name) -> anyhow::Result<Option<Shown>> {
 pub(crate) struct Leave {
     /// The cluster.
     name: Name,
-    /// How long it may take to be emptied, and then how long its agent may take to be gone.
+    /// The timeout for draining, and then again for the agent to be gone.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration, default_value = "5m")]
     wait: Duration,
-    /// Although it has not said that all it ran has stopped: its machines are gone for good.
+    /// Proceed although the cluster has not confirmed that its instances stopped; for machines that are permanently
+    /// gone.
     #[arg(long)]
     abandon: bool,
     #[command(flatten)]
@@ -259,7 +260,7 @@ pub(crate) struct Leave {
 }
 
 impl Leave {
-    /// Each step may be repeated: asked again, it goes on where it was.
+    /// Every step is idempotent, so a rerun resumes.
     fn run(self) -> anyhow::Result<()> {
         let Self { name, common, .. } = &self;
         let again = || {
@@ -286,7 +287,7 @@ impl Leave {
         self.common.leads.ask(&ask)
     }
 
-    /// From now on what its agent was issued counts no more.
+    /// Revokes all certificates issued to the cluster's agent.
     fn revoke(&self) -> anyhow::Result<()> {
         let status: Status = self.common.leads.ask(&Ask::get("/v1/status"))?;
         let mesh = status.mesh.context("there is no mesh yet")?.name;
@@ -303,7 +304,7 @@ impl Leave {
         Ok(())
     }
 
-    /// Its agent is shut out, and not heard for a lease.
+    /// Waits until the revoked agent's lease has expired.
     fn wait_until_lost(&self) -> anyhow::Result<()> {
         let end = Instant::now() + self.wait;
         while find(&self.common, &self.name)?.is_some_and(|it| it.state != "lost") {
@@ -345,7 +346,8 @@ impl Undrain {
 pub(crate) struct Forget {
     /// The cluster.
     name: Name,
-    /// Although it has not said that all it ran has stopped: its machines are gone for good.
+    /// Proceed although the cluster has not confirmed that its instances stopped; for machines that are permanently
+    /// gone.
     #[arg(long)]
     abandon: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `weft context` and its file: which leads are asked and who asks, by names.
+//! `weft context` and its file: named sets of lead addresses and credentials.
 //!
 //! ```yaml
 //! current: home
@@ -7,7 +7,8 @@
 //!   ci: { leads: ["192.0.2.1:7001"], token: ci.token, ca: ca.crt }
 //! ```
 //!
-//! The file is `WEFT_CONFIG`, else `weft/config.yaml` in `XDG_CONFIG_HOME` or `~/.config`; what it names is beside it.
+//! The file is `WEFT_CONFIG`, else `weft/config.yaml` in `XDG_CONFIG_HOME` or `~/.config`. Paths in it are relative to
+//! its directory.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 
-/// Which leads are asked, and who asks.
+/// Lead addresses and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
@@ -33,7 +34,7 @@ pub(crate) struct Context {
     #[arg(long, value_name = "DIR", conflicts_with = "token")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) credentials: Option<PathBuf>,
-    /// A file with a token, in the place of a certificate.
+    /// A file with a token to use instead of a certificate.
     #[arg(long, value_name = "FILE", requires = "ca")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<PathBuf>,
@@ -44,12 +45,12 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Whether it says who asks.
+    /// Whether it has credentials.
     pub(crate) fn asks(&self) -> bool {
         self.credentials.is_some() || self.token.is_some()
     }
 
-    /// The same, with each path as `change` makes it.
+    /// Applies `change` to every path.
     fn map_paths(mut self, change: impl Fn(&Path) -> io::Result<PathBuf>) -> io::Result<Self> {
         for path in [&mut self.credentials, &mut self.token, &mut self.ca]
             .into_iter()
@@ -65,7 +66,7 @@ impl Context {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Contexts {
-    /// The one that counts where none is named.
+    /// The default context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     current: Option<String>,
     #[serde(default)]
@@ -73,7 +74,7 @@ pub(crate) struct Contexts {
 }
 
 impl Contexts {
-    /// The user's; none where there is no file.
+    /// Reads the user's file; empty if there is none.
     pub(crate) fn read() -> anyhow::Result<Self> {
         let Some(path) = path() else {
             return Ok(Self::default());
@@ -103,7 +104,6 @@ impl Contexts {
         })
     }
 
-    /// The context of this name.
     pub(crate) fn get(&self, name: &str) -> anyhow::Result<Context> {
         let known: Vec<_> = self.contexts.keys().map(String::as_str).collect();
         let found = self.contexts.get(name).cloned();
@@ -113,19 +113,19 @@ impl Contexts {
         })
     }
 
-    /// The one that counts where none is named.
+    /// The default context.
     pub(crate) fn current(&self) -> anyhow::Result<Option<Context>> {
         self.current.as_ref().map(|name| self.get(name)).transpose()
     }
 
-    /// Puts the file in the place of the one that is there, whole or not at all.
+    /// Replaces the file atomically.
     fn write(&self) -> anyhow::Result<()> {
         let path = path().context("there is no home directory: set WEFT_CONFIG to a file")?;
         let failed = || format!("failed to write {}", path.display());
         let text = serde_saphyr::to_string(self).with_context(failed)?;
         let dir = path.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(dir).with_context(failed)?;
-        // A link stays one.
+        // Preserve a symbolic link.
         let path = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
         let new = path.with_extension("new");
         let mut options = fs::File::options();
@@ -138,7 +138,6 @@ impl Contexts {
     }
 }
 
-/// Where the file is.
 fn path() -> Option<PathBuf> {
     let given = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
     if let Some(path) = given("WEFT_CONFIG") {
@@ -149,16 +148,16 @@ fn path() -> Option<PathBuf> {
     Some(base.join("weft/config.yaml"))
 }
 
-/// Named leads and identities, so that no command must say them.
+/// Manages contexts: named lead addresses and credentials for other commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Lists the contexts; * is the current one.
     List,
-    /// Makes a context, or changes what is named of it; the first one is the current one.
+    /// Creates a context or updates the given fields; the first context becomes the current one.
     Set(Set),
     /// Makes a context the current one.
     Use(Named),
-    /// Removes a context; what it names stays.
+    /// Removes a context, but not the files that it refers to.
     Remove(Named),
 }
 

@@ -1,4 +1,4 @@
-//! `weft lead`, and what daemons need.
+//! The `weft lead` daemon, and setup shared by all daemons.
 
 use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf, time::Duration};
 
@@ -16,64 +16,65 @@ use weft_lead::{DATABASE, Options, REQUESTS, Timers};
 
 use crate::heap;
 
-/// How often a host without an address is looked for.
+/// Retry interval for host names that do not resolve.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Threads of a daemon: enough that one may wait for the disk; more would only cost memory.
 const THREADS: usize = 2;
 
-/// How a lead runs.
+/// The options of a lead.
 #[derive(Debug, Args)]
 pub(crate) struct Daemon {
     /// Its name, as in its certificate.
     #[arg(long)]
     name: String,
-    /// Where its database is.
+    /// The directory of its database.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The folder with tls.crt, tls.key and ca.crt, role lead.
     #[arg(long, value_name = "DIR")]
     credentials: PathBuf,
-    /// Where it listens for users, agents and leads.
+    /// The address to listen on for users, agents and leads.
     #[arg(long, value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// Where the others find it; as --listen when it is left out, or as --peer says where it listens everywhere.
+    /// The address at which other leads reach it; defaults to --listen, or to its --peer entry if --listen is a
+    /// wildcard.
     #[arg(long, value_name = "HOST:PORT", value_parser = host)]
     advertise: Option<String>,
-    /// Where it takes tokens for the control API (weft token); nowhere when it is left out.
+    /// The address to listen on for control API requests with tokens (weft token); off by default.
     #[arg(long, value_name = "IP:PORT")]
     listen_tokens: Option<SocketAddr>,
-    /// Serve Prometheus metrics there, to everybody who reaches the port; nowhere when it is left out.
+    /// Serve Prometheus metrics on this address, without authentication; off by default.
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// The file that says whose identity tokens (OpenID Connect) count there, and as what (docs/security.md); nobody's when it is
-    /// left out.
+    /// The file of trusted OpenID Connect issuers and the access that their tokens grant on --listen-tokens
+    /// (docs/security.md); none by default.
     #[arg(long, value_name = "FILE", requires = "listen_tokens")]
     oidc: Option<PathBuf>,
     /// The mesh file; needed on the first start.
     #[arg(long, value_name = "FILE")]
     mesh: Option<PathBuf>,
-    /// A lead of a new group, this one too; needed on the first start, the same list for every lead. Afterwards it says where leads
-    /// may be that have other addresses.
+    /// A member of a new group, including this lead; the first start needs the same list on every lead. On later starts
+    /// it helps to find leads whose addresses changed.
     #[arg(long = "peer", value_name = "NAME=HOST:PORT", value_parser = peer, conflicts_with = "join")]
     peers: Vec<(String, String)>,
     /// A lead of the group that this one joins; needed on the first start of a lead that was added.
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = peer, value_delimiter = ',')]
     join: Vec<(String, String)>,
-    /// How long a cluster may be silent before it is lost; counts on the first start.
+    /// The time after which a silent cluster is lost; read on the first start only.
     #[arg(long, default_value = "10s", value_parser = duration)]
     lease: Duration,
-    /// Time between two heartbeats of the leader, and the limit of one; at least this long, and longer where the leads are far apart.
+    /// The leader's minimum heartbeat interval and timeout; it grows when the leads are far apart.
     #[arg(long, default_value = "250ms", value_parser = duration)]
     heartbeat: Duration,
-    /// How long a lead believes in a silent leader before it stands for election; at least this long, and three heartbeats.
+    /// The minimum election timeout; at least three heartbeats.
     #[arg(long, default_value = "750ms", value_parser = duration)]
     election: Duration,
-    /// How much of its disk is not for changes: with less free it lets another lead, and where no majority has more, changes are
-    /// refused. 256Mi, or a twentieth of a smaller disk, when it is left out.
+    /// Disk space to keep free. Below it a leader hands over, and changes are refused unless a majority has more.
+    /// Defaults to 256Mi, or a twentieth of a smaller disk.
     #[arg(long, value_name = "SIZE")]
     disk_reserve: Option<Bytes>,
-    /// How many requests a user, a token or an agent may make in a second, at this lead; twice as many at once.
+    /// The rate limit per user, token or agent at this lead; bursts may be twice as large.
     #[arg(long, value_name = "COUNT", default_value_t = REQUESTS)]
     requests_per_second: NonZeroU32,
     /// A namespace in which Kubernetes clusters may export Services and keep goals: every cluster, or the one named. Give all
@@ -137,7 +138,6 @@ impl Daemon {
     }
 }
 
-/// A daemon's runtime.
 pub(crate) fn runtime() -> anyhow::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(THREADS)
@@ -195,7 +195,7 @@ fn host(text: &str) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
-/// The addresses of hosts, by the names of the leads there; waits until all are known if `all` are needed.
+/// Resolves the leads' hosts, by lead name. With `all`, retries until every host resolves.
 async fn addresses(hosts: BTreeMap<String, String>, all: bool) -> BTreeMap<String, SocketAddr> {
     let mut found = BTreeMap::new();
     for (lead, host) in hosts {

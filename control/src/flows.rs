@@ -7,28 +7,28 @@ use netmanager_api::observe::{Filter, FlowsRequest, Request, Verdict};
 
 use crate::node_door::Door;
 
-/// How long flows are shown where nobody says --follow.
+/// Run time without --follow.
 const A_WHILE: Duration = Duration::from_secs(5);
 
 /// Shows what happens to flows on this node: opened, ended, refused and why.
 #[derive(Debug, Args)]
 pub(crate) struct Flows {
-    /// Go on until interrupted; else it ends after five seconds.
+    /// Run until interrupted instead of for five seconds.
     #[arg(short, long)]
     follow: bool,
-    /// Only of this service: namespace/application/service, or its last parts.
+    /// Only flows of this service: namespace/application/service, or its last parts.
     #[arg(long)]
     service: Option<String>,
-    /// Only of this pod of the node: namespace/name, or its name; `node` is the node itself.
+    /// Only flows of this local pod: namespace/name, or its name; `node` is the node itself.
     #[arg(long)]
     pod: Option<String>,
-    /// Only what ended so: opened, ended, refused, delivered, tunnelled.
+    /// Only events with this verdict: opened, ended, refused, delivered, tunnelled.
     #[arg(long, value_parser = verdict)]
     verdict: Option<Verdict>,
-    /// One flow in so many.
+    /// Sample one in this many flows.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     sample: u32,
-    /// At most so many events per second on the node; the rest is counted.
+    /// The limit of events per second on the node; the rest are only counted.
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     per_second: u32,
     #[command(flatten)]

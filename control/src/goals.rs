@@ -20,16 +20,16 @@ use crate::{
     user::Common,
 };
 
-/// The endings of goal files in a folder.
+/// The extensions of goal files in a folder.
 const ENDINGS: [&str; 3] = ["yaml", "yml", "json"];
 
 /// Applies goal files.
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// A goal file, or a folder of them; `-` is standard input. Of several nothing is applied unless all are good.
+    /// A goal file or a folder of them; `-` is standard input. Nothing is applied unless all files are valid.
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Only say what would happen.
+    /// Only show what would happen.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -72,7 +72,7 @@ impl Apply {
         self.wait.for_applications(&self.common.leads, names)
     }
 
-    /// Asks of each file whether it would be taken; says what is wrong with any.
+    /// Validates each file with a dry run and reports the errors.
     fn check(&self, files: &[File]) -> anyhow::Result<()> {
         let wrong = files.iter().filter_map(|file| self.apply(file, true).err());
         let wrong: Vec<_> = wrong.map(|error| format!("{error:#}")).collect();
@@ -104,7 +104,7 @@ impl Apply {
     }
 }
 
-/// What was done before something failed.
+/// Adds the progress made so far to an error.
 fn after(done: usize, all: usize, what: &str, error: anyhow::Error) -> anyhow::Error {
     match done {
         0 => error,

@@ -1,7 +1,8 @@
-//! The heap: glibc's, which weighs little; for a lead, from its start on, mimalloc, which is fast.
+//! The global allocator: glibc's for its small footprint, except that a lead switches to the faster mimalloc at
+//! startup.
 //!
-//! A lead makes and drops some thousand small values for each change, on several threads: with glibc that is a seventh of its
-//! processor time. An agent does not, and would weigh twice as much.
+//! A lead allocates thousands of small values per change, on several threads; with glibc that takes a seventh of its
+//! CPU time. An agent does not, and mimalloc would double its memory.
 
 #![expect(
     unsafe_code,
@@ -17,8 +18,8 @@ use std::{
 use libmimalloc_sys::{mi_is_in_heap_region, mi_malloc, mi_realloc, mi_zalloc};
 use mimalloc::MiMalloc;
 
-/// What malloc aligns to whatever is at least as large: C's `max_align_t`. mimalloc gives more than is asked for, and takes longer,
-/// where an alignment is said.
+/// The alignment that malloc guarantees for blocks at least this large: C's `max_align_t`. With an explicit alignment,
+/// mimalloc is slower and over-allocates.
 const ALIGNED: usize = 16;
 
 #[global_allocator]
@@ -26,12 +27,12 @@ static HEAP: Heap = Heap {
     is_fast: AtomicBool::new(false),
 };
 
-/// Two allocators: one for what is asked for from now on, and each for what it gave.
+/// Allocates from the selected allocator, and returns each block to the one that allocated it.
 struct Heap {
     is_fast: AtomicBool,
 }
 
-/// Takes the fast one from now on.
+/// Switches new allocations to mimalloc.
 pub(crate) fn be_fast() {
     HEAP.is_fast.store(true, Ordering::Relaxed);
 }
@@ -42,21 +43,21 @@ impl Heap {
     }
 }
 
-/// Whether every block for this is aligned as it must be.
+/// Whether malloc's default alignment satisfies `layout`.
 fn is_plain(layout: Layout) -> bool {
     layout.align() <= ALIGNED && layout.align() <= layout.size()
 }
 
-/// Whether mimalloc gave it.
+/// Whether mimalloc allocated this block.
 fn is_fast(given: *const u8) -> bool {
-    // SAFETY: it looks the address up, and reads nothing there.
+    // SAFETY: the call only looks the address up and never dereferences it.
     unsafe { mi_is_in_heap_region(given.cast()) }
 }
 
-// SAFETY: both are allocators, and each gets back only what it gave.
+// SAFETY: both are valid allocators, and each frees only its own blocks.
 unsafe impl GlobalAlloc for Heap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are theirs.
+        // SAFETY: the caller's guarantees are those that both allocators require.
         unsafe {
             match self.is_fast() {
                 true if is_plain(layout) => mi_malloc(layout.size()).cast(),
@@ -67,7 +68,7 @@ unsafe impl GlobalAlloc for Heap {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are theirs.
+        // SAFETY: the caller's guarantees are those that both allocators require.
         unsafe {
             match self.is_fast() {
                 true if is_plain(layout) => mi_zalloc(layout.size()).cast(),
@@ -78,7 +79,7 @@ unsafe impl GlobalAlloc for Heap {
     }
 
     unsafe fn dealloc(&self, given: *mut u8, layout: Layout) {
-        // SAFETY: who gave it gets it back.
+        // SAFETY: the block returns to the allocator that allocated it.
         unsafe {
             match self.is_fast() && is_fast(given) {
                 true => MiMalloc.dealloc(given, layout),
@@ -88,8 +89,8 @@ unsafe impl GlobalAlloc for Heap {
     }
 
     unsafe fn realloc(&self, given: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: who gave it keeps it. What glibc gave before moves over when it grows: the new place is as large as both
-        // copies need, and nobody else knows it.
+        // SAFETY: each allocator resizes only its own blocks. A glibc block from before the switch moves to mimalloc:
+        // the copy fits both blocks, and the new block is not aliased.
         unsafe {
             let grown = Layout::from_size_align_unchecked(size, layout.align());
             match (self.is_fast(), self.is_fast() && is_fast(given)) {
@@ -131,7 +132,7 @@ mod tests {
         for align in (0..9).map(|power| 1_usize << power) {
             for size in 1..200 {
                 let layout = Layout::from_size_align(size, align).unwrap();
-                // SAFETY: it is given back with the layout that it then has.
+                // SAFETY: the block is freed with its current layout.
                 unsafe {
                     let given = HEAP.alloc(layout);
                     let grown = HEAP.realloc(given, layout, 2 * size);

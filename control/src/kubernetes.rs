@@ -1,4 +1,4 @@
-//! `weft kubernetes`: what the Helm chart runs once, so that nobody needs more than `helm install`.
+//! `weft kubernetes`: the Helm chart's one-off jobs, which make `helm install` sufficient.
 //!
 //! ```text
 //!  init  --> Secret weft-authority   the mesh's key: keep it, or move it out of the cluster
@@ -8,7 +8,8 @@
 //!            ConfigMap weft-authority  ca.crt, by which nodes know the agent
 //! ```
 //!
-//! What is there stays: run again, it makes what is missing. `leave` comes before `helm uninstall` takes the objects away.
+//! A rerun keeps existing objects and creates the missing ones. `leave` runs before `helm uninstall` deletes the
+//! objects.
 
 use std::{
     collections::BTreeMap,
@@ -52,9 +53,9 @@ const ADMIN: &str = "weft-admin";
 pub(crate) enum Kubernetes {
     /// Makes a mesh whose leads run in this cluster.
     Init(Init),
-    /// Joins a mesh that is there; the join string is read from a file.
+    /// Joins an existing mesh; the join string is read from a file.
     Join(Join),
-    /// Has every node removed from the mesh, before the chart's objects go.
+    /// Removes every node from the mesh before the chart is uninstalled.
     Leave(Leave),
     /// Prints the CustomResourceDefinition of MeshApplication.
     Crd,
@@ -209,7 +210,7 @@ impl Join {
 
 /// The DaemonSet of the NetManagers.
 const NETMANAGER: &str = "weft-netmanager";
-/// How often it is looked at while the nodes leave, and how long that may take: a node that is away leaves nothing.
+/// Polling interval and timeout while the nodes leave; an unavailable node never cleans up.
 const LOOK: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -226,7 +227,7 @@ impl Leave {
             ended.context("Deployment weft-agent does not end")??;
         }
         for namespace in &self.open {
-            // A namespace that was deleted has taken this job's rights along.
+            // Deleting a namespace also deletes this job's permissions in it.
             if let Err(error) = weft_agent::driver::kubernetes::withdraw(client, namespace).await {
                 eprintln!(
                     "namespace {namespace} may keep annotations and finalizers of Weft: {error}"
@@ -236,7 +237,7 @@ impl Leave {
         self.remove_nodes(client).await
     }
 
-    /// The NetManagers' own pods do it: they have the rights and the folders for that.
+    /// Cleans up through the NetManagers' own pods, which have the privileges and mounts for it.
     async fn remove_nodes(&self, client: &Client) -> anyhow::Result<()> {
         let sets: Api<DaemonSet> = Api::namespaced(client.clone(), &self.namespace);
         let Some(set) = sets.get_opt(NETMANAGER).await? else {
@@ -302,7 +303,7 @@ fn tempdir() -> anyhow::Result<Folder> {
     Ok(Folder(path))
 }
 
-/// Is gone with its keys when nobody needs it any more.
+/// A temporary folder, removed with its keys on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -379,7 +380,7 @@ impl Objects {
         Ok(())
     }
 
-    /// Shows the authorities to whoever wants to know the agent by them, and the agent where the leads of others are.
+    /// Publishes the authorities that verify the agent, and the addresses of leads outside this cluster.
     async fn publish(&self, authorities: &str, leads: &[SocketAddr]) -> anyhow::Result<()> {
         if self.maps.get_opt(AUTHORITY).await?.is_some() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `weft lead`: runs a lead, or changes who the leads are.
+//! `weft lead`: runs a lead or changes the group's membership.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -10,10 +10,10 @@ use control_core::name::Name;
 
 use crate::{backup::Recover, client::Ask, daemon, show, user::Common};
 
-/// How often a lead that catches up is looked for.
+/// Polling interval while a lead catches up.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Runs a lead, or changes who the leads are.
+/// Runs a lead or changes the group's membership.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Lead {
@@ -25,17 +25,17 @@ pub(crate) struct Lead {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Lists the leads: who leads, who votes, who catches up, who answers.
+    /// Lists the leads with their roles and reachability.
     List(ListLeads),
     /// Adds a lead: it catches up, then it votes.
     Add(Add),
     /// Removes a lead from the group; a leader hands over first.
     Remove(Remove),
-    /// Adds a lead in the place of another, which leaves once the new one votes.
+    /// Replaces a lead; the old one leaves once the new one votes.
     Replace(Replace),
-    /// Lets another lead, so that this one can be stopped.
+    /// Transfers leadership away from a lead, so that it can be stopped.
     Drain(Drain),
-    /// Makes one stopped lead a group of its own, when a majority of the leads is lost for good.
+    /// Turns one stopped lead into a single-member group after a majority of the leads is permanently lost.
     Recover(Recover),
 }
 
@@ -61,7 +61,7 @@ impl Lead {
 
 #[derive(Debug, Args)]
 struct ListLeads {
-    /// Answer without a leader, from what the asked lead knows.
+    /// Read the contacted lead's local state, which needs no leader but may be stale.
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
@@ -79,10 +79,10 @@ impl ListLeads {
 struct Add {
     /// The new lead's name, as in its certificate.
     name: Name,
-    /// Where the other leads will reach it (its --advertise).
+    /// The address at which the other leads reach the new one (its --advertise).
     #[arg(long, value_name = "IP:PORT")]
     address: SocketAddr,
-    /// Wait so long until it votes.
+    /// Wait up to this long until it votes.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -102,15 +102,15 @@ impl Add {
 
 #[derive(Debug, Args)]
 struct Replace {
-    /// The lead that leaves; it may be gone for good.
+    /// The lead to remove; it need not be reachable.
     name: Name,
-    /// The new lead's name; the same is allowed, it is another member all the same.
+    /// The new lead's name; it may reuse the old name and is still a new member.
     #[arg(long, value_name = "NAME")]
     with: Name,
-    /// Where the other leads will reach the new one (its --advertise).
+    /// The address at which the other leads reach the new one (its --advertise).
     #[arg(long, value_name = "IP:PORT")]
     address: SocketAddr,
-    /// Wait so long until the new one votes and the old one has left.
+    /// Wait up to this long until the new lead votes and the old one has left.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -166,7 +166,7 @@ fn settled(leads: &[Shown], id: u64) -> bool {
 
 #[derive(Debug, Args)]
 struct Remove {
-    /// The lead that leaves; it may be gone for good.
+    /// The lead to remove; it need not be reachable.
     name: Name,
     #[command(flatten)]
     common: Common,
@@ -187,7 +187,7 @@ impl Remove {
             Ok(left) if left.items.iter().all(|it| it.name != name.as_str()) => {
                 format!("lead {name} is removed: its data may be deleted")
             }
-            // Another one was to take its place.
+            // A replacement of the same name was pending.
             Ok(_) => format!("the newer lead {name} is removed; the older one needs its data"),
             Err(_) => format!(
                 "lead {name} is removed: its data may be deleted unless weft lead list names it"
@@ -199,7 +199,7 @@ impl Remove {
 
 #[derive(Debug, Args)]
 struct Drain {
-    /// The lead that shall not lead; whoever does when it is left out.
+    /// The lead to drain; defaults to the current leader.
     name: Option<Name>,
     #[command(flatten)]
     common: Common,

@@ -1,6 +1,7 @@
 //! The `weft` command: its daemons, and the CLI on the control API.
 //!
-//! Exit codes: 0 done, 1 it did not work, 2 wrong use, 3 it was taken and did not come to be (`--wait`), 65 a lead cannot use its data any more. Logs go to standard error, answers to standard output.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 3 accepted but not completed (`--wait`), 65 a lead's data is
+//! unusable. Logs go to standard error, results to standard output.
 #![deny(unsafe_code)]
 
 mod agent;
@@ -50,13 +51,13 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes a mesh: its certificate authority and its mesh file.
+    /// Creates a mesh: its certificate authority and its mesh file.
     Init(authority::Init),
     /// Issues a certificate.
     Cert(authority::Cert),
-    /// Issues new certificates to the holders of old ones.
+    /// Renews certificates.
     Renew(authority::Renew),
-    /// Puts another certificate authority in the place of the mesh's.
+    /// Rotates the mesh's certificate authority without downtime.
     #[command(subcommand)]
     Authority(authority::Authority),
     /// Revokes certificates.
@@ -65,17 +66,17 @@ enum Command {
     /// Tokens for the control API.
     #[command(subcommand)]
     Token(security::Token),
-    /// Bounds what the goals of a namespace ask for.
+    /// Limits the total resources that a namespace's goals request.
     #[command(subcommand)]
     Quota(quota::Quota),
-    /// Values that goal files name, and that are never shown.
+    /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),
     /// Shows who changed what.
     Audit(security::Audit),
-    /// Runs a lead, or changes who the leads are.
+    /// Runs a lead or changes the group's membership.
     Lead(Box<leads::Lead>),
-    /// Lists the clusters, lets one join or leave, or empties one.
+    /// Lists, invites, drains or removes clusters.
     #[command(subcommand)]
     Cluster(clusters::Clusters),
     /// Runs a cluster's agent, or makes this machine one.
@@ -87,38 +88,38 @@ enum Command {
     Session(agent::Session),
     /// Applies goal files.
     Apply(goals::Apply),
-    /// Lists things of one kind.
+    /// Lists resources of one kind.
     Get(user::Get),
-    /// Says why a service is where it is.
+    /// Explains a service's placement.
     Explain(user::Explain),
     /// Deletes applications.
     Delete(goals::Delete),
     /// Moves a slot to another cluster.
     Migrate(user::Migrate),
-    /// Has new instances of a service take the place of all that run, one after another.
+    /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
-    /// Gives a service another number of replicas.
+    /// Sets a service's number of replicas.
     Scale(rollout::Scale),
-    /// Shows what the instances of a service write.
+    /// Shows the logs of a service's instances.
     Logs(call::Logs),
     /// Runs a command inside an instance.
     Exec(call::Exec),
-    /// Says how the leads are.
+    /// Shows the status of the leads.
     Status(user::Status),
-    /// Writes all that the leads know into a file.
+    /// Writes a backup of the leads' state to a file.
     Backup(backup::Backup),
-    /// Makes the mesh what a backup says.
+    /// Restores the mesh from a backup.
     Restore(backup::Restore),
     /// Shows what happens to flows on this node.
     Flows(flows::Flows),
-    /// Says what this node would do with a packet, and why.
+    /// Shows what this node would do with a packet, and why.
     Trace(trace::Trace),
-    /// Names leads and identities, so that no command must say them.
+    /// Manages contexts: named lead addresses and credentials for other commands.
     #[command(subcommand)]
     Context(context::Command),
-    /// Writes what a shell needs to complete these commands: `source <(weft completion bash)`.
+    /// Prints a shell completion script: `source <(weft completion bash)`.
     Completion {
-        /// For which shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
     /// Makes what the Helm chart needs before its other parts start.
@@ -130,9 +131,9 @@ enum Command {
     Lab(LabCommand),
 }
 
-/// Starts logging to standard error; `WEFT_LOG` says what, as in `info,weft_lead=debug`.
+/// Starts logging to standard error, filtered by `WEFT_LOG`, as in `info,weft_lead=debug`.
 pub fn start_tracing(cli: &Cli) {
-    // The leads say themselves who leads and who is out of reach; openraft says it with every message.
+    // The leads log leader changes and unreachable peers themselves; openraft would do so for every message.
     let usual = match cli.command {
         Command::Lead(ref lead) if lead.is_daemon() => "info,openraft=off",
         Command::Agent(ref agent) if agent.is_daemon() => "info,openraft=off",
@@ -146,18 +147,17 @@ pub fn start_tracing(cli: &Cli) {
         .init();
 }
 
-/// Whether whoever reads standard error wants colours (no-color.org).
+/// Whether to colour standard error (no-color.org).
 fn has_colours() -> bool {
     let is_unwanted = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     io::stderr().is_terminal() && !is_unwanted
 }
 
-/// What a service manager is not to start again (`EX_DATAERR` of sysexits.h).
+/// Tells a service manager not to restart the process (`EX_DATAERR` of sysexits.h).
 const USELESS_DATA: u8 = 65;
-/// What was asked for was taken, and did not come to be.
+/// The change was accepted but did not complete.
 const NOT_SO: u8 = 3;
 
-/// How the process ends after `error`.
 #[must_use]
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     if error.is::<rollout::NotSo>() {
@@ -169,10 +169,6 @@ pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     }
 }
 
-/// Does what the command line says.
-///
-/// # Errors
-/// With everything that a person needs to know.
 pub fn run(cli: Cli) -> anyhow::Result<()> {
     match cli.command {
         Command::Init(init) => init.run(),

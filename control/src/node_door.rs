@@ -1,4 +1,4 @@
-//! Asking this node's NetManager over its observe socket.
+//! The client for the local NetManager's observe socket.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use netmanager_api::observe::{DEFAULT_SOCKET, Request, Said};
 
-/// Where to ask and how to answer.
+/// Connection and output options.
 #[derive(Debug, Args)]
 pub(crate) struct Door {
     /// The observe socket of this node's NetManager.
@@ -23,7 +23,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// Asks, and writes every answer until the door closes, or `until` has passed.
+    /// Sends a request and prints responses until the socket closes or `until` has elapsed.
     pub(crate) fn ask(&self, request: &Request, until: Option<Duration>) -> anyhow::Result<()> {
         let stream = connect(&self.socket, request)?;
         let deadline = until.map(|until| Instant::now() + until);
@@ -69,7 +69,7 @@ impl Read for Timed {
     }
 }
 
-/// Writes what the door says, line by line.
+/// Prints the responses line by line.
 fn tell(lines: &mut impl BufRead, json: bool, out: &mut impl Write) -> anyhow::Result<()> {
     let mut line = String::new();
     loop {
@@ -91,7 +91,7 @@ fn tell(lines: &mut impl BufRead, json: bool, out: &mut impl Write) -> anyhow::R
             said.to_string()
         };
         match writeln!(out, "{text}").and_then(|()| out.flush()) {
-            // Whoever reads has seen enough.
+            // The reader closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             written => written.context("failed to write the answer")?,
         }

@@ -1,4 +1,4 @@
-//! `weft quota`: what the goals of a namespace may ask for together.
+//! `weft quota`: limits on the total requests of a namespace's goals.
 
 use ::http::Method;
 use clap::{Args, Subcommand};
@@ -10,14 +10,14 @@ use control_core::{
 
 use crate::{client::Ask, show, user::Common};
 
-/// What the goals of a namespace may ask for together.
+/// Limits the total resources that a namespace's goals request.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Bounds a namespace, in the place of the quota that it had: what is not named is not bounded.
+    /// Replaces a namespace's quota; omitted resources are unlimited.
     Set(Set),
-    /// Lists the quotas, with what is asked for now.
+    /// Lists the quotas and their current usage.
     List(List),
-    /// Takes the quota of a namespace away.
+    /// Removes a namespace's quota.
     Remove(Remove),
 }
 
@@ -52,19 +52,19 @@ pub(crate) struct Set {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 struct Most {
-    /// How many applications.
+    /// The maximum number of applications.
     #[arg(long, value_name = "COUNT")]
     applications: Option<u64>,
-    /// How many replicas of all services.
+    /// The maximum number of replicas across all services.
     #[arg(long, value_name = "COUNT")]
     instances: Option<u64>,
-    /// How much processing power all replicas request, as in 2 or 500m.
+    /// The maximum total CPU request, as in 2 or 500m.
     #[arg(long, value_name = "CPU")]
     cpu: Option<Cpu>,
-    /// How much memory all replicas request, as in 512Mi.
+    /// The maximum total memory request, as in 512Mi.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Bytes>,
-    /// How many GPUs all replicas request.
+    /// The maximum total GPU request.
     #[arg(long, value_name = "COUNT")]
     gpus: Option<u64>,
 }

@@ -1,5 +1,5 @@
-//! Which leads are asked, and who asks: by flags, else by variables, else by a context of the configuration file. Whoever names a
-//! context has that before the variables.
+//! Resolves lead addresses and credentials: flags first, then environment variables, then the current context. An
+//! explicitly named context overrides the variables.
 
 use std::{
     collections::BTreeSet,
@@ -20,14 +20,13 @@ use rustls::ClientConfig;
 
 use crate::context::{Context, Contexts};
 
-/// The leads that are asked, and who asks.
+/// Lead addresses and credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Leads {
     pub(crate) leads: Vec<SocketAddr>,
     asker: Asker,
 }
 
-/// Who asks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Asker {
     /// The holder of the certificate in this folder.
@@ -40,7 +39,7 @@ enum Asker {
 enum Token {
     /// Read for each request.
     File(PathBuf),
-    /// As a CI system puts it into the environment.
+    /// The token itself, as CI systems put it into the environment.
     Text(String),
 }
 
@@ -66,14 +65,14 @@ struct Flags {
     /// The folder with tls.crt, tls.key and ca.crt, role user.
     #[arg(long, value_name = "DIR", env = "WEFT_CREDENTIALS")]
     credentials: Option<PathBuf>,
-    /// A file with a token (weft token create, or an identity token), in the place of a certificate; it is read for each request, and
-    /// --lead is where the leads take tokens. The variable may hold the token itself.
+    /// A file with a token (weft token create, or an identity token) to use instead of a certificate; it is read for
+    /// each request. --lead must be the leads' token address. The variable may hold the token itself.
     #[arg(long, value_name = "FILE", env = "WEFT_TOKEN", hide_env_values = true)]
     token: Option<PathBuf>,
     /// The mesh's ca.crt, for a token.
     #[arg(long, value_name = "FILE", env = "WEFT_CA")]
     ca: Option<PathBuf>,
-    /// A context of the configuration file (weft context), in the place of the variables.
+    /// A context of the configuration file (weft context); overrides the environment variables.
     #[arg(long, value_name = "NAME", env = "WEFT_CONTEXT")]
     context: Option<String>,
 }
@@ -105,7 +104,7 @@ impl FromArgMatches for Leads {
 }
 
 impl Flags {
-    /// Who is asked by whom; `is_typed` says which flags the command line has, the others are of the environment.
+    /// Resolves leads and credentials. `is_typed` tells flags on the command line from those set by the environment.
     fn settle(
         self,
         is_typed: impl Fn(&str) -> bool,
@@ -198,17 +197,17 @@ fn is_token(text: &Path) -> bool {
     text.contains('.') && !text.contains('/') && secret.len() >= 32
 }
 
-/// How a lead is told who asks.
+/// The loaded credentials for a request.
 pub(crate) struct Proof {
     pub(crate) tls: Arc<ClientConfig>,
     /// The value of the header `Authorization`.
     pub(crate) bearer: Option<HeaderValue>,
-    /// From when to when the certificate counts, if there is one, milliseconds since the Unix epoch.
+    /// The certificate's validity period, if there is one, milliseconds since the Unix epoch.
     pub(crate) lasts: Option<[u64; 2]>,
 }
 
 impl Leads {
-    /// The authorities that count for who asks, by their SHA-256.
+    /// The SHA-256 fingerprints of the authorities that this client trusts.
     pub(crate) fn authorities(&self) -> anyhow::Result<BTreeSet<String>> {
         let path = match &self.asker {
             Asker::Token { ca, .. } => ca.clone(),
@@ -219,7 +218,7 @@ impl Leads {
         Ok(prints.into_iter().collect())
     }
 
-    /// Shows who asks.
+    /// Loads the credentials.
     pub(crate) fn proof(&self) -> anyhow::Result<Proof> {
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
         match &self.asker {
@@ -281,7 +280,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Asked by who has a token, and the file for it.
+    /// A client that uses a token, and the token's file.
     pub(crate) fn by_token(dir: &Path) -> (Leads, PathBuf) {
         let wish = Wish {
             name: "demo".to_owned(),
@@ -326,7 +325,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Who is asked and who asks, in one line.
+    /// The resolved leads and credentials, in one line.
     fn settled(flags: Flags, typed: &[&str]) -> anyhow::Result<String> {
         let contexts = || {
             Contexts::parse(
@@ -360,7 +359,7 @@ pub(crate) mod tests {
                 vec!["leads", "credentials"],
                 "192.0.2.9:1 bob",
             ),
-            // An exported token does not stand in the way of a certificate that is asked for.
+            // An explicit certificate overrides a token in the environment.
             (
                 flags(lead, "bob", SECRET, ""),
                 vec!["credentials"],

@@ -1,4 +1,4 @@
-//! `weft restart` and `scale`, and waiting until what was asked for is so.
+//! `weft restart`, `weft scale` and `--wait`.
 
 use std::{fmt::Write, time::Duration};
 
@@ -21,10 +21,10 @@ use crate::{
     watch::{Heard, Listener, listen},
 };
 
-/// How long a slot may be stuck before it is given up: clusters come back, and room is freed, within seconds.
+/// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// What was asked for was taken, and did not come to be.
+/// The change was accepted but did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct NotSo(String);
@@ -32,16 +32,16 @@ pub(crate) struct NotSo(String);
 /// Whether to wait, and how long.
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
-    /// Wait until it is so, and show the progress on standard error; exit code 3 where it does not come to be.
+    /// Wait for completion and show progress on standard error; exit with code 3 if the change does not complete.
     #[arg(long)]
     wait: bool,
-    /// How long to wait at the most, as in 90s or 10m.
+    /// The longest time to wait, as in 90s or 10m.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 impl Wait {
-    /// Waits until all instances of these applications run what their goals say, if that is wanted.
+    /// With `--wait`, waits until all instances of these applications match their goals.
     pub(crate) fn for_applications(&self, leads: &Leads, names: Vec<String>) -> anyhow::Result<()> {
         if !self.wait || names.is_empty() {
             return Ok(());
@@ -60,7 +60,7 @@ impl Wait {
         }
     }
 
-    /// Waits until a slot has moved to a cluster, if that is wanted.
+    /// With `--wait`, waits until a slot has moved to a cluster.
     pub(crate) fn for_move(&self, leads: &Leads, slot: &Slot, to: &Name) -> anyhow::Result<()> {
         if !self.wait {
             return Ok(());
@@ -89,11 +89,11 @@ impl Wait {
 /// An application that is waited for.
 struct Awaited {
     name: String,
-    /// What was shown last.
+    /// The last progress printed.
     shown: String,
     /// The last answer.
     rollout: Option<Rollout>,
-    /// Since when a slot is stuck.
+    /// The time at which a slot became stuck.
     stuck: Option<Instant>,
     is_done: bool,
 }
@@ -109,7 +109,7 @@ impl Awaited {
         }
     }
 
-    /// Takes news, and shows them; an error where it will not come to be.
+    /// Records and prints progress; fails if the rollout will not complete.
     fn take(&mut self, rollout: Rollout, now: Instant) -> Result<(), NotSo> {
         let text = progress(&rollout);
         if text != self.shown {
@@ -157,13 +157,13 @@ fn line(slot: &WaitingSlot) -> String {
 fn reasons(rollout: &Rollout) -> String {
     let mut text = String::new();
     for slot in &rollout.waiting {
-        // A string takes whatever it is given.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "\n  {}", line(slot));
     }
     text
 }
 
-/// Applications on their way.
+/// Rollouts in progress.
 struct Rollouts<'a> {
     leads: &'a Leads,
     waits: Vec<Awaited>,
@@ -188,7 +188,7 @@ impl Listener<Application> for Rollouts<'_> {
         told: Vec<(String, Option<Application>)>,
         _: bool,
     ) -> anyhow::Result<Heard> {
-        // Without any news as well: what a cluster refuses may be another reason by now.
+        // Poll even without changes: a cluster's reason for refusing may have changed.
         let is_concerned = |name: &str| told.is_empty() || told.iter().any(|(key, _)| key == name);
         for wait in &mut self.waits {
             if wait.is_done || !is_concerned(&wait.name) {
@@ -210,12 +210,11 @@ struct Move<'a> {
     leads: &'a Leads,
     slot: &'a Slot,
     to: &'a Name,
-    /// How far it is.
     state: String,
 }
 
 impl Move<'_> {
-    /// Why it came to nothing, as far as the leads know.
+    /// The reason the move failed, as far as the leads know.
     async fn why(&self) -> String {
         let path = format!("/v1/explain/{}", self.slot.service);
         let explained = self.leads.ask_within::<Explained>(&Ask::get(&path)).await;
@@ -264,7 +263,7 @@ impl Listener<Migration> for Move<'_> {
     }
 }
 
-/// Has new instances take the place of all that run.
+/// Replaces all instances of a service, one after another.
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
     /// namespace/application/service.
@@ -298,12 +297,12 @@ fn wait_for(wait: &Wait, leads: &Leads, application: &AppName) -> anyhow::Result
     wait.for_applications(leads, vec![application.to_string()])
 }
 
-/// Gives a service another number of replicas, until a goal file that says otherwise is applied.
+/// Sets a service's number of replicas, until a goal file with another number is applied.
 #[derive(Debug, Args)]
 pub(crate) struct Scale {
     /// namespace/application/service.
     service: ServiceName,
-    /// How many.
+    /// The number of replicas.
     replicas: u32,
     #[command(flatten)]
     once: Once,

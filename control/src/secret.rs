@@ -16,14 +16,14 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::{client::Ask, show, user::Common};
 
-/// Values that goal files name, and that are never shown.
+/// Manages secrets: values that goal files refer to and that are never shown.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
-    /// Sets a value: what standard input says, or a file. Instances that start from now on are given it.
+    /// Sets a secret from standard input or a file. Instances that start afterwards get the new value.
     Set(Set),
     /// Lists the names of all secrets, and who uses them.
     List(List),
-    /// Deletes a secret: what runs keeps it, and nothing that names it starts.
+    /// Deletes a secret. Running instances keep it; new instances that need it do not start.
     Delete(Delete),
 }
 
@@ -107,7 +107,7 @@ impl Set {
     }
 }
 
-/// What standard input says: all of it, or a line that a person types unseen.
+/// Reads all of standard input, or one line without echo from a terminal.
 fn read() -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     if !stdin().is_terminal() {

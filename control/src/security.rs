@@ -29,11 +29,11 @@ const SECRET: usize = 32;
 /// Tokens for the control API, for tools that cannot have a certificate.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Makes a token; its file is the only place where its secret is.
+    /// Creates a token; the output file holds the only copy of its secret.
     Create(Create),
-    /// Lists the tokens that count.
+    /// Lists the valid tokens.
     List(List),
-    /// Takes a token back.
+    /// Revokes a token.
     Revoke(Revoke),
 }
 
@@ -59,13 +59,13 @@ pub(crate) struct List {
 pub(crate) struct Create {
     /// Its name, in the audit log.
     name: Name,
-    /// What its holder may do: viewer, deployer/NAMESPACE[/NAMESPACE...] or admin.
+    /// The token's access: viewer, deployer/NAMESPACE[/NAMESPACE...] or admin.
     #[arg(long, value_name = "ACCESS")]
     access: Access,
-    /// How long it lasts.
+    /// The token's lifetime.
     #[arg(long, value_name = "DAYS", default_value_t = 30)]
     days: u64,
-    /// Where the token goes; the file must not exist, and only its owner may read it.
+    /// The file to write the token to; it must not exist, and only its owner may read it.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -106,9 +106,9 @@ pub(crate) fn random_secret() -> anyhow::Result<String> {
     Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Writes a secret into a new file that only its owner may read, and then asks for what makes it count: one that counts and that
-/// nobody has would stand in the way of the next. The file goes where that is refused; `check` says how to find out whether it
-/// counts where no lead answered.
+/// Writes a secret to a new owner-only file before registering it, because a registered but lost secret would block the
+/// next one. Removes the file if the leads refuse. If no lead answers, `check` tells the user how to find out the
+/// result.
 pub(crate) fn keep_secret<T>(
     path: &Path,
     content: &str,
@@ -120,7 +120,7 @@ pub(crate) fn keep_secret<T>(
     options.write(true).create_new(true).mode(0o600);
     let failed = || format!("failed to write {out}");
     let mut file = options.open(path).with_context(failed)?;
-    // What is in it is no secret then; that the file stays is no harm.
+    // The secret is not valid then, so a leftover file is harmless.
     let remove = || _ = std::fs::remove_file(path);
     let written = file.write_all(content.as_bytes());
     let written = written.and_then(|()| file.sync_all());
@@ -159,12 +159,12 @@ impl Revoke {
     }
 }
 
-/// Certificates that count no more.
+/// Manages certificate revocations.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certificates {
     /// Revokes certificates: all that a holder was issued until now, or one.
     Revoke(RevokeCertificate),
-    /// Lists what is revoked.
+    /// Lists the revocations.
     List(List),
 }
 
@@ -181,7 +181,7 @@ impl Certificates {
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeCertificate {
-    /// Whose: as in weft://MESH/node/CLUSTER/NODE. All that were issued until now; a new one counts.
+    /// The holder, as in weft://MESH/node/CLUSTER/NODE. Revokes all certificates issued so far; later ones are valid.
     #[arg(required_unless_present = "file")]
     holder: Option<String>,
     /// Only the certificate in this file (a tls.crt).
@@ -228,7 +228,7 @@ impl RevokeCertificate {
 /// Shows who changed what.
 #[derive(Debug, Args)]
 pub(crate) struct Audit {
-    /// How many changes, the newest first.
+    /// The number of changes to show, newest first.
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     limit: usize,
     #[command(flatten)]

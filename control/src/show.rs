@@ -1,4 +1,4 @@
-//! Answers of the control API as tables for people.
+//! Formats control API responses as tables.
 
 mod grounds;
 
@@ -15,13 +15,12 @@ use control_core::placement::{Decision, Footprint, Lost, Parts, Verdict};
 
 /// A kind of thing that can be listed.
 pub(crate) trait Rows {
-    /// The columns' names.
     const HEADER: &'static [&'static str];
     /// Whether the first column begins with a namespace.
     const IS_NAMESPACED: bool = false;
     /// One thing, column by column.
     fn row(&self) -> Vec<String>;
-    /// What is not as it should be, for lines below the table.
+    /// Warnings to print below the table.
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
@@ -51,7 +50,7 @@ pub(crate) fn list<T: Rows>(list: &List<T>) -> String {
     text
 }
 
-/// How old an answer may be.
+/// Formats a response's staleness.
 fn age(age_ms: Option<u64>) -> String {
     match age_ms {
         Some(ms) => format!("as of {}.{} s ago", ms / 1_000, ms % 1_000 / 100),
@@ -169,7 +168,7 @@ impl Rows for Quota {
     }
 }
 
-/// So much of so much; a dash where there is no bound.
+/// Formats usage and limit; a dash means no limit.
 fn of(used: Option<String>, most: Option<String>) -> String {
     format!("{} of {}", or_dash(used), or_dash(most))
 }
@@ -338,7 +337,7 @@ impl Rows for Lead {
     }
 }
 
-/// The beginning of the hash, and of which entry.
+/// The state hash's prefix and its log entry.
 fn state(state: &LeadState) -> String {
     let hash = state.hash.get(..8).unwrap_or(&state.hash);
     let differs = if state.differs { ", differs" } else { "" };
@@ -364,7 +363,7 @@ fn authorities(fingerprints: &[String]) -> Option<String> {
     (!short.is_empty()).then(|| short.join(","))
 }
 
-/// That the group waits for a lead, and how it is started.
+/// Announces that the group awaits a lead, with the command to start it.
 pub(crate) fn lead_added(added: &LeadAdded) -> String {
     format!(
         "the group waits for lead {name} at {address}; start it there:\n  \
@@ -375,7 +374,7 @@ pub(crate) fn lead_added(added: &LeadAdded) -> String {
     )
 }
 
-/// What came of a goal file: each slot with its cluster, the objective's parts and why the others lost.
+/// Formats the result of an apply: each slot's cluster, the objective's terms, and why other clusters lost.
 pub(crate) fn applied(answer: &ApplyResponse) -> String {
     let mut text = String::new();
     for application in &answer.applications {
@@ -453,7 +452,7 @@ fn pending(clusters: &BTreeMap<String, Vec<String>>) -> String {
     reasons.collect::<Vec<_>>().join("\n")
 }
 
-/// Why a service is where it is.
+/// Formats the output of `weft explain`.
 pub(crate) fn explained(answer: &Explained) -> String {
     let mut text = String::new();
     for slot in &answer.slots {
@@ -511,11 +510,11 @@ pub(crate) fn explained(answer: &Explained) -> String {
     text.trim_end().to_owned()
 }
 
-/// How the leads are.
+/// Formats the output of `weft status`.
 pub(crate) fn status(status: &Status) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
-        // A string takes whatever it is given.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "{name:<10}{value}");
     };
     if let Some(mesh) = &status.mesh {

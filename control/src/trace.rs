@@ -7,10 +7,10 @@ use netmanager_api::observe::{Request, TraceRequest};
 
 use crate::node_door::Door;
 
-/// Says what this node would do with a packet to a VIP, and why, without sending one.
+/// Shows what this node would do with a packet to a VIP, and why, without sending one.
 #[derive(Debug, Args)]
 pub(crate) struct Trace {
-    /// Who sends: a pod of this node, namespace/name or its name; `node` is the node itself.
+    /// The sender: a local pod as namespace/name or its name; `node` is the node itself.
     #[arg(long)]
     from: String,
     /// The VIP, with its port: 10.24.0.5:80, [fd12::5]:80; without a port an ICMP echo.

@@ -16,23 +16,23 @@ use crate::{
     watch::{self, Form},
 };
 
-/// How an answer is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// As the API gave it.
+    /// The API's JSON response.
     Json,
     /// The same in YAML.
     Yaml,
 }
 
-/// Where to ask and how to answer.
+/// Connection and output options.
 #[derive(Debug, Args)]
 pub(crate) struct Common {
     #[command(flatten)]
     pub(crate) leads: Leads,
-    /// How the answer is written.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
@@ -59,14 +59,14 @@ impl Common {
             Format::Table => text(answer),
         };
         match writeln!(io::stdout(), "{text}") {
-            // Whoever reads has seen enough.
+            // The reader closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => written.context("failed to write the answer"),
         }
     }
 }
 
-/// What can be listed.
+/// The kind of resource to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Kind {
     #[value(alias = "application", alias = "apps", alias = "app")]
@@ -83,19 +83,19 @@ enum Kind {
     Migrations,
 }
 
-/// Lists things of one kind.
+/// Lists resources of one kind.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
-    /// Of which kind.
+    /// The kind of resource to list.
     #[arg(value_enum, default_value = "applications")]
     kind: Kind,
-    /// Only what is in this namespace.
+    /// List only this namespace.
     #[arg(short, long)]
     namespace: Option<Name>,
-    /// Answer without a leader, from what the asked lead knows.
+    /// Read the contacted lead's local state, which needs no leader but may be stale.
     #[arg(long)]
     stale: bool,
-    /// Go on with what changes, also when leads stop; with -o json as the events of the API, one a line.
+    /// Stream changes, failing over between leads; with -o json, print one API event per line.
     #[arg(short, long, conflicts_with = "stale")]
     watch: bool,
     #[command(flatten)]
@@ -138,7 +138,7 @@ impl Get {
     }
 }
 
-/// Says why a service is where it is.
+/// Explains a service's placement.
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
     /// namespace/application/service.
@@ -160,7 +160,7 @@ pub(crate) struct Migrate {
     /// namespace/application/service/N, N being the slot's number.
     #[arg(value_parser = slot)]
     slot: Slot,
-    /// The cluster that it shall go to.
+    /// The destination cluster.
     #[arg(long, value_name = "CLUSTER")]
     to: Name,
     #[command(flatten)]
@@ -199,7 +199,7 @@ fn slot(text: &str) -> Result<Slot, NameError> {
     }
 }
 
-/// Says how the leads are.
+/// Shows the status of the leads.
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! What there is and what changes, heard from one lead after the other: `weft get KIND --watch`, and whoever waits for something.
+//! The watch client behind `weft get KIND --watch` and `--wait`. It fails over between leads.
 
 mod board;
 
@@ -25,44 +25,39 @@ use crate::{
     show::Rows,
 };
 
-/// A lead that says nothing for so long is left: it says something every five seconds.
+/// Idle timeout; a lead sends a line every five seconds.
 const SILENCE: Duration = Duration::from_secs(20);
-/// How long to wait when no lead served the watch, before they are asked again.
+/// Retry delay after all leads failed.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// How events are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// A row for whatever reads otherwise than before.
+    /// One table row per visible change.
     Rows,
-    /// As they came.
+    /// The raw event lines.
     Lines,
 }
 
-/// Whether to go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// There is more to hear.
     More,
-    /// It was enough.
     Enough,
 }
 
-/// Who hears what is told of a kind.
+/// Consumes the events of a watch.
 pub(crate) trait Listener<T> {
-    /// Takes a line as it came, before what follows from it.
+    /// Receives each raw line before it is processed.
     fn line(&mut self, _line: &[u8]) -> anyhow::Result<Heard> {
         Ok(Heard::More)
     }
 
-    /// Takes what was told up to a bookmark, by its keys; `None` is gone. `is_all` where nothing else is there. Comes every few
-    /// seconds also when there is no news.
+    /// Receives the changes up to a bookmark, by key; `None` is a deletion. `is_all` marks a full list. Called every
+    /// few seconds even without changes.
     async fn step(&mut self, told: Vec<(String, Option<T>)>, is_all: bool)
     -> anyhow::Result<Heard>;
 }
 
-/// Writes what there is of a kind and how it changes, until nobody reads it any more; only things whose keys begin with `within`,
-/// where that is given.
+/// Prints the resources of a kind and their changes until the output closes. `within` filters by key prefix.
 pub(crate) fn run<T>(
     leads: &Leads,
     kind: &str,
@@ -83,7 +78,7 @@ where
     runtime()?.block_on(watch.run(leads))
 }
 
-/// Tells `listener` what there is of a kind and how it changes, until that is enough.
+/// Feeds the resources of a kind and their changes to `listener` until it asks to stop.
 pub(crate) async fn listen<T: DeserializeOwned, L: Listener<T>>(
     leads: &Leads,
     kind: &str,
@@ -92,7 +87,7 @@ pub(crate) async fn listen<T: DeserializeOwned, L: Listener<T>>(
     Watch::new(kind, listener).run(leads).await
 }
 
-/// Writes what it hears.
+/// Prints events.
 struct Writer {
     form: Form,
     board: Board,
@@ -130,24 +125,24 @@ impl<T: Rows> Listener<T> for Writer {
     }
 }
 
-/// Why a lead is left.
+/// The reason a watch at one lead ended.
 enum Left {
     /// It did not answer, or cannot serve the watch now.
     Unheard(String),
-    /// It told something, and then ended.
+    /// The stream ended after it delivered events.
     Ended,
-    /// The listener has heard enough.
+    /// The listener asked to stop.
     Enough,
 }
 
 struct Watch<'a, T, L> {
     kind: &'a str,
     listener: &'a mut L,
-    /// What was told since the last bookmark.
+    /// Changes since the last bookmark.
     told: Vec<(String, Option<T>)>,
     /// The last bookmark.
     from: Option<Revision>,
-    /// How the keys begin that count.
+    /// The key prefix to filter by.
     within: Option<String>,
 }
 
@@ -168,7 +163,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             let mut failures = String::new();
             let mut is_heard = false;
             for lead in &leads.leads {
-                // A token or a certificate may have another in its place since.
+                // Reload the credentials, which may have been rotated.
                 match self.at(*lead, &leads.proof()?).await? {
                     Left::Enough => return Ok(()),
                     Left::Ended => is_heard = true,
@@ -191,7 +186,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
 
     /// Watches at one lead for as long as it goes.
     async fn at(&mut self, lead: SocketAddr, proof: &Proof) -> anyhow::Result<Left> {
-        // What was told of a revision in part is told again.
+        // The lead resends a partly received revision.
         self.told.clear();
         let from = self.from.map(|from| format!("?from={from}"));
         let path = format!("/v1/watch/{}{}", self.kind, from.unwrap_or_default());
@@ -212,7 +207,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             return self.refused(status, &mut lines).await;
         }
         let mut left = Left::Unheard("it told nothing".to_owned());
-        // Whatever breaks it, the next lead goes on where it was.
+        // After any failure, the next lead resumes from the bookmark.
         while let Ok(Ok(Some(line))) = timeout(SILENCE, lines.next()).await {
             if self.hear(&line).await? == Heard::Enough {
                 return Ok(Left::Enough);
@@ -248,7 +243,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
         }
     }
 
-    /// Passes on what a line says.
+    /// Processes one event line.
     async fn hear(&mut self, line: &[u8]) -> anyhow::Result<Heard> {
         let event = serde_json::from_slice(line)
             .context("the lead's answer cannot be read: is it another version?")?;

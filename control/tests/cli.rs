@@ -1,4 +1,4 @@
-//! The `weft` binary as a user runs it: an authority, three leads, a goal file, and no mercy.
+//! The `weft` binary as a user runs it: an authority, three leads, a goal file and killed processes.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
@@ -40,7 +40,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Runs what must work; its standard output.
+/// Runs a command that must succeed; returns its standard output.
 fn done(dir: &Path, arguments: &[&str]) -> String {
     let output = weft(dir, arguments);
     assert!(
@@ -51,7 +51,7 @@ fn done(dir: &Path, arguments: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// Runs what must not work; its exit code and standard error.
+/// Runs a command that must fail; returns its exit code and standard error.
 fn refused(dir: &Path, arguments: &[&str]) -> (i32, String) {
     let output = weft(dir, arguments);
     (output.status.code().unwrap(), text(&output.stderr))
@@ -133,7 +133,7 @@ impl Leads {
         weft(self.dir.path(), &[arguments, &rest].concat())
     }
 
-    /// Asks until it works.
+    /// Retries until it succeeds.
     fn answer(&self, arguments: &[&str]) -> Value {
         let end = Instant::now() + LIMIT;
         loop {
@@ -150,7 +150,7 @@ impl Leads {
         }
     }
 
-    /// Applies it with a key: asked again where an answer was lost, it says what it said then.
+    /// Applies with an idempotency key, so that a retry after a lost response returns the original result.
     fn apply(&self, name: &str, key: &str) -> Value {
         let file = self.dir.path().join(format!("{name}.yaml"));
         std::fs::write(&file, GOAL.replace("NAME", name)).unwrap();
@@ -194,7 +194,7 @@ fn nothing_acknowledged_is_lost_when_every_lead_is_killed() {
         if error.contains("no application shop/one") {
             break;
         }
-        // While nobody leads it is not even looked for.
+        // Without a leader, the request fails before the lookup.
         let is_early = error.contains("no lead served the request");
         assert!(is_early && Instant::now() < end, "{error}");
     }
@@ -354,7 +354,7 @@ fn no_secret_is_in_a_lead_s_log() {
         ],
     );
     leads.answer(&["restore", "mesh.backup"]);
-    // What is refused is shown to who asked, and to nobody else.
+    // Only the requester sees the refused content.
     std::fs::write(dir.join("bad.yaml"), goal.replace("100m", "much")).unwrap();
     let refused = leads.ask(&["apply", "-f", "bad.yaml"]);
     assert!(!refused.status.success());
@@ -422,7 +422,7 @@ fn a_watch_shows_every_change_once_whichever_leads_are_killed() {
     assert_eq!(leads.apply("two", "second"), "created");
     assert_eq!(watch.line(), ["new", "shop/two", "0/1", "1", "1"]);
 
-    // The one that it watches at: the first that was named.
+    // The watch is connected to the first lead.
     let mut first = leads.running.remove(0);
     first.kill().unwrap();
     first.wait().unwrap();
@@ -569,7 +569,7 @@ fn a_lead_says_what_its_first_start_lacks() {
     }
 }
 
-/// A lead of its own group, whose shell did `limits` before.
+/// Starts a single-member lead from a shell that first runs `limits`.
 fn lead_within(dir: &Path, limits: &str) -> Child {
     let address = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = address.local_addr().unwrap().to_string();
@@ -585,7 +585,7 @@ fn lead_within(dir: &Path, limits: &str) -> Child {
         .unwrap()
 }
 
-/// What a process may open now, soft and hard (proc_pid_limits(5)).
+/// A process's soft and hard limit of open files (proc_pid_limits(5)).
 fn open_files(pid: u32) -> Option<(u64, u64)> {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
     let line = limits

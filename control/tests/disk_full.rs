@@ -1,5 +1,5 @@
-//! A lead on a file system that fills: changes are refused before it is full, and a lead that wrote beyond that ends, and goes
-//! on where it stopped once there is room.
+//! A lead on a filling disk refuses changes before the disk is full. If a write still fails, it exits, and resumes once
+//! there is space.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
@@ -79,7 +79,7 @@ impl Disk {
         root.join(place).join(name)
     }
 
-    /// Takes `bytes`, or all that there is; what was taken before is given back.
+    /// Occupies `bytes`, or all free space, replacing any earlier filler.
     fn take(&self, bytes: Option<u64>) {
         let mut file = File::create(self.file("filler")).unwrap();
         let page = [1; 4096];
@@ -134,7 +134,7 @@ impl Lead {
         self.disk.place.join("data")
     }
 
-    /// Starts it; what it says is in `a.log`.
+    /// Starts it, logging to `a.log`.
     fn start(&mut self, reserve: &str) {
         let dir = self.dir.path();
         let address = self.address.to_string();
@@ -167,7 +167,7 @@ impl Lead {
         }
     }
 
-    /// How it ended by itself, if it did.
+    /// Its exit status, if it has exited.
     fn ended(&mut self) -> Option<ExitStatus> {
         self.running.as_mut().unwrap().try_wait().unwrap()
     }
@@ -204,7 +204,7 @@ impl Lead {
         )
     }
 
-    /// What it says of its disk.
+    /// The disk status that it reports.
     fn disk(&self) -> Option<(u64, bool)> {
         let output = self.ask(&["lead", "list", "-o", "json"]);
         let list: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -285,7 +285,7 @@ fn a_lead_whose_disk_is_full_ends_and_goes_on_where_it_stopped_once_there_is_roo
     }
     assert!(!log.contains("panicked"), "{log}");
 
-    // Whoever starts it meanwhile need not start it again and again.
+    // A lead started meanwhile must not need repeated restarts.
     lead.start("8Mi");
     wait_for("it to say so", || {
         lead.log()

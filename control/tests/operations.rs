@@ -24,7 +24,7 @@ use std::{
 
 const DOCUMENT: &str = include_str!("../../docs/operations.md");
 const LIMIT: Duration = Duration::from_secs(60);
-/// What a lead says that was too busy for a change of the leads.
+/// Errors from a lead that is too busy for a membership change.
 const EARLY: [&str; 3] = [
     "the leads are being changed",
     "the membership was not changed",
@@ -51,7 +51,6 @@ facts:
 driver: { local: { run_dir: run-edge, cni_plugin: /bin/true, nodes: [{ name: n1, cni_socket: n1.sock, cpu: 1, memory: 1Gi }] } }
 ";
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Run(String),
@@ -105,14 +104,14 @@ fn directive(comment: &str) -> Step {
     }
 }
 
-/// Whom a command runs: the lead, or the agent by its configuration's name.
+/// The daemon that a command starts: a lead, or an agent by its configuration's name.
 fn daemon(line: &str) -> Option<&str> {
     let lead = line.strip_prefix("weft lead --name ");
     let name = lead.or(line.strip_prefix("weft agent --config "))?;
     name.split([' ', '.']).next()
 }
 
-/// Whether the leads were busy, refused it and did nothing: a person asks again.
+/// Whether the leads refused without effect because they were busy, so that a user would retry.
 fn is_early(output: &Output) -> bool {
     let error = String::from_utf8_lossy(&output.stderr);
     EARLY.iter().any(|words| error.contains(words))
@@ -120,14 +119,14 @@ fn is_early(output: &Output) -> bool {
 
 struct Stage {
     dir: tempfile::TempDir,
-    /// What stands for the document's addresses.
+    /// Substitutes for the document's addresses.
     addresses: BTreeMap<String, String>,
     environment: BTreeMap<String, String>,
     running: BTreeMap<String, Child>,
-    /// How each lead was started last.
+    /// Each lead's last command line.
     started: BTreeMap<String, String>,
     must_fail: bool,
-    /// Whose log holds the next commands, and how many of them.
+    /// The daemon whose log must contain the next commands, and their number.
     said_by: Option<(String, usize)>,
 }
 

@@ -1,4 +1,4 @@
-//! The grounds of a decision, for people: what the clusters that it names were like.
+//! Formats the inputs of a placement decision: the state of the clusters at the time.
 
 use control_core::{
     goal::{Bytes, Cpu, Latency},
@@ -8,7 +8,7 @@ use control_core::{
 
 use super::eur;
 
-/// By what a decision was made, a line for each cluster that it names.
+/// One line for each cluster that the decision names.
 pub(super) fn lines(decision: &Decision, grounds: &Grounds) -> Vec<String> {
     let others = decision.others.keys();
     let named: Vec<&Name> = [&decision.cluster].into_iter().chain(others).collect();

@@ -1,20 +1,18 @@
-//! The rows that a watch has shown: what reads as before is not shown again.
+//! Remembers the rows that a watch has printed, to suppress unchanged ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::show::Rows;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Board {
     rows: BTreeMap<String, Vec<String>>,
-    /// Of each column, as far as it was needed.
+    /// The largest width of each column so far.
     widths: Vec<usize>,
 }
 
 impl Board {
-    /// The rows to be written for what a revision changed; `is_all` where it is all that there is. A thing that is told as
-    /// `None` is gone.
+    /// Renders the rows that a revision changed. `is_all` marks a full list, and `None` a deletion.
     pub(super) fn rows<T: Rows>(&mut self, told: Vec<(String, Option<T>)>, is_all: bool) -> String {
         let is_first = self.widths.is_empty();
         let mut gone = BTreeSet::new();
