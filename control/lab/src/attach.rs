@@ -20,9 +20,9 @@ use crate::{
 
 /// The interface inside the pod.
 const INTERFACE: &str = "net1";
-/// What the plugin answers where the node is not ready yet (CNI spec 1.1, section 5 "Error").
+/// The plugin's error code for a node that is not ready yet (CNI spec 1.1, section 5 "Error").
 const TRY_AGAIN: u64 = 11;
-/// How long it is asked again, and how long it is left in peace in between.
+/// Total retry time, and the pause between attempts.
 const PATIENCE: Duration = Duration::from_secs(10);
 const REST: Duration = Duration::from_millis(100);
 
@@ -79,7 +79,7 @@ pub(crate) fn attach(lab: &Lab, node: &str, name: &str) -> Result<(), LabError> 
             Ok(())
         }
         Err(error) => {
-            // The plugin has undone its part; what it said is what the caller must see.
+            // The plugin has rolled back; its error is the one to report.
             let _ = ip::ip(&["netns", "delete", &pod]);
             Err(error)
         }

@@ -1,4 +1,4 @@
-//! `weft lab ...`: what a person, or the demo, can ask of labs.
+//! The `weft lab` subcommands.
 
 use std::{
     env, fs, io,
@@ -29,11 +29,11 @@ use crate::{
 pub enum LabCommand {
     /// Makes a lab of three clusters, starts the product in it and waits until all of it is ready.
     Up(Up),
-    /// The labs there are.
+    /// Lists the labs.
     List,
     /// The processes of a lab, with their memory.
     Status {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
         /// One JSON object.
@@ -42,7 +42,7 @@ pub enum LabCommand {
     },
     /// Runs a command on a machine or in a pod of a lab.
     Exec {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
         /// The machine (`edge-1`, `lead-a`, `router-fog`), an attached pod, or an instance
@@ -52,9 +52,9 @@ pub enum LabCommand {
         #[arg(last = true)]
         command: Vec<String>,
     },
-    /// Attaches a pod that no service counts on to a node, by the CNI plugin.
+    /// Attaches a standalone pod to a node through the CNI plugin.
     Attach {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
         /// The node.
@@ -64,9 +64,9 @@ pub enum LabCommand {
         #[arg(long)]
         name: String,
     },
-    /// Kills the processes of machines, at once and without mercy.
+    /// Kills the processes on machines with SIGKILL.
     Kill {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
         /// The machines.
@@ -76,18 +76,18 @@ pub enum LabCommand {
         #[arg(long)]
         only: Option<String>,
     },
-    /// Starts the programs of machines again that do not run.
+    /// Restarts the stopped programs of machines.
     Start {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
         /// The machines.
         #[arg(required = true)]
         machines: Vec<String>,
     },
-    /// Takes a lab down, and every lab whose maker was killed; nothing of them is left.
+    /// Removes a lab completely, and every lab whose owner process has died.
     Down {
-        /// The lab; when it is left out the dead ones, or else the only one.
+        /// The lab; defaults to the dead labs, or else the only one.
         #[arg(long)]
         lab: Option<String>,
         /// Every lab.
@@ -97,13 +97,13 @@ pub enum LabCommand {
     /// The WAN's forwarder, started by `up`.
     #[command(hide = true)]
     Wan {
-        /// Which lab.
+        /// Selects the lab.
         #[command(flatten)]
         lab: Which,
     },
 }
 
-/// Which lab is meant.
+/// Selects the lab.
 #[derive(Clone, Debug, Args)]
 pub struct Which {
     /// The lab's ID; may be left out when one is up.
@@ -111,19 +111,19 @@ pub struct Which {
     lab: Option<String>,
 }
 
-/// How a lab is made.
+/// The options of a new lab.
 #[derive(Clone, Debug, Args)]
 pub struct Up {
     /// The one-way delay between two sites, for instance `cloud-edge=15ms`.
     #[arg(long = "delay")]
     delays: Vec<String>,
-    /// The process with whose end the lab is given up.
+    /// The owner process; the lab counts as dead once it exits.
     #[arg(long)]
     owner: Option<i32>,
     /// The folder of the product's binaries; that of `weft` itself when it is left out.
     #[arg(long)]
     binaries: Option<PathBuf>,
-    /// How long everything may take to be ready, seconds.
+    /// The timeout for the lab to become ready, seconds.
     #[arg(long, default_value_t = 60)]
     within: u64,
     /// One JSON object.
@@ -132,7 +132,7 @@ pub struct Up {
 }
 
 impl LabCommand {
-    /// Does what was asked; what it has to say goes to standard output.
+    /// Runs the command and prints to standard output.
     ///
     /// # Errors
     /// When the caller is not root, when a lab, machine or program is not there, and when the system refuses.
@@ -188,7 +188,7 @@ impl Up {
         let lab = Lab::create(&manifest)?;
         let made = self.make(&lab, &mut manifest);
         if made.is_err() {
-            // What went wrong first is what the caller must see.
+            // Report the original error.
             if let Err(error) = down::one(&lab) {
                 tracing::warn!(lab = lab.id, %error, "failed to clean up");
             }
@@ -261,7 +261,7 @@ fn wait_ready(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), La
     }
 }
 
-/// What is not ready yet, in words.
+/// Describes the parts that are not ready yet.
 fn missing(lab: &Lab, manifest: &Manifest) -> Result<Option<String>, LabError> {
     let answer = mesh::ask(lab, manifest, &["get", "nodes", "-o", "json"])?;
     let answer: Value = serde_json::from_str(&answer).map_err(|source| LabError::Manifest {
@@ -321,7 +321,7 @@ fn start(lab: &Lab, machines: &[String]) -> Result<(), LabError> {
     Ok(())
 }
 
-/// The labs of which one is meant, for an error.
+/// The error for an ambiguous choice of lab.
 pub(crate) fn ambiguous(labs: &[Lab]) -> LabError {
     LabError::WhichLab {
         count: labs.len(),

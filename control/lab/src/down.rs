@@ -1,7 +1,7 @@
 //! Takes labs down: processes, mounts, namespaces, cgroups, sockets, folders, in this order.
 //!
-//! Everything is found by the lab's ID, so that it does not matter how far the lab was made and who is still
-//! alive. Each step goes on after an error; all errors are reported.
+//! All resources are found by the lab's ID, so teardown also works on partly created or dead labs. Each step continues
+//! after an error, and all errors are reported.
 
 use std::{
     fs,
@@ -25,21 +25,18 @@ use crate::{
     process::{self, Found},
 };
 
-/// How long killed processes may take to be gone.
+/// Timeout for killed processes to disappear.
 const LONGEST_DEATH: Duration = Duration::from_secs(10);
-/// Where userspace WireGuard devices have their sockets.
+/// The socket directory of userspace WireGuard devices.
 const UAPI: &str = "/var/run/wireguard";
-/// Where cgroups are.
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Which labs are taken down beside the dead ones.
+/// The labs to remove besides the dead ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chosen<'a> {
-    /// The one of this ID.
     One(&'a str),
-    /// None where there are dead ones to clean, else the only one.
+    /// The only lab, unless there are dead ones to remove.
     Only,
-    /// Every one.
     All,
 }
 
@@ -147,7 +144,7 @@ fn end(found: &Found) -> Result<(), LabError> {
     }
 }
 
-/// What is mounted in `dir` and below, the innermost first.
+/// The mount points in and below `dir`, innermost first.
 fn mounts(dir: &Path) -> Vec<PathBuf> {
     let text = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mut mounts: Vec<PathBuf> = text
@@ -217,7 +214,7 @@ fn name(path: &Path) -> String {
         .into_owned()
 }
 
-/// What was not there needs no removing.
+/// Treats "not found" as success.
 fn gone(result: std::io::Result<()>) -> std::io::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -6,8 +6,7 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::{error::LabError, folder::Lab, mesh, process};
 
-/// Becomes the command, inside; returns only where that fails. In a pod with an instance it has the instance's
-/// environment.
+/// Executes the command inside; returns only on failure. In an instance's pod it gets the instance's environment.
 pub(crate) fn exec(lab: &Lab, name: &str, command: &[String]) -> Result<(), LabError> {
     let manifest = lab.manifest()?;
     let places = process::places(lab);
@@ -33,8 +32,7 @@ pub(crate) fn exec(lab: &Lab, name: &str, command: &[String]) -> Result<(), LabE
     })
 }
 
-/// The place of this name; an instance may be written as `namespace/application/service/number`, and then is
-/// the one of the latest epoch.
+/// Finds a namespace by name. `namespace/application/service/number` selects that instance's latest epoch.
 fn find<'a>(places: &'a [(String, PathBuf)], name: &str) -> Option<&'a (String, PathBuf)> {
     let slot = format!("{}.", name.replace('/', "."));
     let epoch = |place: &&(String, PathBuf)| place.0.strip_prefix(&slot)?.parse::<u64>().ok();

@@ -22,18 +22,17 @@ use crate::{
     spec::Spec,
 };
 
-/// Where labs are kept.
+/// The parent directory of all labs.
 pub(crate) const LABS: &str = "/run/weft-lab";
 
-/// What a lab's manifest says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) spec: Spec,
-    /// The process whose end makes the lab a dead one; none once it stands on its own.
+    /// The process whose exit marks the lab dead; `None` for a detached lab.
     pub(crate) owner: Option<ProcessId>,
-    /// Where the product's binaries are.
+    /// The directory of Weft's binaries.
     pub(crate) binaries: PathBuf,
-    /// What was started, so that it can be started again.
+    /// The started programs, recorded for restarts.
     pub(crate) programs: Vec<Program>,
 }
 
@@ -120,14 +119,13 @@ impl Lab {
         }
     }
 
-    /// Reads the manifest.
     pub(crate) fn manifest(&self) -> Result<Manifest, LabError> {
         let path = self.path("manifest.json");
         let text = fs::read(&path).map_err(LabError::file(&path))?;
         serde_json::from_slice(&text).map_err(|source| LabError::Manifest { path, source })
     }
 
-    /// Replaces the manifest at once.
+    /// Replaces the manifest atomically.
     pub(crate) fn write(&self, manifest: &Manifest) -> Result<(), LabError> {
         let path = self.path("manifest.json");
         let new = self.path("manifest.new");
@@ -156,13 +154,13 @@ impl Lab {
         format!("{}{machine}", self.prefix())
     }
 
-    /// What the names of the lab's namespaces begin with.
+    /// The name prefix of the lab's namespaces.
     pub(crate) fn prefix(&self) -> String {
         format!("weft-{}-", self.id)
     }
 }
 
-/// The IDs of labs, for people.
+/// Formats lab IDs for messages.
 pub(crate) fn ids(labs: &[Lab]) -> String {
     let ids: Vec<_> = labs.iter().map(|lab| lab.id.as_str()).collect();
     ids.join(", ")

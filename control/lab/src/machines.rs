@@ -49,7 +49,7 @@ fn set(path: &str, value: &str) -> Result<(), LabError> {
     fs::write(path, value).map_err(LabError::file(path))
 }
 
-/// What comes from a router goes into the device `wan`, and what comes out of it to a router.
+/// Routes packets from the routers into the device `wan`, and from that device back to the routers.
 fn wan(lab: &Lab, spec: &Spec) -> Result<(), LabError> {
     let netns = namespace(lab, "wan", Forwarding::On)?;
     let mut lines = vec![
@@ -130,10 +130,10 @@ mod tests {
     use super::*;
     use crate::{down, folder::Manifest, process, wan};
 
-    /// How many handshakes are timed.
+    /// The number of handshakes to time.
     const HANDSHAKES: usize = 5;
 
-    /// How long a TCP handshake takes from one machine to another, the quickest of some: a busy machine adds to it.
+    /// The TCP handshake time between two machines; the minimum of several, because load only adds to it.
     fn handshake(lab: &Lab, from: &Machine<'_>, to: &Machine<'_>) -> Duration {
         let failed = |error| LabError::file(to.name.clone())(error);
         let address = SocketAddr::from((to.address, 0));

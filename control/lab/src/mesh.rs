@@ -15,7 +15,7 @@ use crate::{
     spec::{AGENT_PORT, Kind, LEAD_PORT, Machine, Spec},
 };
 
-/// How long a cluster may be silent before its work is bound elsewhere.
+/// Time that a cluster may be silent before its instances are bound elsewhere.
 const LEASE: &str = "3s";
 /// The name of the certificate that the CLI uses.
 pub(crate) const USER: &str = "admin";
@@ -100,7 +100,7 @@ pub(crate) fn start(lab: &Lab, manifest: &Manifest, program: &Program) -> Result
     .detached()
 }
 
-/// What every process of the lab finds in its environment.
+/// The environment of every lab process.
 pub(crate) fn environment(lab: &Lab, manifest: &Manifest) -> Vec<(&'static str, String)> {
     let path = env::var("PATH").unwrap_or_default();
     vec![
@@ -111,7 +111,7 @@ pub(crate) fn environment(lab: &Lab, manifest: &Manifest) -> Vec<(&'static str, 
     ]
 }
 
-/// Runs the CLI inside the first lead's machine and returns what it says.
+/// Runs the CLI on the first lead's machine and returns its output.
 pub(crate) fn ask(lab: &Lab, manifest: &Manifest, arguments: &[&str]) -> Result<String, LabError> {
     let machines = manifest.spec.machines();
     let lead = machines
@@ -233,7 +233,7 @@ fn node(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, La
     let state = lab.folder(format!("node/{}/state", machine.name))?;
     let bpffs = lab.folder(format!("bpf/{}", machine.name))?;
     let [.., host] = machine.address.octets();
-    // The sockets of userspace tunnels are one folder for the whole machine, so that the name is the lab's own.
+    // All userspace tunnels on the host share one socket directory, so the name includes the lab's ID.
     let device = format!("wl{}{}-{host}", lab.id, machine.site.number);
     let mut command = words(&["weft-netmanager", "run", "--node", &machine.name]);
     command.extend(words(&["--agent", &agent]));
@@ -245,7 +245,7 @@ fn node(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, La
     Ok(command)
 }
 
-/// Where a node's NetManager is asked for attachments.
+/// The CNI socket of a node's NetManager.
 pub(crate) fn socket(lab: &Lab, node: &str) -> PathBuf {
     lab.path(format!("node/{node}/cni.sock"))
 }

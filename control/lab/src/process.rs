@@ -1,4 +1,4 @@
-//! The lab's processes: started inside a namespace, found by what they carry.
+//! Starts the lab's processes inside namespaces, and finds them again.
 //!
 //! A process belongs to a lab when its environment names the lab or it lives in one of the lab's namespaces;
 //! nothing has to be remembered, so nothing can be forgotten.
@@ -22,10 +22,10 @@ use crate::{error::LabError, folder::Lab};
 pub(crate) const MARK: &str = "WEFT_LAB";
 /// The environment variable by which an instance knows its node.
 const NODE: &str = "WEFT_NODE";
-/// Where iproute2 keeps the names of namespaces.
+/// The directory of iproute2's named namespaces.
 pub(crate) const NAMES: &str = "/run/netns";
 
-/// A process: its number, and its start, because numbers are given again.
+/// A PID with its start time, because PIDs are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ProcessId {
     pub(crate) pid: i32,
@@ -33,7 +33,7 @@ pub(crate) struct ProcessId {
     pub(crate) started: u64,
 }
 
-/// A process of the lab, as it is found.
+/// A running process of the lab.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) id: ProcessId,
@@ -213,16 +213,15 @@ pub(crate) fn inside<T: Send>(
     })
 }
 
-/// What a process is started with.
+/// The parameters for starting a process.
 #[derive(Debug)]
 pub(crate) struct Start<'a> {
-    /// The namespace.
     pub(crate) netns: String,
     /// The program and its arguments.
     pub(crate) program: PathBuf,
     pub(crate) arguments: &'a [String],
     pub(crate) environment: &'a [(&'static str, String)],
-    /// Where standard output and error go, at the end.
+    /// The file to which standard output and error are appended.
     pub(crate) log: PathBuf,
 }
 

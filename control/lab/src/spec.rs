@@ -1,4 +1,4 @@
-//! What a lab consists of: sites, their machines and addresses, the delays between them. Pure.
+//! A lab's topology: sites, their machines and addresses, and the delays between them. Pure.
 //!
 //! ```text
 //!  100.64.S.0/24   the LAN of site S: .1 its router, .11 .12 nodes, .21 agent, .31 lead
@@ -14,34 +14,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LabError;
 
-/// The port of a lead's doors.
+/// The port that leads listen on.
 pub(crate) const LEAD_PORT: u16 = 7443;
-/// The port of an agent's node door.
+/// The port on which agents listen for nodes.
 pub(crate) const AGENT_PORT: u16 = 7444;
 
-/// What a lab consists of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) sites: Vec<Site>,
     pub(crate) delays: Vec<Delay>,
 }
 
-/// One cluster, and where one of the leads stands.
+/// One cluster, and the location of one lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Site {
     /// The cluster's name.
     pub(crate) name: String,
     /// The site's number in its addresses.
     pub(crate) number: u8,
-    /// The name of the lead that stands here.
+    /// The name of the site's lead.
     pub(crate) lead: String,
-    /// How many nodes.
     pub(crate) nodes: u8,
-    /// What the operator says of the cluster and of each node.
+    /// The facts of the cluster and of each node.
     pub(crate) facts: Facts,
 }
 
-/// What distinguishes the sites for placement.
+/// A site's inputs to placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) tier: String,
@@ -69,7 +67,6 @@ pub(crate) struct Delay {
     pub(crate) one_way_us: u64,
 }
 
-/// What a machine is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Node,

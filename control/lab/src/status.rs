@@ -11,7 +11,6 @@ use crate::{
     process::{self, Found},
 };
 
-/// One process.
 #[derive(Debug, Serialize)]
 struct Row {
     machine: Option<String>,
@@ -29,7 +28,6 @@ struct Row {
     map_kib: u64,
 }
 
-/// How the processes are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Table,
@@ -75,7 +73,7 @@ fn row(found: &Found) -> Row {
     }
 }
 
-/// What a process is for, by its command line.
+/// Derives a process's role from its command line.
 pub(crate) fn kind(command: &[String]) -> &'static str {
     let binary = command.first().map(|path| {
         Path::new(path)

@@ -61,7 +61,7 @@ impl Wan {
         }
     }
 
-    /// When the next packet arrives at the other end.
+    /// The arrival time of the next packet.
     fn next(&self) -> Option<Duration> {
         self.lines.values().filter_map(Line::next).min()
     }
@@ -82,10 +82,11 @@ pub(crate) fn run(lab: &str) -> Result<(), LabError> {
     forward(&mut Wan::new(&spec))
 }
 
-/// Forwards between sites that are all so far apart, by the device of the namespace of who calls, as long as there is one.
+/// Forwards between sites with one uniform delay, on the device in the caller's namespace, for as long as the device
+/// exists.
 ///
 /// # Errors
-/// When there is none.
+/// If the device does not exist.
 pub fn forward_between(sites: &[u8], one_way: Duration) -> Result<(), LabError> {
     forward(&mut Wan::between(sites, |_, _| one_way))
 }

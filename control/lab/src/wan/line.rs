@@ -1,4 +1,4 @@
-//! A delay line: what goes in comes out later, in order, or is dropped where it holds too much.
+//! A delay line: delivers packets in order after a delay, and drops them when full.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -41,12 +41,12 @@ impl Line {
         self.under_way.pop_front().map(|(_, packet)| packet)
     }
 
-    /// When the next packet arrives.
+    /// The arrival time of the next packet.
     pub(super) fn next(&self) -> Option<Duration> {
         self.under_way.front().map(|(due, _)| *due)
     }
 
-    /// How many packets were dropped since this was asked last.
+    /// The number of packets dropped since the last call.
     pub(super) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
