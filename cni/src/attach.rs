@@ -64,7 +64,7 @@ pub(crate) async fn add(call: &Call, config: Config, door: &Door) -> Result<Valu
     }
 }
 
-/// How far an ADD came.
+/// The step that an ADD reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Reserve,
@@ -105,7 +105,7 @@ async fn make(
         .map_err(at(Step::Activate))
 }
 
-/// Undoes an ADD that failed at `step`, in reverse, and says so when that fails too.
+/// Undoes an ADD that failed at `step`, in reverse, and reports any failure of the rollback too.
 async fn undo(error: Error, step: Step, key: &AttachmentKey, netns: &Netns, door: &Door) -> Error {
     let mut failures = Vec::new();
     if step >= Step::Pair {

@@ -1,4 +1,4 @@
-//! The call: what the runtime says in the environment (CNI spec 1.1, section 2 "Parameters").
+//! The parameters that the runtime passes in the environment (CNI spec 1.1, section 2 "Parameters").
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, time::Duration};
 
@@ -6,10 +6,8 @@ use netmanager_api::cni::PodRef;
 
 use crate::error::Error;
 
-/// The environment of a call.
 pub type Env = BTreeMap<OsString, OsString>;
 
-/// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Add,
@@ -30,7 +28,6 @@ impl Command {
         ("VERSION", Self::Version),
     ];
 
-    /// The command of a call.
     pub(crate) fn of(env: &Env) -> Result<Self, Error> {
         let names = Self::ALL.map(|(name, _)| name).join(", ");
         let Some(asked) = var(env, "CNI_COMMAND")? else {
@@ -53,8 +50,8 @@ impl Command {
             .expect("every command is in the list")
     }
 
-    /// How long the NetManager may take for all that this command asks of it. An ADD may wait for programs to be
-    /// loaded; the others only look or forget.
+    /// The total timeout for this command's NetManager requests. ADD may wait for programs to load; the others only
+    /// read or release.
     pub(crate) const fn patience(self) -> Duration {
         match self {
             Self::Add => Duration::from_secs(10),
@@ -71,7 +68,7 @@ impl Command {
     }
 }
 
-/// One call, complete for its command; what a command does not need is empty.
+/// The parameters of one call; those that its command does not need are empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) container_id: String,

@@ -1,4 +1,4 @@
-//! The network configuration on stdin (CNI spec 1.1, section 1), and what it and the call say together.
+//! The network configuration on stdin (CNI spec 1.1, section 1), and the settings derived from it and the call.
 //!
 //! ```json
 //! { "cniVersion": "1.1.0", "name": "weft", "type": "weft-cni",
@@ -9,7 +9,7 @@
 //!   "capabilities": { "mac": true, "io.kubernetes.cri.pod-annotations": true } }
 //! ```
 //!
-//! Keys that are not known here are somebody else's and let through.
+//! Unknown keys belong to other components and are ignored.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -29,9 +29,9 @@ use crate::{
 };
 
 const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
-/// By which a pod asks for its interface where not all have one.
+/// The annotation with which a pod opts in to an interface.
 const ATTACH: &str = "weft.dev/attach";
-/// The identity of an instance: what a driver says in `CNI_ARGS`, what a pod's annotations say.
+/// The keys of an instance's identity, in `CNI_ARGS` and in pod annotations.
 const IDENTITY: [(&str, &str); 3] = [
     ("WEFT_SERVICE", "weft.dev/service"),
     ("WEFT_INSTANCE_NUMBER", "weft.dev/instance"),
@@ -71,7 +71,7 @@ struct Raw {
     socket: Option<PathBuf>,
     ifname: Option<String>,
     attach: Option<String>,
-    /// Anything: without `attach` the key may be somebody else's.
+    /// Any JSON value: without `attach`, the key may belong to another component.
     #[serde(default)]
     namespaces: Value,
     ipam: Option<Value>,
@@ -178,8 +178,8 @@ impl Config {
         })
     }
 
-    /// True for calls that this plugin has to carry out. In a chain that all pods pass through, it never stands in the way of those that did
-    /// not ask for its interface: a node without a NetManager serves them.
+    /// Whether this plugin must handle the call. In a chain that all pods pass through, it never blocks pods that did
+    /// not opt in, even on a node without a NetManager.
     pub(crate) fn concerns(&self, call: &Call, command: Command) -> bool {
         if !self.is_by_annotation {
             return true;
@@ -237,7 +237,7 @@ impl Config {
         }
     }
 
-    /// Which instance is attached: by `CNI_ARGS`, else by the pod's annotations, else none (a mere client).
+    /// The attached instance: from `CNI_ARGS`, else from the pod's annotations, else none (a plain client).
     pub(crate) fn instance(&self, call: &Call) -> Result<Option<InstanceRef>, Error> {
         if let Some(ip) = call.args.get("IP").filter(|ip| !ip.is_empty()) {
             return Err(Error::Field {
@@ -248,7 +248,7 @@ impl Config {
         }
         let from_args = identity(&call.args, IDENTITY.map(|(arg, _)| arg))
             .map_err(|why| Error::Environment(format!("CNI_ARGS: {why}")))?;
-        // Where everybody's annotations are heard, they name nobody.
+        // If any pod can opt in by annotation, annotations are not trusted for identity.
         if from_args.is_some() || self.is_by_annotation {
             return Ok(from_args);
         }
@@ -260,7 +260,7 @@ impl Config {
     }
 }
 
-/// Refuses a key that asks for something unless its value says nothing.
+/// Rejects an unsupported key unless its value is empty.
 fn refuse(key: &'static str, value: Option<Value>, way_out: &'static str) -> Result<(), Error> {
     match value {
         None | Some(Value::Null) => Ok(()),

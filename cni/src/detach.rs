@@ -1,4 +1,4 @@
-//! DEL and GC: everything that can be removed is, errors are all reported, and nothing has to be there.
+//! DEL and GC: remove as much as possible, report all errors, and tolerate missing resources.
 
 use netmanager_api::cni::{AttachmentKey, Request};
 use rtnetlink::Handle;
@@ -74,7 +74,7 @@ pub(crate) fn clear_guards(netns: &Netns) -> Result<(), Error> {
     }
 }
 
-/// Releases an attachment, now or, when nobody is at the door, later.
+/// Releases an attachment, or queues the release if the NetManager is unreachable.
 pub(crate) async fn release(key: &AttachmentKey, door: &Door) -> Result<(), Error> {
     match door.request(&Request::Release { key: key.clone() }).await {
         Ok(()) => pending::forget(&door.socket, key),

@@ -1,4 +1,4 @@
-//! The client's side of the CNI door: one connection per question, all of them before one deadline.
+//! The client for the NetManager's CNI socket: one connection per request, and one deadline for all.
 
 use std::{io, path::PathBuf};
 
@@ -11,7 +11,6 @@ use tokio::{
 
 use crate::error::Error;
 
-/// The NetManager's CNI door.
 #[derive(Debug)]
 pub(crate) struct Door {
     pub(crate) socket: PathBuf,
@@ -27,7 +26,7 @@ impl Door {
         }
     }
 
-    /// Asks for something that is answered by "done".
+    /// Sends a request whose only success response is "done".
     pub(crate) async fn request(&self, request: &Request) -> Result<(), Error> {
         match self.ask(request).await? {
             Reply::Done => Ok(()),

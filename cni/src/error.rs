@@ -1,23 +1,21 @@
-//! What can go wrong, each with its CNI code (CNI spec 1.1, section 5 "Error"); 100 and up are ours.
+//! The plugin's errors with their CNI codes (CNI spec 1.1, section 5 "Error"); codes from 100 are Weft's.
 
 use std::io;
 
 use netmanager_api::cni::Refused;
 
-/// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The asked cniVersion is none of ours, or has no such command.
+    /// The cniVersion is unsupported or lacks this command.
     #[error("{0}")]
     Version(String),
-    /// Something was asked by the configuration that Weft does not do.
+    /// The configuration requests an unsupported feature.
     #[error("unsupported field {key} = {value}: {way_out}")]
     Field {
         /// Path of the key.
         key: &'static str,
-        /// Its value.
         value: String,
-        /// What to do instead.
+        /// The suggested alternative.
         way_out: &'static str,
     },
     /// The environment is incomplete or wrong; names every variable that is.
@@ -26,9 +24,8 @@ pub enum Error {
     /// Reading or writing failed.
     #[error("failed to {what}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation.
         what: String,
-        /// Why it failed.
         source: io::Error,
     },
     /// The configuration is not JSON of the right shape.
@@ -43,29 +40,27 @@ pub enum Error {
     /// ADD would fail now (STATUS).
     #[error("{0}")]
     NotAvailable(String),
-    /// The NetManager said no.
+    /// The NetManager refused the request.
     #[error("{}", .0.message)]
     Refused(Refused),
     /// The kernel refused a change.
     #[error("failed to {what}: {why}")]
     Kernel {
-        /// What was tried.
+        /// The failed operation.
         what: String,
-        /// Its answer.
+        /// The kernel's error.
         why: String,
     },
     /// CHECK found differences.
     #[error("{}", .0.join("; "))]
     Differs(Vec<String>),
-    /// The NetManager does not keep the protocol.
+    /// The NetManager violated the protocol.
     #[error("{0}")]
     Protocol(String),
-    /// An operation failed and something else failed on the way out.
+    /// An operation failed, and so did its cleanup.
     #[error("{first}")]
     Several {
-        /// What failed first.
         first: Box<Error>,
-        /// What failed after it.
         then: Vec<String>,
     },
 }
@@ -91,7 +86,7 @@ impl Error {
         }
     }
 
-    /// More for people: what else went wrong.
+    /// The error object's `details`: any further failures.
     #[must_use]
     pub fn details(&self) -> String {
         match self {

@@ -38,12 +38,12 @@ use crate::{
     version::CniVersion,
 };
 
-/// What the process says and how it ends.
+/// The process's output and exit code.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer {
     /// For the runtime.
     pub stdout: String,
-    /// For people, line by line.
+    /// Human-readable log lines.
     pub log: Vec<String>,
     /// 0, or 1 for an error object on stdout.
     pub exit: u8,
@@ -68,10 +68,10 @@ pub fn unread(source: std::io::Error) -> Answer {
     failure(&Error::io("read the network configuration", source), &[])
 }
 
-/// Reads a call as [`run`] does and carries nothing out; the attachment that it is about, if it is about one.
+/// Parses a call as [`run`] does, without executing it; returns the attachment that it names, if any.
 ///
 /// # Errors
-/// What the runtime would be told.
+/// The error that the runtime would receive.
 pub fn read(env: &Env, stdin: &[u8]) -> Result<Option<AttachmentKey>, Error> {
     let Some((command, call, config)) = understand(env, stdin)? else {
         return Ok(None);
@@ -83,7 +83,7 @@ pub fn read(env: &Env, stdin: &[u8]) -> Result<Option<AttachmentKey>, Error> {
     config.mac(&call)?;
     config.instance(&call)?;
     if let Some(before) = &config.prev_result {
-        // Neither can fail; whatever a plugin before said must not stop them.
+        // Neither may fail, whatever the previous plugin returned.
         result::has_interface(before, &ifname);
         result::expected(before, &ifname);
     }
@@ -118,7 +118,7 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
         return Ok(Some(version::answer(stdin)));
     };
     if !config.concerns(&call, command) {
-        // What the plugins before made is the result.
+        // Pass the previous plugins' result through.
         return Ok(config
             .prev_result
             .filter(|_| command == Command::Add)

@@ -118,7 +118,6 @@ pub(crate) async fn by_name(netlink: &Handle, name: &str) -> Result<Option<LinkM
     }
 }
 
-/// The link's group.
 pub(crate) fn group(link: &LinkMessage) -> u32 {
     link.attributes
         .iter()
@@ -142,7 +141,6 @@ pub(crate) fn is(error: &rtnetlink::Error, errno: nix::errno::Errno) -> bool {
         if message.to_io().raw_os_error() == Some(errno as i32))
 }
 
-/// The family of an address.
 pub(crate) fn family(addr: std::net::IpAddr) -> AddressFamily {
     if addr.is_ipv4() {
         AddressFamily::Inet

@@ -1,7 +1,7 @@
 //! Releases that wait for a NetManager: one file per attachment beside the socket.
 //!
-//! A file appears whole (written under another name, then renamed) and is carried out by whoever comes first:
-//! the NetManager when it starts, a GC, or an ADD of the same attachment, which must not be undone by it later.
+//! Files are created atomically (write, then rename). The first of these runs the release: the NetManager at startup, a
+//! GC, or an ADD of the same attachment, which a later replay would otherwise undo.
 
 use std::{
     fs, io,
@@ -26,7 +26,7 @@ pub(crate) fn queue(socket: &Path, key: &AttachmentKey) -> Result<(), Error> {
         .map_err(|source| Error::io(format!("queue the release in {}", file.display()), source))
 }
 
-/// Takes back what is queued for `key`.
+/// Removes the queued release of `key`.
 pub(crate) fn forget(socket: &Path, key: &AttachmentKey) -> Result<(), Error> {
     remove(&pending_dir(socket).join(key.file_name()))
 }
@@ -36,7 +36,7 @@ pub(crate) fn waits(socket: &Path, key: &AttachmentKey) -> bool {
     pending_dir(socket).join(key.file_name()).exists()
 }
 
-/// Carries out all that waits; goes on after an error and returns every one.
+/// Runs all queued releases; continues after errors and returns them all.
 pub(crate) async fn replay(door: &Door) -> Vec<Error> {
     let mut failures = Vec::new();
     for file in list(&pending_dir(&door.socket)) {

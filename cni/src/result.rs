@@ -1,7 +1,6 @@
 //! The answer to ADD (CNI spec 1.1, section 5 "ADD Success"), in the version that was asked for.
 //!
-//! A plugin that came before is heard out: its `prevResult` is kept with all its unknown fields, and ours is
-//! added behind it.
+//! The result extends `prevResult` and preserves its unknown fields.
 
 use std::net::IpAddr;
 
@@ -15,7 +14,7 @@ use crate::{
     wiring::{Expected, Leg},
 };
 
-/// What an ADD made.
+/// The attachment that an ADD created.
 #[derive(Debug)]
 pub(crate) struct Made<'a> {
     pub(crate) version: CniVersion,
@@ -26,7 +25,7 @@ pub(crate) struct Made<'a> {
     pub(crate) legs: &'a [Leg],
 }
 
-/// The result of an ADD, behind that of the plugin before.
+/// The result of an ADD, appended to the previous plugin's.
 pub(crate) fn success(made: &Made<'_>, prev: Option<Map<String, Value>>) -> Result<Value, Error> {
     let mut result = prev.unwrap_or_default();
     result.insert("cniVersion".into(), made.version.name().into());
@@ -59,7 +58,7 @@ pub(crate) fn success(made: &Made<'_>, prev: Option<Map<String, Value>>) -> Resu
     Ok(Value::Object(result))
 }
 
-/// The list of a key, made where it is not there.
+/// The array under a key, created if missing.
 fn list<'a>(
     result: &'a mut Map<String, Value>,
     key: &'static str,
@@ -81,7 +80,7 @@ pub(crate) fn has_interface(result: &Map<String, Value>, name: &str) -> bool {
     interface(result, name).is_some()
 }
 
-/// What a result says of an interface inside the pod; `None` when it says nothing.
+/// A pod interface as a result describes it; `None` if the result omits it.
 pub(crate) fn expected(result: &Map<String, Value>, name: &str) -> Option<Expected> {
     let (index, interface) = interface(result, name)?;
     let ips = result.get("ips").and_then(Value::as_array);

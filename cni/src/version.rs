@@ -1,10 +1,10 @@
-//! The versions of the CNI specification that are spoken here.
+//! The supported versions of the CNI specification.
 
 use serde_json::{Value, json};
 
 use crate::error::Error;
 
-/// A version whose result shape we speak; ordered by age.
+/// A supported version; ordered by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CniVersion {
     V0_3_0,
@@ -34,7 +34,7 @@ impl CniVersion {
         }
     }
 
-    /// The version that a configuration asks for; a missing `cniVersion` means 0.1.0, which is none of ours.
+    /// The version that a configuration requests. A missing `cniVersion` means 0.1.0, which is unsupported.
     pub(crate) fn asked(config: &Value) -> Result<Self, Error> {
         let name = match config.get("cniVersion") {
             None | Some(Value::Null) => "0.1.0",

@@ -1,4 +1,4 @@
-//! The pod's end: DESIGN section 4, "A pod's wiring", as data and as netlink.
+//! Configures the pod's end of the veth pair: addresses, routes and neighbours.
 //!
 //! ```text
 //!  IFNAME: IPv4 /32, IPv6 /128 nodad, accept_ra 0, rp_filter never strict, no link-local address
@@ -39,7 +39,7 @@ use crate::{
 pub(crate) const PROTOCOL: RouteProtocol = RouteProtocol::Other(87);
 const MESH_METRIC: u32 = 10;
 const GUARD_METRIC: u32 = u32::MAX;
-/// How long the pod's end may take to see its carrier after the host side is up; the kernel needs below 1 ms.
+/// Timeout for the pod's end to get its carrier once the host side is up; the kernel needs under 1 ms.
 const CARRIER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// One family's part of the wiring.
@@ -287,7 +287,7 @@ fn enable_ipv6(name: &str) -> Result<(), Error> {
     }
 }
 
-/// Sets an IPv6 setting of an interface; a read-only /proc/sys is no matter where the value is right already.
+/// Sets an interface's IPv6 sysctl. Tolerates a read-only /proc/sys if the value is already right.
 fn set_sysctl(name: &str, setting: &str, value: &str) -> Result<(), Error> {
     let path = format!("/proc/sys/net/ipv6/conf/{name}/{setting}");
     let have =

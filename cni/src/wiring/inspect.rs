@@ -1,4 +1,4 @@
-//! What is there in the pod, and how it differs from what ADD made.
+//! Compares a pod's actual wiring with the result of its ADD.
 
 use std::net::IpAddr;
 
@@ -20,7 +20,7 @@ use crate::{
     pair::{by_name, family, group},
 };
 
-/// What an attached pod should have, as its result says.
+/// A pod's interface according to its ADD result.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub(crate) mac: Option<String>,

@@ -1,4 +1,4 @@
-//! A NetManager's CNI door that keeps the protocol, remembers what it was asked, and can be told to misbehave.
+//! A fake NetManager CNI socket that records requests and can inject faults.
 
 use std::{
     collections::BTreeMap,
@@ -12,13 +12,13 @@ use std::{
 
 use netmanager_api::cni::{AttachmentKey, Refused, Reply, Request, Reserved};
 
-/// How the door answers one kind of request.
+/// The fault to inject for one kind of request.
 #[derive(Clone, Debug)]
 pub(crate) enum Mood {
     Refuse(u32, &'static str),
     /// Takes the request and never answers.
     Hang,
-    /// Answers something that is none.
+    /// Sends a malformed response.
     Garble,
 }
 
@@ -50,7 +50,7 @@ impl FakeDoor {
         door
     }
 
-    /// A door that nobody opens.
+    /// A socket path with no listener.
     pub(crate) fn closed() -> Self {
         Self {
             dir: tempfile::tempdir().unwrap(),
@@ -200,7 +200,7 @@ impl State {
     }
 }
 
-/// What the fake gives to its `number`th endpoint.
+/// The fake's reservation for its `number`th endpoint.
 pub(crate) fn reservation(number: u32) -> Reserved {
     let host = |number: u32| Ipv4Addr::from(0x0a10_0020 + number);
     let six = |number: u32| {

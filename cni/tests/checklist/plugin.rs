@@ -23,7 +23,7 @@ pub(crate) struct Plugin {
     pub(crate) stdin: Option<Vec<u8>>,
 }
 
-/// How a call ended.
+/// The outcome of a call.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) exit: i32,
