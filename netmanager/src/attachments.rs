@@ -1,9 +1,8 @@
-//! Who is attached to this node, and which addresses they have.
+//! This node's attachments and their addresses.
 //!
-//! An endpoint's number is never given again, so that its IPv6 address names it for good; an IPv4 address
-//! rests [`REST4_MS`] after its release while others are free. The state is one value that is written to disk
-//! before an answer leaves ([`store`](crate::store)); what is decided here takes the time as an argument and
-//! does no I/O.
+//! Endpoint numbers are never reused, so an IPv6 address identifies one endpoint for good. A released IPv4 address is
+//! quarantined for [`REST4_MS`] while others are free. The state is a single value, persisted before any reply
+//! ([`store`](crate::store)). This module does no I/O and takes the time as an argument.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +24,7 @@ mod mac;
 
 pub use mac::{Mac, MacError};
 
-/// How long a released IPv4 address is left alone while there is another, ms (DESIGN section 3).
+/// Quarantine of a released IPv4 address while others are free, ms.
 pub const REST4_MS: u64 = 10 * 60 * 1_000;
 
 /// The wait for another block once all are full, ms. After it the mesh counts as out of IPv4, and pods get IPv6 alone.
@@ -34,16 +33,11 @@ pub const BLOCK_WAIT_MS: u64 = 30_000;
 /// 2026-01-01, seconds since 1970.
 const EPOCH_S: u64 = 1_767_225_600;
 
-/// One attachment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// Whose it is.
     pub key: AttachmentKey,
-    /// The endpoint's number.
     pub number: u32,
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
     /// The pod's end's MAC address.
     pub mac: Mac,
@@ -55,17 +49,15 @@ pub struct Attachment {
     pub host_ifindex: Option<u32>,
     /// The pod's network namespace.
     pub netns: String,
-    /// Which pod.
     #[serde(default)]
     pub pod: PodRef,
-    /// Which instance.
     pub instance: Option<InstanceRef>,
-    /// When it was reserved, ms since the epoch.
+    /// Time of the reservation, ms since the epoch.
     #[serde(default)]
     pub since_ms: u64,
 }
 
-/// All attachments and what must be remembered of those that are gone.
+/// All attachments, and the allocation state that outlives them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attachments {
@@ -73,13 +65,12 @@ pub struct Attachments {
     last_number: u32,
     /// The node endpoint's IPv4 address.
     node4: Option<Ipv4Addr>,
-    /// By their order of creation.
+    /// In creation order.
     attached: Vec<Attachment>,
     /// Released IPv4 addresses and when, ms since the epoch.
     resting4: BTreeMap<Ipv4Addr, u64>,
 }
 
-/// Why an attachment was not made or found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AttachError {
     /// Every IPv4 address of the node's blocks is taken.
@@ -87,7 +78,6 @@ pub enum AttachError {
         "no free IPv4 address in this node's {blocks} blocks of 32: the leads give another block soon, or the pod gets IPv6 alone"
     )]
     NoAddress4 {
-        /// How many blocks the node has.
         blocks: usize,
     },
     /// Every endpoint number was given once.
@@ -96,15 +86,13 @@ pub enum AttachError {
     /// The mesh's prefix in the table is no /48 of fd00::/8.
     #[error("the mesh prefix {0} is not a /48 of fd00::/8")]
     Mesh(ipnet::Ipv6Net),
-    /// The MAC address asked for cannot be one.
+    /// The requested MAC address is invalid.
     #[error(transparent)]
     Mac(#[from] MacError),
     /// Two keys have the same host-side name.
     #[error("the host-side name {name} belongs to container {container}: detach that one first")]
     NameTaken {
-        /// The name.
         name: String,
-        /// Who has it.
         container: String,
     },
     /// Nobody reserved it.
@@ -116,13 +104,11 @@ pub enum AttachError {
         container: String,
         /// `CNI_IFNAME`.
         ifname: String,
-        /// The network's name.
         network: String,
     },
 }
 
 impl Attachments {
-    /// Every attachment.
     pub fn iter(&self) -> impl Iterator<Item = &Attachment> {
         self.attached.iter()
     }
@@ -138,10 +124,10 @@ impl Attachments {
             .ok_or_else(|| unknown(key))
     }
 
-    /// The attachment for `wish`: the one that is there, else a new one.
+    /// Returns the existing attachment for the request's key, or creates one.
     ///
     /// # Errors
-    /// When there is no number or address left, or the wish cannot be granted.
+    /// When numbers or addresses are exhausted, or the request cannot be granted.
     pub fn reserve(
         &mut self,
         wish: &Reserve,
@@ -221,7 +207,7 @@ impl Attachments {
         Ok(())
     }
 
-    /// Notes which instance each pod is, by its UID. One that is not named is a mere client; attachments of no pod stay.
+    /// Assigns instances to pods by UID. An unlisted pod is only a client. Attachments without a pod are unchanged.
     pub fn identify(&mut self, pods: &BTreeMap<String, InstanceRef>) {
         let of_pods = self.attached.iter_mut().filter(|it| !it.pod.uid.is_empty());
         for attachment in of_pods {
@@ -229,7 +215,7 @@ impl Attachments {
         }
     }
 
-    /// Forgets an attachment; its IPv4 address rests from now on.
+    /// Removes an attachment and quarantines its IPv4 address.
     pub fn release(&mut self, key: &AttachmentKey, now_ms: u64) -> Option<Attachment> {
         let position = self
             .attached
@@ -256,7 +242,7 @@ impl Attachments {
     /// The node endpoint's addresses; its IPv4 address stays the same while the node has the block.
     ///
     /// # Errors
-    /// When the table's mesh prefix is none.
+    /// When the table's mesh prefix is invalid.
     pub fn node_addresses(
         &mut self,
         table: &Table,
@@ -281,21 +267,20 @@ impl Attachments {
         Ok((addr6, self.node4))
     }
 
-    /// Never gives numbers up to `number` again: what the kernel or the table still knows, when the state on
-    /// disk was lost.
+    /// Marks all numbers up to `number` as used. After a loss of state, the kernel or the table may still refer to
+    /// them.
     pub fn raise_numbers(&mut self, number: u32) {
         self.last_number = self.last_number.max(number);
     }
 
-    /// Begins after every number that this node can have given: its state is lost, but it is no new node. There
-    /// is one number for each second since 2026, so that a node which attaches fewer than one endpoint a second
-    /// never meets an old one.
+    /// After a loss of state, skips every number that this node can have used. Numbering restarts at the seconds since
+    /// 2026, which is safe if the node attached fewer than one endpoint per second.
     pub fn begin_anew(&mut self, now_ms: u64) {
         let seconds = (now_ms / 1_000).saturating_sub(EPOCH_S);
         self.raise_numbers(u32::try_from(seconds).unwrap_or(u32::MAX / 2));
     }
 
-    /// As the kernel should hold the activated ones.
+    /// The activated attachments, for the planner.
     #[must_use]
     pub fn pods(&self) -> Vec<PodEndpoint> {
         self.attached
@@ -318,7 +303,7 @@ impl Attachments {
             .collect()
     }
 
-    /// As the agent should know the activated ones.
+    /// The activated attachments, for the agent.
     #[must_use]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         self.attached
@@ -334,8 +319,8 @@ impl Attachments {
             .collect()
     }
 
-    /// A free address of the node's blocks: the first that was never used or rested enough, else the one that
-    /// rests the longest. `None` where the node has no block.
+    /// The first address that is unused or out of quarantine, else the one quarantined longest. `None` if the node has
+    /// no block.
     fn free4(&self, table: &Table, now_ms: u64) -> Result<Option<Ipv4Addr>, AttachError> {
         let blocks = blocks(table);
         if blocks.is_empty() {

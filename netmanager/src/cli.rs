@@ -36,11 +36,11 @@ pub struct Cli {
 enum Command {
     /// Runs the node's daemon.
     Run(Box<Run>),
-    /// Carries a userspace tunnel; started by `run`, and outlives it.
+    /// Runs a userspace tunnel; started by `run`, and outlives it.
     Tunnel(tunnel::Options),
     /// Starts userspace tunnels for a NetManager that runs in another container.
     Tunnels(tunnel::KeeperOptions),
-    /// Keeps packets of the mesh from leaving by a default route until `run` starts: for early in a boot.
+    /// Blocks mesh traffic from leaving by a default route until `run` starts; use it early in boot.
     Guard(Guard),
     /// Removes what `run` left in the kernel; the node leaves the mesh.
     Remove(Remove),
@@ -54,20 +54,19 @@ struct Run {
     /// The node's name within its cluster.
     #[arg(long)]
     node: String,
-    /// Address of the agent's node door (HOST:PORT).
+    /// Address on which the agent listens for nodes (HOST:PORT).
     #[arg(long, requires = "credentials", required_unless_present = "table")]
     agent: Option<String>,
     /// Folder of tls.crt, tls.key and ca.crt.
     #[arg(long)]
     credentials: Option<PathBuf>,
-    /// Get the certificate from the agent, and another before it ends: address of its door for new nodes (HOST:PORT). For
-    /// nodes of a Kubernetes cluster.
+    /// Obtain and renew the certificate at the agent's enrolment address (HOST:PORT). For Kubernetes nodes.
     #[arg(long, value_name = "HOST:PORT", requires_all = ["credentials", "token", "authority"])]
     enrol: Option<String>,
     /// The token of the pod's ServiceAccount, for audience weft.
     #[arg(long, value_name = "FILE")]
     token: Option<PathBuf>,
-    /// The mesh's ca.crt, by which the agent is known.
+    /// The mesh's ca.crt, used to verify the agent.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     /// Follow a table from a file instead of an agent.
@@ -82,17 +81,17 @@ struct Run {
     /// Folder for pins on a BPF file system; one is mounted there if there is none.
     #[arg(long, default_value = "/sys/fs/bpf/weft")]
     bpffs: PathBuf,
-    /// UDP port of the tunnel, and the one above it while the tunnel moves to a next generation; 0 takes free ones.
+    /// UDP port of the tunnel; a renewal also uses the next port. 0 picks free ports.
     #[arg(long, default_value_t = 27_460)]
     tunnel_port: u16,
     /// Name of the tunnel device, unique on this file system.
     #[arg(long, default_value = "weft-tunnel")]
     tunnel_device: String,
-    /// Have userspace tunnels started there (weft-netmanager tunnels), so that they outlive this container.
+    /// Socket of `weft-netmanager tunnels`, which starts userspace tunnels so that they outlive this container.
     #[arg(long, value_name = "SOCKET")]
     tunnels: Option<PathBuf>,
-    /// Begin a next generation of the tunnel: another device, key and port beside the old, which goes once nobody
-    /// uses it. A userspace tunnel of another version does that by itself.
+    /// Renew the tunnel: create a new device, key and port, and remove the old ones once idle. This is automatic for a
+    /// userspace tunnel of another version.
     #[arg(long)]
     renew_tunnel: bool,
     /// Address by which other nodes reach this one, best first; else those of the default route's link.
@@ -100,34 +99,35 @@ struct Run {
     underlay: Vec<IpAddr>,
     #[command(flatten)]
     install: CniFolders,
-    /// Serve Prometheus metrics there (IP:PORT).
+    /// Serve Prometheus metrics on this address (IP:PORT).
     #[arg(long)]
     metrics: Option<SocketAddr>,
     /// Name of the host's own endpoint.
     #[arg(long, default_value = "weft-node")]
     endpoint_device: String,
-    /// How links carry the programs; asks the kernel by default.
+    /// Hook to which the programs attach; detected by default.
     #[arg(long)]
     hook: Option<Hook>,
     /// TCP connections that a pod may have, and half as many UDP flows; 0 is no limit.
     #[arg(long, default_value_t = 16_384)]
     flows_per_endpoint: u32,
-    /// Endpoints in all: pods and the node's own.
+    /// Maximum number of endpoints: pods and the node's own.
     #[arg(long, default_value_t = 1_024, value_parser = size(16..=65_536))]
     endpoints: u32,
-    /// Entries for TCP in all, two for each connection; half as many are for UDP and echoes.
+    /// Maximum number of TCP flow entries, two per connection; UDP and echoes get half as many.
     #[arg(long, default_value_t = 131_072, value_parser = size(1_024..=16_777_216))]
     flows: u32,
-    /// Backends in all, with those that died in the last two minutes.
+    /// Maximum number of backends, including those that died in the last two minutes.
     #[arg(long, default_value_t = 16_384, value_parser = size(64..=4_194_304))]
     backends: u32,
-    /// Slots in all: a backend has one per policy (twice while it changes), a sticky VIP has 16,381.
+    /// Maximum number of slots: a backend has one per policy (two during a change), a sticky VIP has 16,381.
     #[arg(long, default_value_t = 262_144, value_parser = size(1_024..=67_108_864))]
     slots: u32,
-    /// Declared ports in all, by address, and one more for each address.
+    /// Maximum number of VIP entries: one per address, and one per declared port of each address.
     #[arg(long, default_value_t = 16_384, value_parser = size(64..=4_194_304))]
     vips: u32,
-    /// Prefixes of peers behind paths narrower than the tunnel: one for each such peer, and one for each of its IPv4 blocks.
+    /// Maximum number of path MTU entries: one per peer whose path MTU is below the tunnel's, and one per IPv4 block of
+    /// such a peer.
     #[arg(long, default_value_t = 16_384, value_parser = size(1..=1_048_576))]
     paths: u32,
     /// Splice connections within the node between services that ask for it: a folder of the cgroup v2 hierarchy that
@@ -142,8 +142,7 @@ struct CniFolders {
     /// Copy the plugin into this folder of the host (/opt/cni/bin).
     #[arg(long, value_name = "DIR")]
     cni_bin: Option<PathBuf>,
-    /// Give the plugin its place behind those of the first *.conflist in this folder of the host (/etc/cni/net.d), once the
-    /// node can attach pods.
+    /// Append the plugin to the first *.conflist in this host folder (/etc/cni/net.d) once the node can attach pods.
     #[arg(long, value_name = "DIR", requires = "cni_bin")]
     cni_conf: Option<PathBuf>,
     /// The plugin that is copied.
@@ -208,7 +207,7 @@ struct Remove {
     /// Name of the host's own endpoint, as given to `run`.
     #[arg(long, default_value = "weft-node")]
     endpoint_device: String,
-    /// Who started the userspace tunnel, as given to `run`.
+    /// Socket of `weft-netmanager tunnels`, as given to `run`.
     #[arg(long, value_name = "SOCKET")]
     tunnels: Option<PathBuf>,
     #[command(flatten)]
@@ -233,10 +232,10 @@ impl Downgrade {
 }
 
 impl Cli {
-    /// Does what the command line says.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// When it cannot.
+    /// When the subcommand fails.
     pub fn execute(self) -> anyhow::Result<()> {
         match self.command {
             Command::Run(options) => {
@@ -252,7 +251,7 @@ impl Cli {
         }
     }
 
-    /// What is logged where `RUST_LOG` says nothing.
+    /// The log filter when `RUST_LOG` is unset.
     #[must_use]
     pub fn default_log(&self) -> &'static str {
         match self.command {
@@ -262,7 +261,7 @@ impl Cli {
     }
 }
 
-/// One thread serves: the daemon mostly waits, and threads cost memory on every node.
+/// One thread is enough: the daemon mostly waits, and threads cost memory on every node.
 fn current_thread() -> anyhow::Result<runtime::Runtime> {
     runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,8 +1,8 @@
-//! The daemon: one loop that takes what happens, and makes the kernel match what should be.
+//! The daemon: one event loop that reconciles the kernel with the desired state.
 //!
-//! Start, in this order: check the machine, take the state directory, put the guards back, load or take over the programs, read
-//! back what the maps hold, open the CNI door, forward with the last table on disk, then follow the agent.
-//! Every event changes one thing that is known ([`node`]) and ends in the same reconciliation.
+//! Startup order: check the machine, lock the state directory, restore the guard routes, load or take over the
+//! programs, read the maps back, bind the CNI socket, apply the saved table, connect to the agent. Each event then
+//! updates the state in [`node`] and triggers the same reconciliation.
 
 use std::{
     io,
@@ -51,85 +51,67 @@ mod tunnels;
 use node::Node;
 pub use tunnels::TunnelSettings;
 
-/// How often what needs a clock is looked at.
+/// Interval of periodic work.
 const TICK: Duration = Duration::from_secs(1);
-/// Links come and go in bursts; one look after the burst is enough.
+/// Debounces link events, which come in bursts.
 const CALM: Duration = Duration::from_millis(20);
 
-/// Everything that a start chooses.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The node's name within its cluster.
     pub node: String,
-    /// The agent; `None` follows nobody.
+    /// `None` runs without an agent.
     pub agent: Option<Agent>,
-    /// How the node gets its certificate; `None`: somebody puts it there.
+    /// `None` if the certificate is provisioned externally.
     pub enrolment: Option<Enrolment>,
     /// A table in a file, instead of an agent's.
     pub table: Option<PathBuf>,
-    /// The state directory.
     pub state: PathBuf,
     /// The CNI socket; the observe socket is beside it.
     pub socket: PathBuf,
-    /// Where pins go.
     pub bpffs: PathBuf,
-    /// How links carry programs; `None` asks the kernel.
+    /// `None` detects it from the kernel.
     pub hook: Option<HookMode>,
     /// Sizes of new maps.
     pub sizes: Sizes,
     /// The cgroup v2 folder whose processes' connections may be spliced.
     pub splice: Option<PathBuf>,
-    /// How many TCP connections a pod may have, and half as many UDP flows; 0 is no limit.
+    /// Limit of TCP connections per pod; the UDP limit is half of it. 0 is unlimited.
     pub quota: u32,
     /// Names of the two ends of the node endpoint: the one with the addresses, the one with the program.
     pub endpoint_names: (String, String),
-    /// The tunnel.
     pub tunnel: TunnelSettings,
     /// Addresses by which other nodes reach this one; empty asks the kernel.
     pub underlay: Vec<IpAddr>,
-    /// Where the plugin is installed; `None`: somebody else does that.
+    /// `None` if the plugin is installed externally.
     pub install: Option<Install>,
-    /// Where to serve metrics.
     pub metrics: Option<SocketAddr>,
 }
 
-/// Why the daemon did not start or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The kernel's side.
     #[error(transparent)]
     Datapath(#[from] DatapathError),
-    /// The state directory.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The guards.
     #[error(transparent)]
     Guard(#[from] GuardError),
-    /// The CNI door.
     #[error(transparent)]
     Door(#[from] DoorError),
-    /// The host's network.
     #[error(transparent)]
     Links(#[from] LinksError),
-    /// The plugin's place on the host.
     #[error(transparent)]
     Install(#[from] InstallError),
-    /// The credentials.
     #[error(transparent)]
     Follow(#[from] FollowError),
-    /// The tunnel.
     #[error(transparent)]
     Tunnels(#[from] crate::wireguard::TunnelsError),
-    /// The metrics' address.
     #[error("failed to serve metrics on {address}")]
     Metrics {
-        /// The address.
         address: SocketAddr,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// A signal cannot be handled.
     #[error("failed to handle signals")]
     Signal(#[source] io::Error),
 }
@@ -141,7 +123,7 @@ pub(crate) fn attached(store: &Store) -> Result<Vec<String>, StoreError> {
     Ok(links.map(|it| it.host_ifname.clone()).collect())
 }
 
-/// Runs until SIGTERM or SIGINT; what forwards in the kernel goes on afterwards.
+/// Runs until SIGTERM or SIGINT. The kernel keeps forwarding afterwards.
 ///
 /// # Errors
 /// When it cannot start.
@@ -269,7 +251,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     loop {
         tokio::select! {
             Some((request, reply)) = asked.recv() => {
-                // Who asked may be gone; what was done stays and is found by its key.
+                // The client may be gone. The result stays, and a retry finds it by its key.
                 let _ = reply.send(node.answer(request).await);
             }
             Some(ask) = asked_names.recv() => node.explain(ask),

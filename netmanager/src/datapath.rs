@@ -1,8 +1,7 @@
-//! The kernel's side of forwarding: maps that are written, links that carry a program.
+//! The kernel side of forwarding: writes maps and attaches programs.
 //!
-//! [`BpfDatapath`] is the real one. What should stand in the maps is decided in [`plan`](crate::plan); which
-//! links carry a program, by the daemon. Flows are the kernel's own and are only swept
-//! ([`janitor`](crate::janitor)).
+//! [`BpfDatapath`] is the implementation. [`plan`](crate::plan) decides the maps' contents, and the daemon decides
+//! which links get a program. The kernel owns the flows; user space only sweeps them ([`janitor`](crate::janitor)).
 
 use std::{io, path::PathBuf};
 
@@ -54,7 +53,7 @@ pub use reasons::Reasons;
 pub use splice::SpliceError;
 pub use takeover::hand_back;
 
-/// Which program a link carries.
+/// Selects the program for a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hook {
     /// The host side of an endpoint: packets that come from it.
@@ -63,27 +62,27 @@ pub enum Hook {
     Tunnel,
 }
 
-/// What the daemon asks of the kernel.
+/// The daemon's interface to the kernel.
 pub trait Datapath {
-    /// What the maps hold now.
+    /// Reads the current map contents.
     ///
     /// # Errors
     /// When a map cannot be read.
     fn state(&self) -> Result<KernelState, DatapathError>;
 
-    /// Does writes, one after the other.
+    /// Applies writes in order.
     ///
     /// # Errors
     /// When a map refuses one; those before it are done.
     fn apply(&mut self, ops: &[Op]) -> Result<(), DatapathError>;
 
-    /// Makes a link carry its program; nothing happens where it does already.
+    /// Attaches the program to a link. Idempotent.
     ///
     /// # Errors
     /// When the link is gone or the kernel refuses.
     fn attach(&mut self, ifindex: u32, hook: Hook) -> Result<(), DatapathError>;
 
-    /// Whether a link carries its program.
+    /// Whether the program is attached to a link.
     ///
     /// # Errors
     /// When the kernel cannot be asked.
@@ -96,18 +95,16 @@ pub trait Datapath {
     fn detach(&mut self, ifindex: u32) -> Result<(), DatapathError>;
 }
 
-/// Why the kernel's side failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DatapathError {
     /// The kernel is older than what Weft runs on.
     #[error("kernel {found} is too old: Weft needs Linux {needed} or later")]
     KernelTooOld {
-        /// Its version.
         found: String,
-        /// The oldest that serves.
+        /// The minimum version.
         needed: &'static str,
     },
-    /// The process may not do what it must.
+    /// A required capability is missing.
     #[error(
         "missing capability {0}: run as root, or grant it to the container (securityContext.capabilities.add)"
     )]
@@ -117,9 +114,7 @@ pub enum DatapathError {
         "no bpf file system at {path}: mount one (mount -t bpf bpf {path}) or name another with --bpffs"
     )]
     NoBpffs {
-        /// The path.
         path: PathBuf,
-        /// Why it could not be mounted.
         #[source]
         source: io::Error,
     },
@@ -129,32 +124,24 @@ pub enum DatapathError {
         process_of(*pid)
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
         /// Its process, where it can be seen from here.
         pid: Option<u32>,
     },
-    /// A file or directory operation failed.
     #[error("failed to {what} {path}")]
     File {
-        /// What was tried.
         what: &'static str,
-        /// The path.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// More is in use than a configured size has room for.
+    /// A configured map size is below current usage.
     #[error(
         "{option} {given} is too small: {used} are in use on this node, give at least {used}, or leave the size until fewer are"
     )]
     NoRoom {
-        /// The option.
         option: &'static str,
-        /// What was given.
         given: u32,
-        /// What is in use.
         used: u32,
     },
     /// No programs forward here.
@@ -171,57 +158,41 @@ pub enum DatapathError {
     /// A program cannot be loaded, attached or put into its slot.
     #[error("failed to {what} program {name}")]
     Program {
-        /// What was tried.
         what: &'static str,
-        /// Which program.
         name: &'static str,
-        /// Why.
         #[source]
         source: Box<ProgramError>,
     },
     /// A program or link cannot be pinned.
     #[error("failed to pin {path}")]
     Pin {
-        /// Where.
         path: PathBuf,
-        /// Why.
         #[source]
         source: PinError,
     },
     /// Traffic control refuses.
     #[error("failed to prepare link {ifindex} for a classifier")]
     Tc {
-        /// The link.
         ifindex: u32,
-        /// Why.
         #[source]
         source: TcError,
     },
-    /// The link does not exist.
     #[error("there is no link with index {ifindex} in this network namespace")]
     NoLink {
-        /// The link.
         ifindex: u32,
     },
-    /// A map refuses.
     #[error("map {map} refused to {what}")]
     Map {
-        /// Which map.
         map: &'static str,
-        /// What was tried.
         what: &'static str,
-        /// Why.
         #[source]
         source: MapError,
     },
-    /// A map refuses many entries at once.
+    /// A batch operation failed.
     #[error("map {map} refused to {what}")]
     Batch {
-        /// Which map.
         map: &'static str,
-        /// What was tried.
         what: &'static str,
-        /// Why.
         #[source]
         source: io::Error,
     },

@@ -1,8 +1,7 @@
-//! The CNI door: a unix socket on which `weft-cni` asks, one line of JSON each way.
+//! The CNI server: a unix socket for `weft-cni`, one line of JSON each way.
 //!
-//! Who is not root is turned away by the credentials that the kernel gives of the peer. What is asked is
-//! decided by the daemon, one request after the other; this module only carries. A client that says nothing or
-//! does not read is dropped after [`PATIENCE`].
+//! Peers other than root are rejected by their socket credentials. This module is only the transport: the daemon
+//! handles the requests, one at a time. A client that does not write or read is dropped after [`PATIENCE`].
 
 use std::{
     fs, io,
@@ -20,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a client may take to ask, and to take its answer.
+/// Timeout for reading a request and for writing a reply.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// CNI error codes (spec 1.1, section 5).
 const CODE_IO: u32 = 5;
@@ -30,26 +29,21 @@ const CODE_FORBIDDEN: u32 = 101;
 /// A request and where its answer goes.
 pub type Asked = (Request, oneshot::Sender<Reply>);
 
-/// Why there is no door.
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
-    /// Somebody answers there.
+    /// Another process listens on the socket.
     #[error("another process serves the socket {0}: stop it, or choose another path with --socket")]
     InUse(PathBuf),
     /// The socket cannot be made.
     #[error("failed to {what} the socket {path}")]
     Socket {
-        /// What was tried.
         what: &'static str,
-        /// Its path.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
 }
 
-/// A bound door.
 #[derive(Debug)]
 pub struct Door {
     listener: UnixListener,
@@ -64,10 +58,10 @@ impl Drop for Door {
 }
 
 impl Door {
-    /// Binds `path`, over what a killed predecessor left there.
+    /// Binds `path`, replacing a stale socket.
     ///
     /// # Errors
-    /// When somebody serves it, or the path cannot be had.
+    /// When another process listens there, or binding fails.
     pub async fn bind(path: &Path) -> Result<Self, DoorError> {
         let failed = |what| {
             let path = path.to_owned();
@@ -94,7 +88,6 @@ impl Door {
         Ok(door)
     }
 
-    /// The next client's connection.
     pub(crate) async fn accept(&self) -> io::Result<UnixStream> {
         self.listener.accept().await.map(|(stream, _)| stream)
     }
@@ -172,7 +165,7 @@ fn refused(code: u32, message: String) -> Reply {
     Reply::Refused(Refused { code, message })
 }
 
-/// The releases that wait beside the socket, with the files that queue them.
+/// The queued releases and their files.
 #[must_use]
 pub fn pending_releases(socket: &Path) -> Vec<(PathBuf, Request)> {
     let Ok(entries) = fs::read_dir(cni::pending_dir(socket)) else {
@@ -227,7 +220,7 @@ mod tests {
             assert_eq!(request, Request::Status);
             reply.send(Reply::Done).unwrap();
         });
-        // The door is for root; the tests of the whole daemon run as such.
+        // The server admits only root; the daemon's integration tests run as root.
         let is_root = nix::unistd::Uid::effective().is_root();
         let status = b"{\"op\":\"status\"}\n";
         if is_root {

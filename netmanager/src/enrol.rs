@@ -1,7 +1,7 @@
-//! How a node of a Kubernetes cluster gets its certificate, and another when a third of its life is left.
+//! Obtains a Kubernetes node's certificate and renews it when a third of its lifetime is left.
 //!
-//! The protocol stands in `netmanager_api::enrol`. The key never leaves the node. Without an agent the node goes on with the
-//! certificate that it has, and forwards in any case.
+//! `netmanager_api::enrol` defines the protocol. The key never leaves the node. While the agent is down, the node keeps
+//! its certificate and keeps forwarding.
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
@@ -23,25 +23,23 @@ use tonic::transport;
 
 use crate::follow::{Agent, chain};
 
-/// How long the agent may take: it asks the API server and a lead.
+/// Request timeout. The agent must call the API server and a lead.
 const ANSWER: Duration = Duration::from_secs(30);
 /// The pause between two tries while there is no certificate.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How often the certificate is looked at.
+/// Interval of expiry checks.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Where the node asks, and what it shows.
 #[derive(Clone, Debug)]
 pub struct Enrolment {
-    /// The agent's door for new nodes, `HOST:PORT`.
+    /// The agent's enrolment address, `HOST:PORT`.
     pub address: String,
-    /// The token of the pod's ServiceAccount; the kubelet writes another before it ends.
+    /// The token of the pod's ServiceAccount, which the kubelet rotates.
     pub token: PathBuf,
     /// The mesh's authorities.
     pub authority: PathBuf,
 }
 
-/// Why there is no certificate.
 #[derive(Debug, thiserror::Error)]
 enum EnrolError {
     #[error("failed to read {path}")]
@@ -63,7 +61,7 @@ enum EnrolError {
 }
 
 impl Enrolment {
-    /// Waits until the node has a certificate that is its own and counts.
+    /// Waits until the node has a valid certificate of its own.
     pub async fn enrol(&self, agent: &Agent) {
         let mut said = String::new();
         while !serves(agent) {
@@ -81,7 +79,7 @@ impl Enrolment {
         }
     }
 
-    /// Takes another certificate in time, for ever.
+    /// Renews the certificate whenever it is due.
     pub(crate) async fn renew(self, agent: Agent) {
         loop {
             sleep(LOOK).await;
@@ -153,7 +151,7 @@ impl Enrolment {
     }
 }
 
-/// Whether the node has a certificate of its own that has not ended.
+/// Whether the node has an unexpired certificate of its own.
 fn serves(agent: &Agent) -> bool {
     Credentials::load(&agent.credentials).is_ok_and(|credentials| {
         let is_own =

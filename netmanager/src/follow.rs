@@ -1,8 +1,8 @@
 //! The agent stream, from the node's end.
 //!
-//! One stream at a time, over mutual TLS, to an agent of the node's own cluster. The node says who it is,
-//! then whatever changed of the rest; the agent sends tables. When the stream breaks the node dials again
-//! after a pause that doubles and is jittered, and forwards with its last table meanwhile (I5).
+//! The node keeps one mutual-TLS stream to an agent of its cluster. It sends a hello and then its changes; the agent
+//! sends tables. When the stream breaks, the node reconnects with jittered exponential back-off and keeps forwarding
+//! with its last table.
 
 use std::{
     io,
@@ -33,47 +33,44 @@ use tonic::transport;
 /// Pauses between attempts.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// A stream that lived this long was a success: the next pause is the first again.
+/// A stream that lasts this long resets the back-off.
 const STEADY: Duration = Duration::from_secs(10);
-/// How long a connection may take: the agent is in the same cluster.
+/// TCP connect timeout; the agent is in the same cluster.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long an agent may take to answer a knock.
+/// Timeout for the agent to answer a new connection.
 const KNOCK: Duration = Duration::from_secs(5);
 /// An agent that does not answer a ping for this long is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// A node that says nothing new says its measurements again: an agent takes one that is silent for dead.
+/// Unchanged measurements are resent as a heartbeat: the agent considers a silent node dead.
 const REPEAT: Duration = Duration::from_secs(1);
 /// The largest table, bytes; 10,000 services with ten backends each stay below.
 const MAX_MESSAGE: usize = 256 << 20;
 
-/// What the agent should know of this node; the stream sends what changed.
+/// The state to report to the agent. The stream sends the parts that change.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outbox {
-    /// Who the node is; nothing is sent before it is known.
+    /// Nothing is sent until this is set.
     pub hello: Option<Hello>,
-    /// The attached endpoints.
     pub endpoints: Vec<Endpoint>,
     /// The table that the kernel matches.
     pub applied: Option<Revision>,
-    /// What was measured.
     pub measured: Measured,
 }
 
-/// Where what the agent says goes.
+/// Channels for the agent's messages.
 #[derive(Clone, Debug)]
 pub struct Inbox {
-    /// Newer tables.
     pub tables: mpsc::Sender<Table>,
-    /// The newest conditions; a change also where they are the same again.
+    /// Notifies even when the conditions are repeated unchanged.
     pub conditions: watch::Sender<Conditions>,
-    /// The instances behind the pods, by their UIDs; `None` before the agent says who they are.
+    /// Instances by pod UID; `None` until the agent sends them.
     pub pods: watch::Sender<Option<Pods>>,
 }
 
-/// Where the agent is and how to prove who this node is.
+/// The agent's address and this node's credentials.
 #[derive(Clone, Debug)]
 pub struct Agent {
-    /// `HOST:PORT` of its node door.
+    /// `HOST:PORT` on which the agent listens for nodes.
     pub address: String,
     /// The node's name, which must be the certificate's.
     pub node: String,
@@ -81,10 +78,8 @@ pub struct Agent {
     pub credentials: PathBuf,
 }
 
-/// Why a stream did not come about, or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// The credentials do not serve.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The certificate is not this node's.
@@ -92,17 +87,13 @@ pub enum FollowError {
         "the certificate is for {found}, but this node is {wanted:?}: fix --node or --credentials"
     )]
     WrongNode {
-        /// The certificate's identity.
         found: String,
-        /// The node's name.
         wanted: String,
     },
     /// The agent cannot be reached, or is not one.
     #[error("failed to reach the agent at {address}")]
     Knock {
-        /// Its address.
         address: String,
-        /// Why.
         #[source]
         source: transport::Error,
     },
@@ -114,7 +105,7 @@ pub enum FollowError {
     Ended(String),
 }
 
-/// The way to an agent of the own cluster.
+/// The TLS setup for connecting to an agent of this node's cluster.
 #[derive(Clone, Debug)]
 pub struct Way {
     tls: Arc<ClientConfig>,
@@ -180,8 +171,8 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
     }
 }
 
-/// One stream; what any agent said to be `revoked` counts for the next. `Ok` when this end stopped: the daemon stops, or the
-/// node's hello changed.
+/// Runs one stream. `revoked` accumulates across streams. Returns `Ok` if this side ended it, on shutdown or because
+/// the hello changed.
 async fn session(
     agent: &Agent,
     outbox: &mut watch::Receiver<Outbox>,
@@ -221,7 +212,7 @@ async fn session(
                 }
                 Some(ToNode::Pods(pods)) => _ = inbox.pods.send_replace(Some(pods)),
                 Some(ToNode::Revoked(newer)) => {
-                    // An agent that has joined a moment ago, or is at an older lead, does not know all.
+                    // Merge: an agent that just joined, or uses a lagging lead, may have an incomplete list.
                     revoked.join(newer);
                     way.revoked.set(revoked.clone());
                 }
@@ -235,7 +226,7 @@ async fn session(
                 say_changes(&sender, &mut sent, &now).await;
             }
             _ = repeats.tick() => {
-                // A full channel has words in it already; a closed one ends with the answers.
+                // A full channel needs no heartbeat; a closed one is noticed on the receiving side.
                 let _ = sender.try_send(FromNode::Measured(sent.measured.clone()));
             }
             () = inbox.tables.closed() => return Ok(()),
@@ -244,7 +235,7 @@ async fn session(
 }
 
 impl Outbox {
-    /// Who the node is, apart from what the stream says later.
+    /// The hello without the revision, which later messages update.
     fn hello_without_applied(&self) -> Option<Hello> {
         self.hello.clone().map(|hello| Hello {
             applied: None,
@@ -317,7 +308,7 @@ async fn connect(agent: &Agent, way: Way) -> Result<transport::Channel, FollowEr
         })
 }
 
-/// Half to all of `pause`, so that the nodes of a cluster do not knock together.
+/// Half to all of `pause`, so that a cluster's nodes do not reconnect at once.
 fn jittered(pause: Duration, random: u32) -> Duration {
     let half = pause / 2;
     half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))

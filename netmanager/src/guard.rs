@@ -1,8 +1,8 @@
 //! Keeps packets of the mesh from leaving by a default route before the daemon runs.
 //!
-//! Guards are routes and rules: they outlive the daemon, not the machine. What a node guarded last is on disk, and is
-//! put back by the daemon before it does anything else, or earlier in a boot by `weft-netmanager guard`, which needs
-//! neither programs nor a network. A node that never had a table has nothing to guard.
+//! Guards are routes and rules, so they survive the daemon but not a reboot. The guarded prefixes are saved on disk.
+//! The daemon restores the guards first thing; `weft-netmanager guard` does so earlier in boot and needs neither
+//! programs nor a network. A node that never had a table has nothing to guard.
 
 use ipnet::IpNet;
 
@@ -14,26 +14,23 @@ use crate::{
 /// The prefixes of the mesh that are guarded here.
 const FILE: &str = "guards.json";
 
-/// Why the guards could not be put back.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
-    /// What was guarded cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The host's network.
     #[error(transparent)]
     Links(#[from] LinksError),
 }
 
-/// What is guarded, by the disk.
+/// Loads the guarded prefixes.
 ///
 /// # Errors
-/// When the disk does not tell.
+/// When the file cannot be read.
 pub fn kept(store: &Store) -> Result<Vec<IpNet>, StoreError> {
     Ok(store.load(FILE)?.unwrap_or_default())
 }
 
-/// Notes what is guarded from now on.
+/// Saves the guarded prefixes.
 ///
 /// # Errors
 /// When the disk refuses.
@@ -41,10 +38,10 @@ pub fn keep(store: &Store, prefixes: &[IpNet]) -> Result<(), StoreError> {
     store.save(FILE, &prefixes)
 }
 
-/// Puts the guards back that the node had last.
+/// Restores the saved guards.
 ///
 /// # Errors
-/// When the disk does not tell, or the kernel refuses.
+/// When the file cannot be read, or the kernel refuses.
 pub async fn raise(store: &Store, links: &Links) -> Result<(), GuardError> {
     let prefixes = kept(store)?;
     if !prefixes.is_empty() {

@@ -1,12 +1,12 @@
-//! The CNI plugin of a node whose NetManager runs in a container: its binary, and its place behind the cluster's plugins.
+//! Installs the CNI plugin from a container: copies its binary and chains it after the cluster's plugins.
 //!
 //! ```text
 //!  BIN/weft-cni              copied beside and renamed: a runtime may be about to start the old one
 //!  CONF/10-x.conflist        { "plugins": [ ..., { "type": "weft-cni", "attach": "annotated", ... } ] }
 //! ```
 //!
-//! The plugin gets its place only once the node can attach pods, and gets it back when the cluster's own network writes its
-//! file anew. What is taken away again is that one entry. Runtimes read the first file of the folder.
+//! The entry is added only once the node can attach pods, and is restored when the primary CNI rewrites its file.
+//! Uninstalling removes only that entry. Runtimes read the first file of the folder.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 const PLUGIN: &str = "weft-cni";
 
-/// Where the host has its plugins.
+/// The host's CNI paths.
 #[derive(Clone, Debug)]
 pub struct Install {
     /// The plugin that is copied.
@@ -30,31 +30,24 @@ pub struct Install {
     pub conf: Option<PathBuf>,
 }
 
-/// Why the plugin is not where it should be.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// A file cannot be read or written.
     #[error("failed to {what} {path}")]
     File {
-        /// What was tried.
         what: &'static str,
-        /// Which file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// There is nothing to stand behind.
+    /// There is no plugin list to append to.
     #[error(
         "{0} has no *.conflist yet: the cluster's own network writes one; a single plugin's *.conf cannot be chained to"
     )]
     NoChain(PathBuf),
-    /// The file is none.
+    /// The file is not a valid plugin list.
     #[error("{path} is no list of plugins: {why}")]
     Form {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong with it.
         why: String,
     },
 }
@@ -89,7 +82,7 @@ impl Install {
         put(&path, &own, 0o755)
     }
 
-    /// Gives the plugin its place in the runtime's first configuration; whether that was new.
+    /// Adds the plugin to the runtime's first configuration. Returns whether the file changed.
     ///
     /// The entry names the `namespaces` whose pods are all attached, so that the plugin knows them without a NetManager; `None`
     /// leaves them as they are.
@@ -110,7 +103,7 @@ impl Install {
     /// Takes the plugin out of every configuration, then its binary.
     ///
     /// # Errors
-    /// The first of what could not be changed; the rest is done.
+    /// The first failure; the remaining steps still run.
     pub fn remove(&self) -> Result<(), InstallError> {
         let lists = self.conf.iter().flat_map(|conf| lists(conf));
         let mut result = Ok(());
@@ -154,7 +147,7 @@ fn lists(conf: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Writes a file as `edit` has it; whether that is something new.
+/// Applies `edit` to a file. Returns whether it changed.
 fn change(
     path: &Path,
     edit: impl Fn(&str) -> Result<Option<String>, String>,
@@ -294,7 +287,7 @@ mod tests {
         let host = Host::new();
         let path = host.install.bin.join(PLUGIN);
         fs::write(&path, "old").unwrap();
-        // Whoever executes the old one goes on with it.
+        // A process that runs the old binary is unaffected.
         let old = fs::File::open(&path).unwrap();
         host.install.copy().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");

@@ -1,8 +1,8 @@
-//! Collects what the kernel programs leave: idle flows, flows of dead backends, flows whose client has lost its link; and
-//! counts what a draining backend and each endpoint still have.
+//! Removes idle flows, flows of dead backends, and flows whose client may no longer call the service. Counts the
+//! remaining flows per backend and endpoint.
 //!
-//! The maps are walked a page at a time, so that no pass holds up the daemon, and an answer is of the last
-//! whole pass. A flow is judged by itself alone; the programs never wait for this.
+//! The maps are walked a page at a time, so a pass never stalls the daemon. Counts come from the last complete pass.
+//! Each flow is evaluated on its own, and the programs never wait for the janitor.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +17,16 @@ use ebpf_common::layout::{
 
 use crate::datapath::DatapathError;
 
-/// How long a flow without packets is kept.
+/// Idle timeouts of flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Established TCP.
     pub tcp_idle: Duration,
     /// TCP that was closed or reset, or never became established.
     pub tcp_closed: Duration,
-    /// Of a backend that is dead: long enough for the programs to end it actively.
+    /// Flows of a dead backend: long enough for the programs to end them actively.
     pub dead: Duration,
-    /// UDP, echoes and unanswered SYNs count as a flow for so long; so long are they kept where an endpoint is
+    /// UDP, echoes and unanswered SYNs count as flows for this long. They are removed after it if their endpoint is
     /// near its quota.
     pub datagram: Duration,
 }
@@ -35,7 +35,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             tcp_idle: Duration::from_hours(6),
-            // 2 MSL of RFC 9293 section 3.4.1, by the two minutes each that Linux makes one of.
+            // Linux's TIME-WAIT duration (2 MSL, RFC 9293 section 3.4.1).
             tcp_closed: Duration::from_secs(60),
             dead: Duration::from_secs(30),
             datagram: Duration::from_secs(30),
@@ -46,9 +46,7 @@ impl Default for Limits {
 /// Some flows of a map.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// The flows.
     pub flows: Vec<(FlowKey, Flow)>,
-    /// The map that they are in.
     pub map: &'static str,
     /// Whether the walk is through the map.
     pub is_last: bool,
@@ -77,26 +75,25 @@ pub trait FlowSource {
     fn rewind(&mut self);
 }
 
-/// What one whole pass over all maps found.
+/// The result of one complete pass over all maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Census {
     /// Flows from local endpoints by the backend's index, live ones only.
     pub by_backend: BTreeMap<u32, u64>,
     /// Entries kept, by map.
     pub kept: BTreeMap<&'static str, u64>,
-    /// Entries removed.
     pub removed: u64,
     /// Flows by the endpoint's number and the kind of its account, those only that were there when the pass began.
     pub found: BTreeMap<(u32, usize), u64>,
 }
 
-/// Which endpoints may call which services, both by their numbers.
+/// Access control from endpoints to services, both by number.
 pub trait Permits: fmt::Debug {
-    /// Whether an endpoint may; a service that is not known is nobody's to refuse.
+    /// True for an unknown service.
     fn may_call(&self, endpoint: u32, service: u32) -> bool;
 }
 
-/// What the flows are judged by.
+/// The inputs that decide whether a flow is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     /// The kernel's array.
@@ -105,27 +102,25 @@ pub struct Facts<'a> {
     pub permits: &'a dyn Permits,
     /// Endpoints that are near their quota, by number.
     pub pressed: &'a BTreeSet<u32>,
-    /// Whether connections of dead backends are being ended: until that is done, they must be found.
+    /// Whether connections of dead backends are being reset. Their entries must stay until that is done.
     pub is_ending: bool,
     /// Kernel monotonic time.
     pub now: Duration,
 }
 
-/// The janitor over some maps.
 pub struct Janitor<S> {
     sources: Vec<S>,
     limits: Limits,
-    /// Which source the walk is in.
+    /// Index of the current source.
     at: usize,
-    /// When the pass began; `None` before its first page.
+    /// Start of the pass; `None` before its first page.
     since: Option<Duration>,
     counting: Census,
-    /// Counted flows that were removed since somebody asked, as [`Census::found`].
+    /// Accounted flows removed since the last `take_removed`, keyed like [`Census::found`].
     removed: BTreeMap<(u32, usize), u64>,
 }
 
 impl<S: FlowSource> Janitor<S> {
-    /// A janitor that starts its first pass.
     #[must_use]
     pub fn new(sources: Vec<S>, limits: Limits) -> Self {
         Self {
@@ -149,7 +144,7 @@ impl<S: FlowSource> Janitor<S> {
         std::mem::take(&mut self.removed)
     }
 
-    /// Judges one page of flows. Gives the census when this page ended a pass.
+    /// Sweeps one page. Returns the census if that completes a pass.
     ///
     /// # Errors
     /// When a map cannot be read; the pass starts over.
@@ -200,7 +195,7 @@ impl<S: FlowSource> Janitor<S> {
         Ok(Some(self.begin()))
     }
 
-    /// Begins a new pass: what was counted so far is of another time.
+    /// Discards the partial counts and begins a new pass.
     pub fn restart(&mut self) {
         for source in &mut self.sources {
             source.rewind();
@@ -267,7 +262,7 @@ fn account_of(key: &FlowKey, flow: &Flow) -> Option<(u32, usize)> {
     Some((key.endpoint, kind))
 }
 
-/// Whether this is the forward half of a flow that goes on; one side may have said its last word.
+/// Whether this is the forward entry of an open or half-closed flow.
 fn is_open(key: &FlowKey, flow: &Flow) -> bool {
     key.direction == FLOW_FORWARD && !is_over(flow)
 }

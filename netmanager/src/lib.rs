@@ -6,8 +6,8 @@
 //!  peers <--> [wireguard], [probe] --round-trip times--^       [janitor]: flows, [metrics], [observe]: counters
 //! ```
 //!
-//! What is decided ([`policy`], [`plan`], [`attachments`], [`routes`]) is pure and apart from what acts. The
-//! daemon may die at any time: everything that forwards lives in the kernel and is taken over.
+//! The decision logic ([`policy`], [`plan`], [`attachments`], [`routes`]) is pure and separate from the I/O. The daemon
+//! may die at any time: all forwarding state lives in the kernel, and the next daemon takes it over.
 
 pub mod attachments;
 pub mod cli;

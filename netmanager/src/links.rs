@@ -30,11 +30,10 @@ mod rules;
 pub use node::NodeWish;
 use node::PROTOCOL;
 
-/// Errors of the kernel that say "it is there", "there is none".
+/// The errno values for "already exists" and "not found".
 const EEXIST: i32 = 17;
 const ENODEV: i32 = 19;
 
-/// Why the host's network could not be changed or read.
 #[derive(Debug, thiserror::Error)]
 pub enum LinksError {
     /// No netlink socket.
@@ -43,9 +42,7 @@ pub enum LinksError {
     /// The kernel refused.
     #[error("failed to {what}")]
     Netlink {
-        /// What was tried.
         what: String,
-        /// Why.
         #[source]
         source: rtnetlink::Error,
     },
@@ -57,26 +54,20 @@ pub enum LinksError {
         "IPv6 is off for link {name}, and the mesh needs it there: sysctl -w net.ipv6.conf.{name}.disable_ipv6=0"
     )]
     NoIpv6 {
-        /// The link.
         name: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
 }
 
-/// A link as it is now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its index.
     pub ifindex: u32,
-    /// Its name.
     pub name: String,
     /// Its MAC address; zero where it has none.
     pub mac: [u8; 6],
     /// Its MTU, bytes.
     pub mtu: u32,
-    /// Whether it is set up.
     pub is_up: bool,
 }
 
@@ -106,8 +97,6 @@ impl Links {
         })
     }
 
-    /// Every link.
-    ///
     /// # Errors
     /// When the kernel refuses.
     pub async fn list(&self) -> Result<Vec<Link>, LinksError> {
@@ -121,8 +110,6 @@ impl Links {
             .map_err(|source| failed("list links", source))
     }
 
-    /// The link of this name.
-    ///
     /// # Errors
     /// When the kernel refuses for another reason than that there is none.
     pub async fn by_name(&self, name: &str) -> Result<Option<Link>, LinksError> {

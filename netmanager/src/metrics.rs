@@ -1,6 +1,6 @@
-//! What a node counts and knows, for scrapers (`netmanager_api::metrics`).
+//! The node's metrics, served through `netmanager_api::metrics`.
 //!
-//! What there is stands in `docs/metrics.md`. The counters live in the kernel's pinned maps, so they go on over a restart.
+//! `docs/metrics.md` lists them. The counters live in pinned maps, so they survive a restart.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -23,7 +23,6 @@ mod render;
 
 use render::{Reading, render};
 
-/// What the daemon knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// Attached endpoints.
@@ -32,7 +31,7 @@ pub struct Gauges {
     pub vips: u64,
     /// The table that the kernel matches.
     pub applied: Revision,
-    /// When the last table came, on the kernel's monotonic clock.
+    /// Arrival of the last table, on the kernel's monotonic clock.
     pub table_since: Option<Duration>,
     /// Whether the kernel does not match the table.
     pub has_trouble: bool,
@@ -54,11 +53,8 @@ pub struct Gauges {
 
 /// The counters in the kernel.
 pub struct Counters {
-    /// By reason.
     pub reasons: Reasons,
-    /// By VIP and backend.
     pub counts: Counts,
-    /// Of the flow log.
     pub log: LogCounters,
 }
 
@@ -90,7 +86,7 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-/// Asks for the names, and reads what was counted on a thread of its own: a large node's takes a while.
+/// Fetches the names and reads the counters on a separate thread, since that is slow on a large node.
 async fn scrape(counters: &Arc<Counters>, asks: &mpsc::Sender<Ask>, gauges: &Gauges) -> String {
     let (sender, receiver) = oneshot::channel();
     let asked = asks.send(Ask::Names(sender)).await;

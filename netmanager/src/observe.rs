@@ -1,4 +1,4 @@
-//! What a person or a scraper sees of the data path.
+//! Observability of the data path: flow events, traces and probes.
 //!
 //! ```text
 //!  weft flows, trace --unix socket--> [door] --Order--> [follow]: the ring's reader --> events with names
@@ -6,9 +6,8 @@
 //!                                       +-------Ask--------+--> daemon: names, traces     [probe]: a marked packet
 //! ```
 //!
-//! The kernel counts and reports by numbers; [`Names`] says what they stand for. Only the daemon knows all of
-//! it, so it is asked ([`Ask`]), and makes an answer only when somebody asks. [`mod@trace`] walks the maps as the
-//! programs do, by the same picking code.
+//! The kernel reports numeric ids, which [`Names`] resolves. Only the daemon has the state for that, so it answers each
+//! [`Ask`] on demand. [`mod@trace`] walks the maps as the programs do, with the same selection code.
 
 use std::sync::Arc;
 
@@ -28,11 +27,11 @@ pub use names::{BackendName, NODE, Names, VipName};
 pub use probe::{Plan, Traced};
 pub use told::told;
 
-/// What is asked of the daemon.
+/// A query to the daemon's event loop.
 #[derive(Debug)]
 pub enum Ask {
-    /// What the numbers stand for, by the last table.
+    /// Names for the kernel's numeric ids, from the latest table.
     Names(oneshot::Sender<Arc<Names>>),
-    /// What would become of a packet.
+    /// Predicts how a packet would be handled.
     Trace(TraceRequest, oneshot::Sender<Result<Traced, String>>),
 }

@@ -1,14 +1,13 @@
-//! What the kernel's maps should hold, what they hold, and the writes between the two.
+//! The desired and actual contents of the kernel's maps, and the writes between them.
 //!
 //! ```text
 //!  table, endpoints, sight --Planner--> KernelState --diff(have, want)--> [Op] --Datapath--> maps
 //! ```
 //!
-//! The [`Planner`] plans again only the services that changed and notes which entries it touched, so that the
-//! cost of a change does not grow with the table. Nothing here does I/O or reads a clock. The invariant (I4):
-//! applying `diff(a, b)` to `a` gives `b`, and then the difference is empty. The order of the writes is part
-//! of the result: a VIP never points at a run or a backend that is not there yet, and a backend loses its flows
-//! only after the VIPs have left it.
+//! The [`Planner`] replans only changed services and tracks the entries it touched, so the cost of a change does not
+//! grow with the table. Nothing here does I/O or reads a clock. Invariant: applying `diff(a, b)` to `a` gives `b`,
+//! after which the diff is empty. Write order matters: a VIP never points to a run or backend that does not exist yet,
+//! and a backend loses its flows only after the VIPs have left it.
 
 use std::{
     cmp::Ordering,
@@ -75,7 +74,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The write that makes a run so.
+    /// The write that sets or clears a run.
     fn run(base: u32, had: Option<&Vec<u32>>, slots: Option<&Vec<u32>>) -> Self {
         match slots {
             Some(slots) => Self::Run(base, slots.clone()),
@@ -83,7 +82,7 @@ impl Op {
         }
     }
 
-    /// When this write may happen, in relation to the others of one difference.
+    /// Sort key that orders the writes of one diff.
     fn rank(&self) -> u8 {
         match self {
             Self::Config(Some(_)) | Self::Target(_, Some(_)) => 0,
@@ -157,7 +156,7 @@ fn merge<K: Ord, V: PartialEq>(
     }
 }
 
-/// Entries that may differ between what is and what should be.
+/// Keys whose actual and desired values may differ.
 #[derive(Clone, Debug, Default)]
 struct Touched {
     endpoints: BTreeSet<u32>,

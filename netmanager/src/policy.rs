@@ -1,7 +1,7 @@
 //! Turns a policy into an array of backend slots: the whole difference between two policies.
 //!
-//! The kernel picks uniformly from the array, so that a share is a count of slots. What is written here is
-//! decided from who is ready, which peers answer, how far they are, how loaded, and how clean their power is.
+//! The kernel picks uniformly from the array, so a backend's share is its number of slots. The inputs are readiness,
+//! reachability, distance, load and carbon intensity.
 //!
 //! | policy | slots |
 //! |---|---|
@@ -40,24 +40,24 @@ pub struct Candidate {
     pub epoch: u64,
     /// The number of its node.
     pub node: u32,
-    /// What it uses of what it asked for, percent; `None` while nobody says.
+    /// Usage as a percentage of the requested CPU; `None` if unreported.
     pub load: Option<u16>,
     /// Carbon intensity of its cluster's power, gCO2e/kWh; `None` where it is unknown.
     pub carbon_g_kwh: Option<u32>,
 }
 
-/// How this node sees the others.
+/// Reachability, distance and load as seen from this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sight {
     /// Smoothed round-trip time by node number, microseconds.
     pub rtt_us: BTreeMap<u32, u32>,
-    /// The same as network coordinates have it, for nodes that are not measured.
+    /// Round-trip times estimated from network coordinates, for unmeasured nodes.
     #[serde(skip)]
     pub estimated_us: BTreeMap<u32, u32>,
     /// Peers whose probes fail, by node number.
     pub unreachable: BTreeSet<u32>,
-    /// Load of backends by IPv6 address, percent; what is too old is not here, and none of it outlives the daemon.
+    /// Unexpired backend loads by IPv6 address, percent. Not persisted.
     #[serde(skip)]
     pub load: BTreeMap<u128, u16>,
     /// Counts up when weights may follow the load by one step.
@@ -65,7 +65,7 @@ pub struct Sight {
     pub round: u64,
 }
 
-/// What the policies of one service chose last, so that noise moves nothing.
+/// The previous choices of a service's policies, for hysteresis.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Chosen {
     near: near::Bands,
@@ -75,19 +75,16 @@ pub struct Chosen {
     sticky: maglev::Cached,
 }
 
-/// From where the backends are looked at.
+/// The node from which backends are ranked.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// This node's number.
     pub here: u32,
-    /// How it sees the others.
     pub sight: &'a Sight,
 }
 
-/// What a VIP asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The policy.
     pub policy: Policy,
     /// The instance, for [`Policy::Instance`].
     pub instance: Option<u32>,
@@ -120,19 +117,16 @@ pub fn slots(
     }
 }
 
-/// What a policy follows besides who is ready and who answers: a plan is made anew only where that changed.
+/// The inputs that a policy uses besides readiness and reachability. Only their changes cause replanning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follows {
-    /// How far the nodes are.
     pub distance: bool,
-    /// How loaded the backends are.
     pub load: bool,
-    /// How clean the nodes' power is.
     pub carbon: bool,
 }
 
 impl Follows {
-    /// What either follows.
+    /// The union of both.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self {
@@ -143,7 +137,6 @@ impl Follows {
     }
 }
 
-/// What `policy` follows.
 #[must_use]
 pub fn follows(policy: Policy) -> Follows {
     let nothing = Follows::default();

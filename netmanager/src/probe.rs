@@ -6,9 +6,8 @@
 //!                       '--watch--> Observed: round-trip times, unreachable peers, reached backends
 //! ```
 //!
-//! Everything is sent from the node endpoint's address, so a probe goes the way that traffic goes. The loop
-//! also answers the echo of the other nodes. What is decided is in [`rtt`], [`coordinate`] and [`reach`]; here is
-//! the I/O.
+//! All probes use the node endpoint's address, so they take the same path as traffic. The loop also answers other
+//! nodes' echoes. This module does the I/O; the logic is in [`rtt`], [`coordinate`] and [`reach`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,10 +38,9 @@ use echo::{Echo, Kind};
 use reach::{Outcome, Reaches};
 use rtt::{Answered, Interest, Rtts};
 
-/// When nothing is due: the loop wakes for a message.
+/// The sleep while nothing is due; a message wakes the loop.
 const FAR: Duration = Duration::from_secs(1 << 32);
 
-/// What is probed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Targets {
     /// The peers, by node number.
@@ -51,7 +49,7 @@ pub struct Targets {
     pub reach: BTreeMap<InstanceRef, Ipv6Addr>,
 }
 
-/// What was found; a new value only when it differs.
+/// Published only when it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// Smoothed round-trip time of each peer that answers, microseconds.
@@ -60,17 +58,14 @@ pub struct Observed {
     pub unreachable: BTreeSet<u32>,
     /// The probing backends that were reached.
     pub reached: BTreeSet<InstanceRef>,
-    /// Where this node is in the network, once enough peers answered.
+    /// `None` until enough peers have answered.
     pub coordinate: Option<Coordinate>,
 }
 
-/// Why probes cannot begin.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to bind the echo to {local}")]
 pub struct ProbeError {
-    /// The address.
     pub local: SocketAddr,
-    /// Why.
     #[source]
     pub source: io::Error,
 }
@@ -128,7 +123,7 @@ impl Probes {
         });
     }
 
-    /// What was found; changes can be waited for.
+    /// Subscribes to the results.
     #[must_use]
     pub fn observed(&self) -> watch::Receiver<Observed> {
         self.observed.clone()
@@ -149,7 +144,6 @@ fn endpoint(mesh: Mesh6, node: u32) -> Ipv6Addr {
     }))
 }
 
-/// The loop's state.
 struct Prober {
     mesh: Mesh6,
     from: Ipv6Addr,
@@ -193,7 +187,7 @@ impl Prober {
                             self.publish(&observed);
                         }
                     }
-                    // An ICMP error to one of our own questions; its miss is counted anyway.
+                    // An ICMP error for one of our probes, which counts as lost anyway.
                     Err(error) => tracing::trace!(%error, "the echo socket reports an error"),
                 },
                 Some(tried) = self.tries.join_next() => match tried {
@@ -242,7 +236,7 @@ impl Prober {
         }
     }
 
-    /// Answers a question, notes an answer; returns whether there is something new to publish.
+    /// Answers a request or records a reply. Returns whether the results changed.
     async fn heard(&mut self, message: &[u8], from: SocketAddr) -> bool {
         let Some(node) = echo::node_of(self.mesh, from, ECHO_PORT) else {
             return false;

@@ -1,18 +1,17 @@
-//! Keeps the accounts of flows true where the programs cannot: they do not see what user space collects, nor what
-//! `FLOWS_LRU` evicts.
+//! Corrects the flow accounts for removals that the programs cannot see: garbage collection by user space, and eviction
+//! from `FLOWS_LRU`.
 //!
 //! ```text
 //!  flows of an endpoint = opened - closed  (ACCOUNTS, written by the programs alone)
 //!                       - gone             (SETTLED, written here alone)
 //! ```
 //!
-//! Each word has one writer, so that nothing is lost between two. What the janitor removes is added to `gone`
-//! exactly. What vanished is found by a whole walk of the flow maps: of the flows that there were when the walk
-//! began, those that neither were found, nor were closed or collected meanwhile, are gone. The walk counts every
-//! flow that may have been there, and every close as one of them, so it never takes a living flow for gone: an
-//! account is too high for one walk at most by what vanished, plus what was closed during the walk, and never too
-//! low. Flows that a take-over brought were not opened here: what a walk finds beyond what was counted is added.
-//! Pure: who reads and writes the maps is the daemon.
+//! Each counter has one writer, so no update is lost. The janitor's removals are added to `gone` exactly. Evictions are
+//! inferred from a full walk: a flow that existed at its start and was not found, closed or collected is gone. The walk
+//! counts every flow that may have existed, and every close as one of those, so it never writes off a live flow. An
+//! account is thus never too low, and is too high for at most one walk, by the evictions plus the closes during the
+//! walk. Flows inherited in a takeover were never counted as opened, so any surplus found is added. The daemon does all
+//! map I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +20,14 @@ use ebpf_common::layout::{ACCOUNT_KINDS, Account, Settled};
 /// Flows by endpoint number and kind.
 pub type Counts = BTreeMap<(u32, usize), u64>;
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Books {
     settled: BTreeMap<u32, Settled>,
-    /// As the walk began.
+    /// The accounts at the start of the walk.
     before: BTreeMap<u32, Account>,
     /// Flows that each account had then.
     had: Counts,
-    /// What the janitor removed since.
+    /// The janitor's removals since then.
     collected: Counts,
 }
 
@@ -43,7 +41,7 @@ impl Books {
         }
     }
 
-    /// A walk begins; `counted` is of now.
+    /// Starts a walk with the current counters.
     pub fn begin(&mut self, counted: BTreeMap<u32, Account>) {
         self.had.clear();
         self.collected.clear();
@@ -56,7 +54,7 @@ impl Books {
         self.before = counted;
     }
 
-    /// The janitor removed these; the accounts that changed.
+    /// Records the janitor's removals and returns the changed accounts.
     pub fn collect(&mut self, removed: &Counts) -> BTreeMap<u32, Settled> {
         for (account, count) in removed {
             *self.collected.entry(*account).or_default() += count;
@@ -64,7 +62,7 @@ impl Books {
         self.add(removed)
     }
 
-    /// The walk is through and found these; `counted` is of now. The accounts that changed.
+    /// Ends a walk, given its findings and the current counters. Returns the changed accounts.
     pub fn end(
         &mut self,
         counted: &BTreeMap<u32, Account>,
@@ -102,7 +100,7 @@ impl Books {
         self.add(&vanished)
     }
 
-    /// Forgets accounts of endpoints that are not in `present` and have no flow left; which these are.
+    /// Drops and returns the accounts of endpoints that are not in `present` and have no flows.
     pub fn close(&mut self, counted: &BTreeMap<u32, Account>, present: &BTreeSet<u32>) -> Vec<u32> {
         let gone: Vec<u32> = counted
             .keys()
@@ -119,7 +117,7 @@ impl Books {
         gone
     }
 
-    /// The endpoints that have half of what they may in any kind but connections, by `quota`.
+    /// The endpoints that use at least half their quota of any kind of flow but TCP connections.
     #[must_use]
     pub fn pressed(&self, counted: &BTreeMap<u32, Account>, quota: u32) -> BTreeSet<u32> {
         if quota == 0 {

@@ -1,4 +1,4 @@
-//! Whether the mesh's prefixes are free on this node (DESIGN section 3).
+//! Detects routes that collide with the mesh's prefixes.
 //!
 //! A route that covers a whole mesh prefix is harmless, because ours are more specific or come first by rule.
 //! One that is equal or lies inside would take, or lose, traffic to addresses that somebody uses.
@@ -10,11 +10,9 @@ use ipnet::IpNet;
 /// A route of the node that is not ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignRoute {
-    /// Where it leads.
     pub prefix: IpNet,
     /// The device's name; empty for none.
     pub device: String,
-    /// The routing table.
     pub table: u32,
 }
 
@@ -23,7 +21,6 @@ pub struct ForeignRoute {
 pub struct Collision {
     /// The mesh's prefix.
     pub mesh: IpNet,
-    /// The route.
     pub route: ForeignRoute,
 }
 

@@ -1,4 +1,4 @@
-//! Small values on disk that survive a crash at any instant: written beside, synced, renamed.
+//! Crash-safe storage of small values: write a temporary file, sync, rename.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -9,7 +9,6 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Why the state directory does not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another daemon has it.
@@ -18,7 +17,6 @@ pub enum StoreError {
         process_of(*pid)
     )]
     InUse {
-        /// The state directory.
         directory: PathBuf,
         /// Its process, where it can be seen from here.
         pid: Option<u32>,
@@ -26,20 +24,15 @@ pub enum StoreError {
     /// A file operation failed.
     #[error("failed to {what} {path}")]
     File {
-        /// What was tried.
         what: &'static str,
-        /// The path.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// A file does not hold what it should.
     #[error("{path} does not hold what it should: move it away to start without it")]
     Content {
-        /// The path.
         path: PathBuf,
-        /// Why.
         #[source]
         source: serde_json::Error,
     },
@@ -159,7 +152,7 @@ pub(crate) fn holder(file: &File) -> Option<u32> {
     holder_of(&place, &locks)
 }
 
-/// A line reads `1: FLOCK  ADVISORY  WRITE 3485 fe:00:838125 0 EOF`; who waits has an arrow in it.
+/// A line reads `1: FLOCK  ADVISORY  WRITE 3485 fe:00:838125 0 EOF`; a waiter's line has an arrow.
 fn holder_of(place: &str, locks: &str) -> Option<u32> {
     locks
         .lines()

@@ -5,7 +5,7 @@
 use std::{fs, io, path::Path};
 
 const OWN: &str = "/proc/sys/net";
-/// Where a container finds it.
+/// The mount point in a container.
 const BESIDE: &str = "/host/sys/net";
 
 /// A setting such as `ipv4/conf/eth0/rp_filter`; `None` where there is none.

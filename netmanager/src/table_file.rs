@@ -1,8 +1,7 @@
 //! A table from a file, for nodes without an agent: followed as an agent is.
 //!
-//! The file is looked at by its metadata several times a second and read when that changed, so that any way to
-//! write it serves; write it whole beside and rename it. A file that is missing or wrong is named once and
-//! the last good table stays.
+//! The file's metadata is polled several times a second, and a change triggers a reload. Any way of writing works, but
+//! an atomic rename is best. A missing or invalid file is logged once, and the last good table stays.
 
 use std::{
     fs,
@@ -16,7 +15,7 @@ use tokio::{sync::mpsc, time::sleep};
 
 const LOOK: Duration = Duration::from_millis(200);
 
-/// What tells one version of the file from another.
+/// The metadata that identifies a version of the file.
 type Stamp = (u64, u64, i64, i64);
 
 /// Sends the table whenever the file changed, until nobody receives.

@@ -1,16 +1,15 @@
 //! Ends the flows of a backend that died, also those whose client is silent.
 //!
-//! The programs end a connection when its client next says something: then they answer with a reset. A client that
-//! only waits is made to say something:
+//! The programs reset a connection when its client next sends. An idle client is provoked into sending:
 //!
 //! ```text
 //!  here --one octet at a wrong sequence number, as if from the VIP--> pod
 //!  pod  --challenge acknowledgement (RFC 9293, 3.10.7.4)--> weft_pod: the backend is gone --reset--> pod: ECONNRESET
 //! ```
 //!
-//! A client of datagrams owes no answer to anything, so it is told what its next datagram would be told: port unreachable
-//! ([`notice()`]), and its flow is forgotten. Only a connected socket hears of it (udp(7)). A flow that may follow is left
-//! to its next datagram.
+//! A UDP client cannot be provoked, so it gets the port unreachable error ([`notice()`]) that its next datagram would
+//! get, and its flow is removed. Only connected sockets see the error (udp(7)). A flow that may move to another backend
+//! is left alone.
 //!
 //! The frame is sent out of the host's side of the pod's link, so nothing but that pod ever sees it, and no namespace
 //! is entered. Rounds go on until no connection is left to end or [`ROUNDS`] are over; a burst is at most [`BURST`]
@@ -55,10 +54,10 @@ const BETWEEN_ROUNDS: Duration = Duration::from_millis(300);
 const BURST: usize = 64;
 const BETWEEN_BURSTS: Duration = Duration::from_millis(10);
 
-/// What connections are judged by.
+/// The state needed to find the flows of dead backends.
 #[derive(Clone, Debug, Default)]
 pub struct Deaths {
-    /// How often something died; a raise starts the rounds.
+    /// Counts deaths; an increment starts the rounds.
     pub count: u64,
     /// The kernel's array of backends.
     pub backends: BTreeMap<u32, Backend>,
@@ -68,7 +67,6 @@ pub struct Deaths {
     pub following: BTreeSet<(Addr, u16)>,
 }
 
-/// Why a frame could not be sent.
 #[derive(Debug, thiserror::Error)]
 enum TickleError {
     #[error(transparent)]
@@ -85,7 +83,7 @@ enum TickleError {
     },
 }
 
-/// Follows `deaths` until its sender is gone; `ended` is told up to which count its flows were seen to.
+/// Runs until the sender of `deaths` is dropped. Publishes the last handled count to `ended`.
 pub async fn follow(
     [mut connections, mut datagrams]: [FlowTable; 2],
     mut deaths: watch::Receiver<Arc<Deaths>>,
@@ -153,7 +151,7 @@ async fn tell_all(flows: &mut FlowTable, deaths: &Deaths) -> Result<usize, Tickl
     }
 }
 
-/// The way out of the host's sides of the pods' links.
+/// A paced packet socket that sends on the host side of the pods' links.
 struct Door {
     socket: OwnedFd,
     links: BTreeMap<u32, LinkAddr>,
@@ -227,7 +225,7 @@ fn links() -> Result<BTreeMap<u32, LinkAddr>, TickleError> {
 
 fn send(socket: &OwnedFd, link: &LinkAddr, ifindex: u32, frame: &[u8]) -> Result<(), TickleError> {
     match sendto(socket.as_raw_fd(), frame, link, MsgFlags::empty()) {
-        // A link that is down has nobody who waits; a full queue is emptied before the next round.
+        // A link that is down has no waiting client, and a full queue drains before the next round.
         Ok(_)
         | Err(
             nix::Error::ENETDOWN | nix::Error::ENXIO | nix::Error::ENOBUFS | nix::Error::EAGAIN,

@@ -42,8 +42,7 @@ pub use keeper::{Options as KeeperOptions, keep};
 pub use supervisor::{Launch, Supervisor, SupervisorError};
 pub use uapi::{DoorError, socket_path};
 
-/// What is logged where nothing else is said: gotatun's device logs an error for each packet to a peer whose
-/// endpoint is not known yet.
+/// The default log filter. gotatun's device logs an error for every packet to a peer whose endpoint is still unknown.
 pub const LOG: &str = "info,gotatun=error,gotatun::device=off";
 
 /// Bytes of a packet buffer: a packet of an underlay with MTU 1500 fits, a larger one grows its buffer.
@@ -90,38 +89,32 @@ pub struct Options {
     pub mtu: u16,
 }
 
-/// Why a tunnel did not start or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
     /// There is no usable private key.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Another process carries this tunnel.
+    /// Another process runs this tunnel.
     #[error("a tunnel {name} runs already: {} is locked", path.display())]
     Running {
-        /// The device.
         name: String,
         /// Its pid file.
         path: PathBuf,
     },
-    /// Its door cannot be opened.
+    /// The UAPI socket cannot be bound.
     #[error(transparent)]
     Door(#[from] DoorError),
     /// Something that it needs from the system was refused.
     #[error("failed to {action}")]
     System {
-        /// What was tried.
         action: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The socket cannot be bound.
     #[error("failed to listen on UDP port {port}")]
     Listen {
-        /// The port.
         port: u16,
-        /// Why.
         #[source]
         source: gotatun::device::Error,
     },
@@ -152,8 +145,8 @@ pub fn pid_path(state: &Path, name: &str) -> PathBuf {
 /// # Errors
 /// When it cannot start, and when it ended by itself.
 pub fn run(options: &Options) -> Result<(), TunnelError> {
-    // A session of its own: what ends the daemon's terminal or process group does not reach the tunnel. It
-    // fails only where the process leads a group already, which is as good.
+    // A new session shields the tunnel from signals to the daemon's terminal or process group. It fails only for a
+    // group leader, which is as good.
     let _ = nix::unistd::setsid();
     let _lock = lock(options)?;
     let key = PrivateKey::load_or_create(&key_path(&options.state))?;
@@ -165,7 +158,7 @@ pub fn run(options: &Options) -> Result<(), TunnelError> {
         .block_on(carry(options, &key))
 }
 
-/// Takes the lock that says that this process carries the tunnel, and writes its number for people.
+/// Locks the pid file and writes the pid to it.
 fn lock(options: &Options) -> Result<File, TunnelError> {
     let path = pid_path(&options.state, &options.name);
     let action = format!("write {}", path.display());

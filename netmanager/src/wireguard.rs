@@ -29,7 +29,7 @@ pub use device::WireGuard;
 use key::{KeyError, PublicKey};
 use peers::{PeerOp, PresentPeer, WantedPeer};
 
-/// What the daemon needs of tunnels; [`WireGuard`] is the real one.
+/// The daemon's interface to a tunnel device, implemented by [`WireGuard`].
 pub trait Tunnels: Send {
     /// Makes the device exist, up, with its MTU, key and port; starts it again if it died.
     ///
@@ -56,7 +56,7 @@ pub trait Tunnels: Send {
     fn remove(&mut self) -> impl Future<Output = Result<(), TunnelsError>> + Send;
 }
 
-/// What carries the device.
+/// The WireGuard implementation behind a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The kernel.
@@ -65,7 +65,6 @@ pub enum Kind {
     Userspace,
 }
 
-/// How the device should be.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Its name; unique on this file system.
@@ -76,28 +75,23 @@ pub struct Config {
     pub port: u16,
     /// MTU of the device, see [`crate::tunnel::mtu_over`].
     pub mtu: u16,
-    /// Whether peers are spoken to where nobody else has anything to say: a device that nothing is sent by yet.
+    /// Whether to send persistent keepalives, for a device that carries no traffic yet.
     pub is_eager: bool,
-    /// What carries it; `None` asks the kernel.
+    /// `None` detects kernel support.
     pub kind: Option<Kind>,
     /// The program that carries the userspace tunnel: `/proc/self/exe` is the daemon's own.
     pub program: PathBuf,
-    /// The socket of who starts it in the daemon's place.
+    /// Socket of the process that starts userspace tunnels on the daemon's behalf.
     pub keeper: Option<PathBuf>,
 }
 
 /// A device that exists and is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// Its name.
     pub name: String,
-    /// What carries it.
     pub kind: Kind,
-    /// Its interface index.
     pub ifindex: u32,
-    /// Its MTU.
     pub mtu: u32,
-    /// Its public key.
     pub public_key: PublicKey,
     /// The UDP port it listens on.
     pub port: u16,
@@ -106,20 +100,17 @@ pub struct Device {
 /// A device and its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The device.
     pub device: Device,
-    /// Its peers.
     pub peers: BTreeMap<PublicKey, PeerReport>,
 }
 
-/// A peer of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerReport {
-    /// Where its packets go.
+    /// Its current underlay address.
     pub endpoint: Option<SocketAddr>,
     /// The addresses routed to it.
     pub allowed: BTreeSet<IpNet>,
-    /// How long ago the last handshake was; `None` before the first.
+    /// `None` before the first handshake.
     pub handshake_age: Option<Duration>,
     /// Bytes received, with WireGuard's own.
     pub rx_bytes: u64,
@@ -137,15 +128,12 @@ impl From<PeerReport> for PresentPeer {
     }
 }
 
-/// Why tunnels are not as they should be.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelsError {
     /// The name cannot be one of an interface.
     #[error("tunnel device name {name:?}: {reason}")]
     Name {
-        /// The name.
         name: String,
-        /// Why not.
         reason: String,
     },
     /// The node's key cannot be had.
@@ -154,9 +142,7 @@ pub enum TunnelsError {
     /// The folder of a device's files cannot be made.
     #[error("failed to make the folder {}", path.display())]
     Folder {
-        /// The folder.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -166,11 +152,9 @@ pub enum TunnelsError {
     /// It runs but does not answer.
     #[error("tunnel {name} does not answer at {} within {} ms", socket.display(), within.as_millis())]
     Silent {
-        /// The device.
         name: String,
         /// Its socket.
         socket: PathBuf,
-        /// How long was waited.
         within: Duration,
     },
     /// A device of that name has another key: it is not ours.
@@ -178,32 +162,23 @@ pub enum TunnelsError {
         "device {name} has the public key {found}, this node's is {ours}: choose another device name"
     )]
     Foreign {
-        /// The device.
         name: String,
-        /// Its key.
         found: String,
-        /// Ours.
         ours: PublicKey,
     },
     /// The system refused.
     #[error("failed to {action} device {name}")]
     Device {
-        /// What was tried.
         action: &'static str,
-        /// The device.
         name: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The kernel refused a change of the link.
     #[error("failed to {action} link {name}")]
     Link {
-        /// What was tried.
         action: &'static str,
-        /// The link.
         name: String,
-        /// Why.
         #[source]
         source: Box<rtnetlink::Error>,
     },

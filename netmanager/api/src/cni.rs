@@ -1,8 +1,8 @@
-//! The CNI door: what `weft-cni` asks of its node's NetManager.
+//! The protocol between `weft-cni` and its node's NetManager.
 //!
-//! One connection carries one request and one reply, each one line of JSON. Only root may knock (the
-//! NetManager checks the peer's credentials). An attachment is made in two steps, so that a plugin that dies
-//! between them leaves a reservation that garbage collection finds and nothing that carries traffic:
+//! A connection carries one request and one reply, each a line of JSON. The NetManager checks the peer's credentials
+//! and serves only root. Attaching takes two steps, so a plugin that dies between them leaves only a reservation, which
+//! carries no traffic and is garbage-collected:
 //!
 //! ```text
 //!  plugin                       NetManager
@@ -12,12 +12,12 @@
 //!    | sets the host-side link up  | (it stays down until the programs are attached, so nothing leaves in clear)
 //! ```
 //!
-//! Both ends of the pair carry [`AttachmentKey::mark`] as their link group from the instant they exist, so
-//! that what a killed plugin left is recognised without any state.
+//! Both ends of the pair are created with [`AttachmentKey::mark`] as their link group, so a killed plugin's leftovers
+//! can be recognised without any state.
 //!
-//! A release that finds nobody at the door is queued: one file per attachment in [`pending_dir`], named
-//! [`AttachmentKey::file_name`], its content the line of a [`Request::Release`]. The NetManager carries them
-//! out when it starts and then removes each file; a name that starts with a dot is a file being written.
+//! While the NetManager is down, the plugin queues releases in [`pending_dir`]: one file per attachment, named
+//! [`AttachmentKey::file_name`], holding a [`Request::Release`] line. The NetManager executes and removes them at
+//! startup. A name that starts with a dot marks a file still being written.
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr},
@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::stream::InstanceRef;
 
-/// The socket's usual place.
 pub const DEFAULT_SOCKET: &str = "/run/weft/cni.sock";
 /// The longest line either side accepts, bytes.
 pub const MAX_LINE: usize = 1 << 20;
@@ -70,13 +69,13 @@ impl AttachmentKey {
     }
 }
 
-/// Where releases wait that found nobody at the door `socket`.
+/// The directory in which releases are queued while nothing listens on `socket`.
 #[must_use]
 pub fn pending_dir(socket: &Path) -> PathBuf {
     socket.with_file_name("cni-pending")
 }
 
-/// Who is being attached, as far as the runtime says.
+/// The pod being attached, as the runtime reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PodRef {
@@ -88,7 +87,6 @@ pub struct PodRef {
     pub uid: String,
 }
 
-/// What the plugin asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Request {
@@ -96,19 +94,16 @@ pub enum Request {
     Reserve(Reserve),
     /// The pod's end is wired: attach the programs and publish the endpoint.
     Activate {
-        /// The attachment.
         key: AttachmentKey,
         /// Index of the host-side link, in the NetManager's network namespace.
         host_ifindex: u32,
     },
     /// Forgets the attachment; succeeds when there is none.
     Release {
-        /// The attachment.
         key: AttachmentKey,
     },
-    /// Says whether the attachment is published and its programs are attached.
+    /// Checks that the attachment is published and its programs are attached.
     Check {
-        /// The attachment.
         key: AttachmentKey,
     },
     /// Releases every attachment of `network` that is not in `keep`.
@@ -118,21 +113,18 @@ pub enum Request {
         /// `cni.dev/valid-attachments`.
         keep: Vec<AttachmentKey>,
     },
-    /// Says whether ADD would succeed now.
+    /// Checks that ADD would succeed now.
     Status,
 }
 
-/// A wish for an attachment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
-    /// The attachment.
     pub key: AttachmentKey,
     /// `CNI_NETNS`, an absolute path.
     pub netns: String,
-    /// Who is being attached.
     #[serde(default)]
     pub pod: PodRef,
-    /// Which instance of a service this is; `None` is a client that no service counts on.
+    /// `None` for a client that backs no service.
     #[serde(default)]
     pub instance: Option<InstanceRef>,
     /// A MAC address asked for (`runtimeConfig.mac` or `CNI_ARGS` `MAC`).
@@ -140,7 +132,7 @@ pub struct Reserve {
     pub mac: Option<String>,
 }
 
-/// How the plugin must wire the pod's end.
+/// The configuration that the plugin must apply to the pod's interface.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserved {
     /// The endpoint's number on this node.
@@ -167,25 +159,23 @@ pub struct Reserved {
     pub mtu: u32,
 }
 
-/// What the NetManager answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "result", rename_all = "snake_case")]
 pub enum Reply {
-    /// To [`Request::Reserve`].
+    /// Answers [`Request::Reserve`].
     Reserved(Reserved),
-    /// To the other requests, when done.
+    /// Any other request succeeded.
     Done,
-    /// To any request, when refused.
+    /// The request failed.
     Refused(Refused),
 }
 
-/// Why a request was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
     /// The CNI error code that the plugin should answer (CNI spec 1.1, section 5 "Error").
     pub code: u32,
-    /// What is wrong and the way out, lower case, no full stop.
+    /// The problem and its remedy; lower case, no full stop.
     pub message: String,
 }
 

@@ -21,11 +21,9 @@ impl<T, U> Default for JsonCodec<T, U> {
     }
 }
 
-/// The sending half of [`JsonCodec`].
 #[derive(Debug)]
 pub struct JsonEncoder<T>(PhantomData<T>);
 
-/// The receiving half of [`JsonCodec`].
 #[derive(Debug)]
 pub struct JsonDecoder<U>(PhantomData<U>);
 
@@ -66,7 +64,7 @@ impl<U: DeserializeOwned> Decoder for JsonDecoder<U> {
         if !buffer.has_remaining() {
             return Ok(None);
         }
-        // All of it is here: from a reader serde_json takes a byte at a time.
+        // Parse from one buffer: serde_json reads a reader byte by byte.
         let message = buffer.copy_to_bytes(buffer.remaining());
         serde_json::from_slice(&message).map(Some).map_err(|error| {
             Status::invalid_argument(format!("failed to decode a message: {error}"))

@@ -7,11 +7,10 @@
 //!  node <------------ agent <------------ every agent's lead <------'
 //! ```
 //!
-//! A table shows facts of the log and has a revision. Conditions change all the time and are worth nothing a
-//! minute later: they never enter the log, are kept nowhere, have no revision and are not acknowledged. Each
-//! value is quantised with hysteresis where it arises, so that noise is no message. A message is complete for
-//! whom it is sent to; it is repeated every [`REPEAT`], and who hears nothing for [`STALE`] forgets what it heard,
-//! so that a load that nobody reports any more is forgotten everywhere within [`FORGOTTEN`].
+//! A table derives from the log and has a revision. Conditions change constantly and go stale quickly, so they are not
+//! logged, stored, versioned or acknowledged. Each value is quantised with hysteresis at its source, so noise causes no
+//! messages. A message is a full snapshot for its receiver, is repeated every [`REPEAT`] and expires after [`STALE`]. A
+//! load that is no longer reported thus disappears everywhere within [`FORGOTTEN`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,55 +20,48 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// Conditions that did not change are said again after this.
+/// Interval at which unchanged conditions are resent.
 pub const REPEAT: Duration = Duration::from_secs(5);
-/// Conditions that were not repeated for so long are nothing.
+/// Conditions expire unless they are repeated within this time.
 pub const STALE: Duration = Duration::from_secs(15);
-/// Within this every node has forgotten a load that is reported no more: the leader's board, the agent and the
-/// node each wait once at most.
+/// Upper bound until all nodes drop a load that is no longer reported: one expiry each at the leader, the agent and the
+/// node.
 pub const FORGOTTEN: Duration = Duration::from_secs(3 * STALE.as_secs());
 
-/// A node's place in the network (Vivaldi: Dabek et al., SIGCOMM 2004, with a height).
+/// A node's network coordinate (Vivaldi with a height: Dabek et al., SIGCOMM 2004).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coordinate {
-    /// In a space whose distances are round-trip times, microseconds.
+    /// Position in a space whose distances are round-trip times, microseconds.
     pub at_us: [i32; 3],
-    /// Height above that space: the way to the network, microseconds.
+    /// Latency of the access link, microseconds.
     pub height_us: u32,
-    /// How far an estimate by it is usually off, thousandths of the round-trip time.
+    /// Typical error of an estimate, thousandths of the round-trip time.
     pub error_permille: u16,
 }
 
-/// How things stand just now.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Conditions {
-    /// The nodes' places.
     pub nodes: Vec<NodePlace>,
-    /// The backends' loads.
     pub loads: Vec<BackendLoad>,
 }
 
-/// Where a node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePlace {
-    /// Its number.
     pub node: u32,
-    /// Its place.
     pub coordinate: Coordinate,
 }
 
-/// How loaded a backend is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendLoad {
     /// Its endpoint's IPv6 address.
     pub addr6: Ipv6Addr,
-    /// What it uses of the processing power it asked for, percent.
+    /// CPU usage as a percentage of the requested CPU.
     pub percent: u16,
 }
 
 impl Conditions {
-    /// Both; where both name one thing, `other` counts.
+    /// Merges both; `other` wins conflicts.
     #[must_use]
     pub fn joined(self, other: Self) -> Self {
         let nodes: BTreeMap<u32, NodePlace> = self
@@ -90,7 +82,7 @@ impl Conditions {
         }
     }
 
-    /// Only what somebody asks for.
+    /// Keeps only the nodes and backends in `concern`.
     #[must_use]
     pub fn of(mut self, concern: &Concern) -> Self {
         self.nodes
@@ -101,12 +93,10 @@ impl Conditions {
     }
 }
 
-/// What the tables of somebody name.
+/// The nodes and backends that a receiver's tables refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Concern {
-    /// The numbers of nodes.
     pub nodes: BTreeSet<u32>,
-    /// The addresses of backends.
     pub backends: BTreeSet<Ipv6Addr>,
 }
 

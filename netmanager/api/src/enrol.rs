@@ -1,26 +1,26 @@
-//! Enrolment: how a node of a Kubernetes cluster gets its certificate, and another before that ends.
+//! Enrolment: a Kubernetes node obtains and renews its certificate.
 //!
 //! ```text
 //!  NetManager -- EnrolRequest{token, request} --> agent -- TokenReview --> API server: pod and node
 //!             <-------- Enrolled{chain} --------        -- NodeRequest --> lead: signs for that node
 //! ```
 //!
-//! The token is that of the pod's ServiceAccount, made for [`AUDIENCE`] alone: it says on which node the pod runs. What the
-//! request says besides its key does not count.
+//! The token belongs to the pod's ServiceAccount, is valid for [`AUDIENCE`] only, and identifies the pod's node. Only
+//! the key of the signing request is used.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// For whom the token is made.
+/// The token's audience.
 pub const AUDIENCE: &str = "weft";
 
-/// A node without a certificate, or with one that ends.
+/// A request for a first or a renewed certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrolRequest {
     /// The token of the pod's ServiceAccount.
     pub token: String,
-    /// For which key: a certificate signing request, PEM.
+    /// Certificate signing request, PEM.
     pub request: String,
 }
 
@@ -30,7 +30,6 @@ impl fmt::Debug for EnrolRequest {
     }
 }
 
-/// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
     /// The node's certificate, then its signer's, PEM.

@@ -1,4 +1,4 @@
-//! Who a certificate says its holder is, and the TLS of every door.
+//! Certificate identities, and the TLS configuration of all servers and clients.
 //!
 //! A certificate names exactly one identity, as a URI in its subject alternative names:
 //!
@@ -7,11 +7,10 @@
 //!  weft://<mesh>/node/<cluster>/<node>    weft://<mesh>/user/<name>[/<access>]
 //! ```
 //!
-//! Both sides of every door show one, signed by the mesh's CA (an agent's and a node's also by a lead that the CA lets
-//! sign), and each door says which roles it opens for.
-//! Names of hosts mean nothing here: what is checked is the chain, the mesh and the role, so that an address
-//! may change without a new certificate. No session is resumed: that would spare the check of the certificate. This
-//! module does *not* issue certificates.
+//! Both ends of a connection present a certificate signed by the mesh's CA. A lead with a signing certificate may also
+//! sign for agents and nodes. Each server decides which roles it admits. Verification covers the chain, the mesh and
+//! the role but not the host name, so an address can change without a new certificate. Session resumption is off,
+//! because it would skip verification. This module does *not* issue certificates.
 
 mod access;
 pub mod files;
@@ -42,31 +41,22 @@ use self::{
     verify::{Chain, ClientCheck, PinCheck, ServerCheck},
 };
 
-/// What the holder of a certificate may be.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// A member of the Raft group.
     Lead {
-        /// The lead's name.
         name: String,
     },
-    /// A cluster's agent.
     Agent {
-        /// The cluster's name.
         cluster: String,
     },
-    /// A node of a cluster.
     Node {
-        /// The cluster's name.
         cluster: String,
-        /// The node's name.
         node: String,
     },
     /// A person or a tool at the control API.
     User {
-        /// The user's name.
         name: String,
-        /// What they may do there.
         access: Access,
     },
 }
@@ -74,9 +64,7 @@ pub enum Role {
 /// A role in a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity {
-    /// The mesh's name.
     pub mesh: String,
-    /// What the holder may be.
     pub role: Role,
 }
 
@@ -98,7 +86,6 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Why an identity or a door could not be made of what there is.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// Not one of the four forms.
@@ -106,7 +93,6 @@ pub enum IdentityError {
         "{0:?} is not an identity: expected weft://MESH/(lead|agent|user)/NAME or weft://MESH/node/CLUSTER/NODE"
     )]
     Form(String),
-    /// Not what a user may do.
     #[error("{0:?} is no access: expected viewer, deployer/NAMESPACE[/NAMESPACE...] or admin")]
     Access(String),
     /// The certificate names no identity, or several.
@@ -114,52 +100,42 @@ pub enum IdentityError {
         "the certificate names {0} identities: expected exactly one weft:// URI in its subject alternative names"
     )]
     Count(usize),
-    /// The certificate cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Certificate(String),
     /// A file cannot be read as PEM.
     #[error("failed to read {path}")]
     File {
-        /// Which file.
         path: String,
-        /// Why.
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    /// A file cannot be written.
     #[error("failed to write {path}")]
     Write {
-        /// Which file.
         path: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// A private key that others may read.
     #[error("{path} is readable by others (mode {mode:o}): chmod 600 {path}")]
     KeyMode {
-        /// Which file.
         path: String,
-        /// Its permission bits.
         mode: u32,
     },
     /// TLS refuses the key or the certificates.
     #[error("the key and certificates do not serve for TLS")]
     Tls(#[source] rustls::Error),
-    /// New credentials of another holder.
+    /// The new credentials belong to a different identity.
     #[error(
         "the new certificate is {is}, this is {was}: start another process for another identity"
     )]
     Changed {
-        /// Who this process is.
         was: String,
-        /// Whom the new certificate names.
         is: String,
     },
-    /// New credentials that nobody with the same authorities would accept.
+    /// The new credentials fail verification against their own CAs.
     #[error("the own authorities (ca.crt) do not vouch for the new certificate")]
     Own(#[source] rustls::Error),
-    /// The certificate authority does not serve.
+    /// The CA is unusable.
     #[error("the certificate authority does not serve: {0}")]
     Authority(String),
 }
@@ -206,7 +182,7 @@ impl FromStr for Identity {
             [mesh, "user", name, ref access @ ..] => {
                 let access = match access.join("/").as_str() {
                     "" => Access::Admin,
-                    // One text for each: an admin's is without.
+                    // Keep the text form canonical: an admin's has no access suffix.
                     "admin" => return Err(form()),
                     access => access.parse()?,
                 };
@@ -235,7 +211,7 @@ impl FromStr for Identity {
 }
 
 impl Identity {
-    /// Who it is, whatever they may do: a user's without the access.
+    /// The identity without a user's access level.
     #[must_use]
     pub fn holder(&self) -> String {
         match &self.role {
@@ -269,10 +245,9 @@ impl Identity {
     }
 }
 
-/// A key, its certificate chain and the mesh's authorities: what a process needs to knock and to open.
+/// A process's key, certificate chain and trusted CAs, for use as client and as server.
 #[derive(Debug)]
 pub struct Credentials {
-    /// Who this process is.
     pub identity: Identity,
     held: Arc<Held>,
     revoked: RevokedList,
@@ -292,31 +267,30 @@ impl Credentials {
         })
     }
 
-    /// Takes what is new in the folder, for the same identity, within seconds: for every handshake from then on of the
-    /// TLS that was made of these credentials, and whoever an authority vouched for that is not there any more is
-    /// disconnected. Runs until it is dropped.
+    /// Reloads changed files of the same identity within seconds. All TLS configurations built from these credentials
+    /// use them for later handshakes, and peers whose CA was removed are disconnected. Runs until dropped.
     pub fn follow(&self) -> impl Future<Output = ()> + Send + 'static {
         let held = self.held.clone();
         async move { held.follow().await }
     }
 
-    /// Counts how often something new was taken: a connection that was made before shows what is old.
+    /// Number of reloads. Connections opened before a reload still use the old certificate.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.held.generation()
     }
 
-    /// The own certificate, as it is held now.
+    /// This process's current certificate.
     #[must_use]
     pub fn shown(&self) -> Shown {
         self.held.current().shown().clone()
     }
 
-    /// Puts another certificate and key of the same holder in the place of those in the folder, from where
-    /// [`Credentials::follow`] takes them; the authorities stay.
+    /// Replaces the certificate and key on disk with new ones of the same holder, for [`Credentials::follow`] to load.
+    /// The CAs stay.
     ///
     /// # Errors
-    /// When they do not serve, or a file cannot be written.
+    /// When they are invalid, or a file cannot be written.
     pub fn replace(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<(), IdentityError> {
         self.held.replace(chain, key)
     }
@@ -324,25 +298,26 @@ impl Credentials {
     /// Checks a certificate as [`Credentials::replace`] does, and writes nothing.
     ///
     /// # Errors
-    /// When it does not serve, or is another holder's.
+    /// When it is invalid or belongs to another holder.
     pub fn check_next(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<(), IdentityError> {
         self.held.next(chain, key).map(drop)
     }
 
-    /// Whether the authority that signs now, the first in `ca.crt`, vouches for the own certificate.
+    /// Whether this process's certificate chains to the signing CA, the first in `ca.crt`.
     #[must_use]
     pub fn is_of_who_signs(&self) -> bool {
         self.held.current().is_of_who_signs()
     }
 
-    /// What these credentials' doors and calls take for revoked; empty until it is set.
+    /// The revocation list of all servers and clients that use these credentials; initially empty.
     #[must_use]
     pub fn revoked(&self) -> RevokedList {
         self.revoked.clone()
     }
 
-    /// TLS for a door: every client must show a certificate of this mesh's CA that names one identity of this mesh
-    /// and is not revoked. Roles are the door's to check, by [`Shown::of_certificate`] on the peer's first certificate.
+    /// Server configuration for mutual TLS. A client needs an unrevoked certificate from this mesh's CA with one
+    /// identity of this mesh. The caller must check the role, using [`Shown::of_certificate`] on the peer's first
+    /// certificate.
     ///
     /// # Errors
     /// When the key and the certificates do not belong together.
@@ -360,7 +335,7 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// TLS for a door whose callers show no certificate: who they are is the door's to find out.
+    /// Server configuration without client certificates. The caller must authenticate clients itself.
     ///
     /// # Errors
     /// When the key and the certificates do not belong together.
@@ -374,8 +349,8 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// TLS for a door as [`Credentials::server_for_all`], which shows the authorities, too: for callers who know one by its
-    /// fingerprint only.
+    /// Like [`Credentials::server_for_all`], but also sends the CA certificates, for clients that know only a CA's
+    /// fingerprint.
     ///
     /// # Errors
     /// When the key and the certificates do not belong together.
@@ -394,7 +369,7 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// TLS for knocking at a door whose holder must satisfy `accept`.
+    /// Client configuration. The server must satisfy `accept`.
     ///
     /// # Errors
     /// When the key and the certificates do not belong together.
@@ -418,8 +393,8 @@ impl Credentials {
     }
 }
 
-/// TLS for knocking, without a certificate, at a door of the mesh whose CA is in the file `ca`, and whose holder must
-/// satisfy `accept`.
+/// Client configuration without a client certificate. The server must chain to the CA in the file `ca` and satisfy
+/// `accept`.
 ///
 /// # Errors
 /// When the file is no CA's certificate.
@@ -440,8 +415,8 @@ pub fn client_without_certificate(
     without_certificate(Arc::new(verifier), alpn)
 }
 
-/// TLS for knocking, without a certificate, at a door that shows its authority: one of these, by their fingerprints. Its
-/// holder must satisfy `accept`, and the authority have signed for it itself.
+/// Client configuration without a client certificate, pinned to CA fingerprints. The server must send one of these CAs,
+/// be signed directly by it, and satisfy `accept`.
 ///
 /// # Errors
 /// When TLS cannot be set up.
@@ -469,7 +444,7 @@ fn without_certificate(
     Ok(Arc::new(config))
 }
 
-/// Reads a file with a secret, which only its owner may read.
+/// Checks that only its owner can read a secret file.
 ///
 /// # Errors
 /// When others may read it.
@@ -480,13 +455,13 @@ pub fn check_secret_mode(path: &Path) -> Result<(), IdentityError> {
 /// The name that every certificate of a mesh carries and every client asks for; the role is what is checked.
 pub const SERVER_NAME: &str = "weft.internal";
 
-/// The SHA-256 of `bytes`, in hexadecimal digits: of a certificate its fingerprint, of a token what is kept of it.
+/// The SHA-256 of `bytes` in hex: a certificate's fingerprint, or the stored form of a token.
 #[must_use]
 pub fn fingerprint(bytes: &[u8]) -> String {
     fingerprint_of(&[bytes])
 }
 
-/// The same of bytes that lie in parts.
+/// The fingerprint of the concatenated `parts`.
 #[must_use]
 pub fn fingerprint_of(parts: &[&[u8]]) -> String {
     let mut fingerprint = Fingerprint::default();
@@ -494,7 +469,7 @@ pub fn fingerprint_of(parts: &[&[u8]]) -> String {
     fingerprint.finish()
 }
 
-/// The same of what is written to it.
+/// Computes a fingerprint incrementally.
 #[derive(Clone)]
 pub struct Fingerprint(ring::digest::Context);
 
@@ -516,7 +491,6 @@ impl io::Write for Fingerprint {
 }
 
 impl Fingerprint {
-    /// Of all that was written.
     #[must_use]
     pub fn finish(self) -> String {
         let digest = self.0.finish();

@@ -1,4 +1,4 @@
-//! Wire types of the NetManager's doors, and what all daemons do alike at theirs.
+//! Wire types of the NetManager's interfaces, and the TLS and metrics code that all daemons share.
 //!
 //! - [`cni`]: what the CNI plugin asks over the unix socket (one JSON request line, one JSON reply line);
 //! - [`observe`]: what `weft flows` and `weft trace` ask over another;
@@ -9,7 +9,7 @@
 //! - `enrol` (with the same feature): how a node of a Kubernetes cluster gets its certificate;
 //! - `metrics` (with the same feature): how every daemon exports its numbers.
 //!
-//! A change here changes what N and N-1 must both read: the golden files under `tests/golden` show it.
+//! Versions N and N-1 must read each other's messages. The files under `tests/golden` expose every change.
 #![forbid(unsafe_code)]
 
 pub mod cni;

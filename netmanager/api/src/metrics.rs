@@ -1,8 +1,8 @@
-//! Counters and gauges in Prometheus' text format, over the smallest HTTP that a scraper needs: for every daemon.
+//! A minimal Prometheus exporter, shared by all daemons.
 //!
-//! `GET` of anything gives everything; there is nothing to configure and nothing to write. What there is stands in
-//! `docs/metrics.md`. The text is the exposition format 0.0.4; every series has a label that says whose it is. A family has at
-//! most [`MAX_SERIES`] series, so that a large mesh cannot flood a scraper; what is left out is counted.
+//! A `GET` of any path returns all metrics in exposition format 0.0.4; `docs/metrics.md` lists them. Every series has a
+//! label that identifies the daemon. A family has at most [`MAX_SERIES`] series, so a large mesh cannot flood a
+//! scraper. Omitted series are counted.
 
 #[cfg(test)]
 pub(crate) mod read;
@@ -20,16 +20,15 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How many series a family may have.
+/// Limit per family.
 pub const MAX_SERIES: usize = 20_000;
-/// How long a scraper may take, and what it is told.
+/// Timeout of a scrape.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The longest request that is read, bytes.
 const MAX_REQUEST: usize = 8 << 10;
-/// How long to wait when the system gives no more connections.
+/// Back-off after a failed accept.
 const EXHAUSTED: Duration = Duration::from_millis(100);
 
-/// One family.
 #[derive(Clone, Copy, Debug)]
 pub struct Family {
     /// Its name, with the unit.
@@ -38,11 +37,10 @@ pub struct Family {
     pub kind: &'static str,
     /// Its labels besides the one that every series has.
     pub labels: &'static [&'static str],
-    /// What it says, for people.
     pub help: &'static str,
 }
 
-/// Ends every text.
+/// The last family of every scrape.
 pub const LEFT_OUT: Family = Family {
     name: "weft_series_left_out",
     kind: "gauge",
@@ -67,7 +65,6 @@ macro_rules! families {
     };
 }
 
-/// A text in the making.
 #[derive(Debug)]
 pub struct Text {
     out: String,
@@ -126,7 +123,7 @@ impl Text {
         self.family(family, value.map(|value| ([], value)));
     }
 
-    /// Writes a histogram, whose values are so many to one of the family's unit.
+    /// Writes a histogram, scaling its values down to the family's unit.
     pub fn histogram<const N: usize>(
         &mut self,
         family: &Family,
@@ -149,7 +146,6 @@ impl Text {
         let _ = writeln!(self.out, "{name}_count{{{own}}} {all}");
     }
 
-    /// The whole text.
     #[must_use]
     pub fn end(mut self) -> String {
         let left_out = self.left_out;
@@ -172,18 +168,18 @@ fn escaped(value: &str) -> String {
     out
 }
 
-/// How many values were how large; to count one takes no lock.
+/// A lock-free histogram.
 #[derive(Debug)]
 pub struct Histogram<const N: usize> {
     bounds: [u64; N],
-    /// Up to each bound, and above the one before it.
+    /// Per bucket, not cumulative.
     counts: [AtomicU64; N],
     above: AtomicU64,
     sum: AtomicU64,
 }
 
 impl<const N: usize> Histogram<N> {
-    /// An empty one; the bounds grow.
+    /// `bounds` must be ascending.
     #[must_use]
     pub const fn new(bounds: [u64; N]) -> Self {
         Self {
@@ -194,7 +190,6 @@ impl<const N: usize> Histogram<N> {
         }
     }
 
-    /// Counts a value.
     pub fn note(&self, value: u64) {
         let place = self.bounds.partition_point(|bound| *bound < value);
         let count = self.counts.get(place).unwrap_or(&self.above);
@@ -208,13 +203,13 @@ impl<const N: usize> Histogram<N> {
     }
 }
 
-/// Bounds for what takes from a fast disk's write to a request's limit, microseconds.
+/// Bucket bounds from a fast disk write up to a request timeout, microseconds.
 pub const TIMES_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000,
 ];
 
-/// Serves scrapers one after the other, each with what `scrape` says then; runs until the task is dropped.
+/// Serves scrapes one at a time, calling `scrape` for each, until the task is dropped.
 pub async fn serve<F: Future<Output = String>>(listener: TcpListener, scrape: impl Fn() -> F) {
     loop {
         let stream = match listener.accept().await {
@@ -230,7 +225,7 @@ pub async fn serve<F: Future<Output = String>>(listener: TcpListener, scrape: im
     }
 }
 
-/// Answers one scraper, or gives it up: the next ones wait.
+/// Answers one scrape, with a timeout because others wait.
 async fn attend(stream: impl AsyncRead + AsyncWrite + Unpin, text: impl Future<Output = String>) {
     let answered = timeout(PATIENCE, async { answer(stream, &text.await).await });
     match answered.await {

@@ -1,8 +1,8 @@
-//! The observe door: what `weft flows` and `weft trace` ask of a node's NetManager.
+//! The protocol between `weft flows` or `weft trace` and a node's NetManager.
 //!
-//! A unix socket beside the CNI door's, for root alone. One connection carries one request, a line of JSON, and
-//! its answers, a line each: a trace is one line (with a probe, one more per hop that was seen); flows go on
-//! until the client leaves. Whoever does not read fast enough is told so and cut off ([`Said::Cut`]).
+//! It uses a root-only unix socket next to the CNI socket. A connection carries one request and its replies, each a
+//! line of JSON. A trace is one line, plus one per observed hop if it probes. Flow events stream until the client
+//! leaves. A slow reader gets [`Said::Cut`] and is disconnected.
 
 use std::{
     fmt,
@@ -16,7 +16,6 @@ mod trace;
 
 pub use trace::{Backend, Outcome, Trace, TraceRequest, Way};
 
-/// The socket's usual place.
 pub const DEFAULT_SOCKET: &str = "/run/weft/observe.sock";
 /// The longest line either side accepts, bytes.
 pub const MAX_LINE: usize = 1 << 20;
@@ -27,25 +26,22 @@ pub fn beside(cni: &Path) -> PathBuf {
     cni.with_file_name("observe.sock")
 }
 
-/// What is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Request {
-    /// Tell what happens to flows, from now on.
+    /// Streams flow events.
     Flows(FlowsRequest),
-    /// Say what would happen to a packet.
+    /// Predicts how a packet would be handled.
     Trace(TraceRequest),
 }
 
-/// Which flows, and how many.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FlowsRequest {
-    /// Which.
     pub filter: Filter,
-    /// One flow in so many; the most that any client asks for is what the kernel reports.
+    /// Samples one flow in this many. The kernel uses the highest rate that any client requests.
     pub sample_every: u32,
-    /// At most so many events per second on the whole node; what is beyond is counted.
+    /// Node-wide limit of events per second. The excess is counted.
     pub per_second: u32,
 }
 
@@ -59,7 +55,7 @@ impl Default for FlowsRequest {
     }
 }
 
-/// Which events are told: those that fit everything that is set.
+/// An event must match every field that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Filter {
@@ -69,13 +65,11 @@ pub struct Filter {
     /// `namespace/name` of a pod of this node at either end, or its name alone; `node` is the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// What happened.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
 }
 
 impl Filter {
-    /// Whether an event is told.
     #[must_use]
     pub fn fits(&self, event: &FlowEvent) -> bool {
         let fits = |wanted: &Option<String>, names: &[&Option<String>]| {
@@ -97,7 +91,7 @@ pub fn is_named(name: &str, wanted: &str) -> bool {
         .is_some_and(|before| before.is_empty() || before.ends_with('/'))
 }
 
-/// What happened to a flow or packet.
+/// The fate of a flow or packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -114,7 +108,6 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Every verdict.
     pub const ALL: [Self; 5] = [
         Self::Opened,
         Self::Ended,
@@ -135,7 +128,6 @@ impl Verdict {
         }
     }
 
-    /// The verdict with a name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|verdict| verdict.name() == name)
@@ -145,7 +137,7 @@ impl Verdict {
 /// One end of a packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// Address and port; for an ICMP echo its identifier stands for the port of whom asked.
+    /// For an ICMP echo, the identifier takes the place of the requester's port.
     pub address: SocketAddr,
     /// The pod of this node that has the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -177,16 +169,15 @@ pub struct FlowEvent {
     pub time_ms: u64,
     /// The node that saw it, within its cluster.
     pub node: String,
-    /// What happened.
     pub verdict: Verdict,
-    /// Why it was refused.
+    /// The reason for a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// `TCP`, `UDP`, `ICMP`, or a number.
     pub protocol: String,
-    /// Who sent it; of a flow, the client.
+    /// The source; for a flow, the client.
     pub from: Place,
-    /// Whither; of a flow, the VIP.
+    /// The destination; for a flow, the VIP.
     pub to: Place,
     /// The VIP's service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,7 +185,7 @@ pub struct FlowEvent {
     /// The VIP's policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
-    /// Whither it goes in truth; of a flow, the backend.
+    /// The destination after translation; for a flow, the backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub translated_to: Option<SocketAddr>,
     /// The backend's slot number.
@@ -203,10 +194,10 @@ pub struct FlowEvent {
     /// The number of the backend's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_node: Option<u32>,
-    /// How old the connection was at its end, seconds.
+    /// The connection's age when it ended, seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_s: Option<u32>,
-    /// Whether it is of a probe.
+    /// Whether a probe caused the event.
     #[serde(default)]
     pub probe: bool,
 }
@@ -254,43 +245,40 @@ impl fmt::Display for FlowEvent {
     }
 }
 
-/// What the door says.
+/// One reply line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Said {
-    /// It begins: what is sampled from now on.
+    /// Starts the stream and gives the effective sampling.
     Following {
         /// One flow in so many.
         sample_every: u32,
         /// At most so many events per second.
         per_second: u32,
     },
-    /// An event.
     Flow(Box<FlowEvent>),
-    /// Events that nobody saw, since the last such line.
+    /// Events dropped since the last such line.
     Lost {
-        /// Because the second had its share.
+        /// Dropped by the rate limit.
         limited: u64,
-        /// Because the ring was full.
+        /// Dropped because the ring was full.
         full: u64,
     },
     /// The last line to a client that is cut off.
     Cut {
-        /// Why, and what to do.
+        /// The cause and its remedy.
         why: String,
     },
-    /// The answer to a trace.
     Trace(Box<Trace>),
-    /// The last line of a probe: what is not shown.
+    /// The last line of a probe.
     Probed {
         /// Whether an answer of the backend was seen.
         answered: bool,
-        /// What cannot be seen from here.
+        /// Explains what this node cannot observe.
         note: String,
     },
-    /// The request is not granted.
     Refused {
-        /// Why, and what to do.
+        /// The cause and its remedy.
         message: String,
     },
 }

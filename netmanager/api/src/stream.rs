@@ -1,8 +1,8 @@
-//! The agent stream: what a node and its agent say to each other.
+//! The messages between a node and its agent.
 //!
-//! The node dials its agent and both talk on one bidirectional stream. The first message of the node is
-//! [`Hello`]; the agent answers with the node's table as soon as the leads gave it a number, and with each
-//! newer one. Every list is complete (a node that was away needs no history), every message may come again.
+//! The node opens one bidirectional stream and sends [`Hello`] first. The agent sends the node's table once the leads
+//! have numbered the node, and every newer table after that. Each list is a full snapshot, so a reconnecting node needs
+//! no history. Any message may be repeated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::{
     table::{Revision, Table},
 };
 
-/// Which instance of which service, in which life.
+/// An instance of a service in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceRef {
     /// `namespace/application/service`.
@@ -29,7 +29,7 @@ pub struct InstanceRef {
     pub epoch: u64,
 }
 
-/// What a node says. Tagged from outside: an inner tag would make serde read the numbers that are keys as text.
+/// Externally tagged: with an internal tag, serde would read numeric map keys as strings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FromNode {
@@ -42,14 +42,12 @@ pub enum FromNode {
     },
     /// The kernel now matches the table of this revision.
     Applied {
-        /// The table's revision.
         revision: Revision,
     },
     /// Measurements, every second or on a change.
     Measured(Measured),
 }
 
-/// Who a node is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The node's name within its cluster; must be the one in its certificate.
@@ -74,9 +72,7 @@ pub struct Hello {
 pub struct Endpoint {
     /// Its number on the node.
     pub number: u32,
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
     /// The instance behind it; `None` is a mere client.
     pub instance: Option<InstanceRef>,
@@ -85,7 +81,6 @@ pub struct Endpoint {
     pub pod: String,
 }
 
-/// What a node measured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measured {
@@ -97,7 +92,7 @@ pub struct Measured {
     pub reached: Vec<InstanceRef>,
     /// Established flows from this node's endpoints to each draining backend.
     pub draining_flows: Vec<DrainingFlows>,
-    /// Where the node is in the network; `None` before enough peers answered.
+    /// `None` until enough peers have answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinate: Option<Coordinate>,
 }
@@ -105,34 +100,31 @@ pub struct Measured {
 /// Flows that a draining backend still has from one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainingFlows {
-    /// The backend.
     pub instance: InstanceRef,
-    /// How many flows.
     pub flows: u64,
 }
 
-/// The API server's word on one node's pods.
+/// One node's pods according to the Kubernetes API server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pods {
-    /// The instances by their pods' UIDs. A pod that is not named is a mere client, whatever it says of itself.
+    /// Instances by pod UID. An unlisted pod is only a client, whatever it claims.
     #[serde(rename = "pods")]
     pub instances: BTreeMap<String, InstanceRef>,
-    /// The namespaces whose pods are attached without asking.
+    /// The namespaces whose pods are attached without opting in.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub namespaces: BTreeSet<String>,
 }
 
-/// What an agent says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum ToNode {
     /// A newer table.
     Table(Box<Table>),
-    /// Load and coordinates of what the table names, complete.
+    /// Full snapshot of the loads and coordinates of the table's backends and nodes.
     Conditions(Conditions),
-    /// The API server's word on this node's pods, complete.
+    /// Full snapshot of this node's pods.
     Pods(Pods),
-    /// The certificates of agents and leads that count no more, complete; to who [`hears`](Hello::hears_revoked) it.
+    /// All revoked agent and lead certificates. Sent only to nodes that set [`Hello::hears_revoked`].
     #[cfg(feature = "stream")]
     Revoked(Revoked),
 }

@@ -1,5 +1,4 @@
-//! The wire, as it is written today: a change of a type shows in the files under `golden/`, and what is in
-//! them must go on being read.
+//! Wire format tests. A changed type shows up in the files under `golden/`, whose content must stay readable.
 
 #![expect(
     clippy::unwrap_used,
@@ -24,7 +23,7 @@ use netmanager_api::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Compares `value` with its golden file, and what the file reads as with `value`.
+/// Checks that `value` serializes to its golden file and that the file deserializes to `value`.
 #[track_caller]
 fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) {
     insta::with_settings!({ snapshot_path => "golden", prepend_module_to_snapshot => false, omit_expression => true }, {

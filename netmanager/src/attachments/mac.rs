@@ -9,14 +9,12 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct Mac([u8; 6]);
 
-/// Not a MAC address that an interface can have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a MAC address for an interface: expected six octets like 02:00:00:00:00:01, unicast and not zero"
 )]
 pub struct MacError(String);
 
-/// Which end of a veth pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Pod,
@@ -24,7 +22,7 @@ pub(super) enum Side {
 }
 
 impl Mac {
-    /// A locally administered address (IEEE 802, bit 1 of the first octet) that is one endpoint's end's own.
+    /// A locally administered address (IEEE 802, bit 1 of the first octet), unique to one side of one endpoint.
     pub(super) fn derived(node: u32, endpoint: u32, side: Side) -> Self {
         let [a, b] = (node as u16).to_be_bytes();
         let [c, d, e] = [
@@ -39,7 +37,6 @@ impl Mac {
         Self([first, a, b, c, d, e])
     }
 
-    /// Its six octets.
     #[must_use]
     pub const fn octets(self) -> [u8; 6] {
         self.0

@@ -1,4 +1,4 @@
-//! The CNI door's requests, decided.
+//! Handlers of CNI requests.
 
 use std::{error::Error, fs, path::Path};
 
@@ -25,11 +25,10 @@ const CODE_CONFIG: u32 = 7;
 const CODE_TRY_AGAIN: u32 = 11;
 const CODE_NOT_AVAILABLE: u32 = 50;
 const CODE_NOT_ATTACHED: u32 = 100;
-/// How long a reservation may take to be activated, ms: a runtime gives up an ADD long before.
+/// Time allowed to activate a reservation, ms. Runtimes abandon an ADD much sooner.
 const RESERVATION_MS: u64 = 60_000;
 
 impl Node {
-    /// Answers one request.
     pub(super) async fn answer(&mut self, request: Request) -> Reply {
         let result = match request {
             Request::Reserve(wish) => self.reserve(&wish).map(Reply::Reserved),
@@ -57,7 +56,7 @@ impl Node {
             .node_addresses(&table, wall_ms())
             .map_err(|error| refuse(&error))?;
         let mut wish = wish.clone();
-        // What a Kubernetes pod says of itself does not count: the agent knows by the API server.
+        // A Kubernetes pod's own claim is not trusted: the agent identifies it through the API server.
         let is_told = self.pods.is_some() || self.parts.settings.enrolment.is_some();
         if is_told && !wish.pod.uid.is_empty() {
             let pods = self.pods.as_ref();
@@ -95,7 +94,7 @@ impl Node {
         })
     }
 
-    /// Takes the agent's word for which instance each pod is.
+    /// Applies the agent's mapping of pods to instances.
     pub(super) async fn take_pods(&mut self, pods: Option<Pods>) {
         let mut next = self.attachments.clone();
         if let Some(pods) = &pods {
@@ -190,7 +189,7 @@ impl Node {
         }
     }
 
-    /// Gives the plugin its place on the host, or gives it back, once pods can be attached.
+    /// Adds or restores the plugin's entry in the host's CNI configuration once pods can be attached.
     pub(super) fn install_plugin(&mut self) {
         let Some(install) = &self.parts.settings.install else {
             return;
@@ -243,7 +242,7 @@ impl Node {
         }
     }
 
-    /// Takes a new state of attachments once it is on disk.
+    /// Persists `next`, then makes it current.
     fn keep(&mut self, next: Attachments) -> Result<(), Refused> {
         if next != self.attachments {
             self.parts
@@ -255,7 +254,7 @@ impl Node {
         Ok(())
     }
 
-    /// The links that are there, those for certain that somebody counts on.
+    /// Lists the links, rechecking expected ones that the dump may have skipped.
     async fn links_there(&self) -> Result<Vec<Link>, Box<dyn Error + Send + Sync>> {
         let links = self.parts.links.list().await?;
         let mut known = self.parts.datapath.links()?;
@@ -263,8 +262,8 @@ impl Node {
         Ok(self.parts.links.complete(links, &known).await?)
     }
 
-    /// Releases what is gone without a word: links that vanished with their namespace, reservations that
-    /// nobody activated and whose namespace is no more, and releases that wait beside the socket.
+    /// Releases attachments whose link vanished with its namespace, unactivated reservations whose namespace is gone,
+    /// and queued releases.
     pub(super) async fn collect_garbage(&mut self) {
         let links = match self.links_there().await {
             Ok(links) => links,

@@ -1,4 +1,4 @@
-//! What the node was told of load and coordinates, as far as it is still worth something.
+//! An expiring cache of the loads and coordinates received from the agent.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,15 +11,14 @@ use netmanager_api::{
 use super::{monotonic, node::Node};
 use crate::{policy::Sight, probe::coordinate::estimate_us};
 
-/// A step of `least_loaded` follows the one before after this: conditions come when they change and are
-/// repeated, and a repetition may be a little early.
+/// Minimum interval between `least_loaded` steps. Shorter than the repeat interval, because a repeat may arrive early.
 const ROUND: Duration = REPEAT.saturating_sub(Duration::from_secs(1));
 /// An estimate stays while a newer one is within this many microseconds of it ...
 const STICKY_US: u32 = 1_000;
 /// ... or within one in this many of it: `closest` must not follow noise.
 const STICKY_RATIO: u32 = 8;
 
-/// See the module. Time is any that counts on.
+/// Times may come from any monotonic clock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Told {
     conditions: Conditions,
@@ -28,7 +27,7 @@ pub(super) struct Told {
 }
 
 impl Told {
-    /// Takes what was said at `now`.
+    /// Stores conditions received at `now`.
     pub(super) fn hear(&mut self, conditions: Conditions, now: Duration) {
         self.conditions = conditions;
         self.heard = now;
@@ -38,12 +37,12 @@ impl Told {
         now.saturating_sub(self.heard) >= STALE
     }
 
-    /// Whether something is remembered that counts no more at `now`.
+    /// Whether the cached conditions have expired.
     fn is_to_forget(&self, now: Duration) -> bool {
         self.is_stale(now) && self.conditions != Conditions::default()
     }
 
-    /// Puts into `sight` what is known at `now` of nodes and backends, seen from `own`.
+    /// Fills `sight` with the unexpired loads and with distances estimated from `own`.
     pub(super) fn show(&mut self, own: Option<&Coordinate>, sight: &mut Sight, now: Duration) {
         if self.is_stale(now) {
             self.conditions = Conditions::default();
@@ -90,7 +89,7 @@ impl Node {
         self.see(sight).await;
     }
 
-    /// Forgets what was told too long ago.
+    /// Drops expired conditions.
     pub(super) async fn age(&mut self) {
         let now = monotonic();
         if self.told.is_to_forget(now) {

@@ -1,4 +1,4 @@
-//! What the daemon says of itself to those who observe it.
+//! Answers queries from the observe socket and the metrics server.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::SystemTime};
 
@@ -16,7 +16,7 @@ use crate::{
 const PROBE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 impl Node {
-    /// Answers one who observes; who is gone needs no answer.
+    /// Answers one query; the requester may be gone.
     pub(super) fn explain(&mut self, ask: Ask) {
         match ask {
             Ask::Names(reply) => {
@@ -28,7 +28,7 @@ impl Node {
         }
     }
 
-    /// What the numbers stand for, by the last table.
+    /// Names for the kernel's numeric ids, from the latest table.
     fn names(&mut self) -> Arc<Names> {
         if let Some(names) = &self.names {
             return names.clone();
@@ -125,7 +125,7 @@ impl Node {
     }
 }
 
-/// The node of the backend, where it is another.
+/// The backend's node, if it is remote.
 fn elsewhere(trace: &Trace) -> Option<String> {
     match &trace.outcome {
         Outcome::Opens { backend, .. } | Outcome::Existing { backend, .. } => match backend.way {

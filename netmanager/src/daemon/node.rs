@@ -1,4 +1,4 @@
-//! What the daemon knows, and the reconciliation of the kernel with it.
+//! The daemon's state, and the reconciliation of the kernel with it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,15 +44,14 @@ const SIGHT_FILE: &str = "sight.json";
 /// The revision of the table that the kernel was made to match last.
 const APPLIED_FILE: &str = "applied.json";
 pub(super) const ATTACHMENTS_FILE: &str = "attachments.json";
-/// Every so many ticks everything is looked at again, changed or not.
+/// Ticks between full resyncs.
 const RESYNC_TICKS: u64 = 30;
 
-/// What a node is made of.
 pub(super) struct Parts {
     pub(super) datapath: BpfDatapath,
     pub(super) links: Links,
     pub(super) store: Arc<Store>,
-    /// Takes the tables that are to be kept on disk.
+    /// Sends tables to the task that persists them.
     pub(super) tables: watch::Sender<Option<Arc<Table>>>,
     pub(super) mtu: u32,
     pub(super) underlay: Vec<IpAddr>,
@@ -65,34 +64,33 @@ pub(super) struct Parts {
     pub(super) settings: Settings,
 }
 
-/// See the module.
 pub(super) struct Node {
     pub(super) parts: Parts,
     pub(super) attachments: Attachments,
-    /// The instances behind pods, by the pods' UIDs, where the agent says who they are.
+    /// Instances by pod UID; `None` until the agent sends them.
     pub(super) pods: Option<Pods>,
     /// The table as it came.
     received: Option<Arc<Table>>,
-    /// The table as this node forwards by it: without IPv4 where that collides here.
+    /// The effective table: without IPv4 if that prefix collides on this node.
     pub(super) table: Option<Arc<Table>>,
-    /// Whether that is so.
+    /// Whether IPv4 was removed from the table.
     is_only6: bool,
-    /// Whether the numbers that were given are known; else a table tells the least.
+    /// Whether the endpoint numbers used so far are known. Otherwise a table gives a lower bound.
     has_numbers: bool,
-    /// Why the plugin has no place on the host.
+    /// The last error of installing the plugin.
     pub(super) uninstalled: Option<String>,
-    /// Why the table or the attachments are not in the kernel; `None` when they are.
+    /// The last reconciliation error; `None` while the kernel is up to date.
     pub(super) trouble: Option<String>,
     pub(super) planner: Planner,
-    /// The node endpoint, while nothing happened that may have changed it.
+    /// Cached until an event may have changed it.
     endpoint: Option<NodeEndpoint>,
     /// The prefixes whose guards are noted on disk.
     guarded: Vec<IpNet>,
     pub(super) sight: Sight,
     pub(super) reached: BTreeSet<InstanceRef>,
-    /// Where this node is in the network.
+    /// This node's network coordinate.
     pub(super) coordinate: Option<Coordinate>,
-    /// What the agent said of the others.
+    /// Loads and coordinates from the agent.
     pub(super) told: Told,
     pub(super) probes: Option<(Probes, watch::Receiver<Observed>)>,
     pub(super) paths: Paths,
@@ -101,19 +99,18 @@ pub(super) struct Node {
     pub(super) books: Books,
     /// Endpoints that are near their quota.
     pub(super) pressed: BTreeSet<u32>,
-    /// Whose connections are to be ended, and up to which count they were.
+    /// Notifies the task that ends the flows of dead backends.
     pub(super) deaths: watch::Sender<Arc<Deaths>>,
     pub(super) ended: watch::Receiver<u64>,
-    /// Of the last whole pass that began after the table came.
+    /// Result of the last full sweep that began after the table arrived.
     pub(super) census: Option<Census>,
     pub(super) ticks: u64,
-    /// When the last table came, on the kernel's monotonic clock.
+    /// Arrival of the last table, on the kernel's monotonic clock.
     pub(super) table_since: Option<Duration>,
-    /// What the numbers stand for, once somebody asked; until something changes.
+    /// Built on demand and cached until the state changes.
     pub(super) names: Option<Arc<Names>>,
 }
 
-/// Why the kernel does not match the table.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReconcileError {
     #[error(transparent)]
@@ -223,7 +220,7 @@ impl Node {
             (have.mesh.prefix6, have.node.number) != (table.mesh.prefix6, table.node.number)
         });
         if is_moved {
-            // They are sent from an address that is no more.
+            // The probes' source address no longer exists.
             self.probes = None;
             self.paths.probes = None;
         }
@@ -242,8 +239,8 @@ impl Node {
         self.reconcile().await;
     }
 
-    /// Has the table written to disk. That takes as long as the table is large, and forwarding by it does not wait:
-    /// what is noted at once is only which table that will be.
+    /// Persists the table in the background, so that a large one does not delay forwarding. Only its revision is
+    /// recorded at once.
     fn keep_table(&self, table: Arc<Table>) {
         if let Err(error) = self.parts.store.note(APPLIED_FILE, &table.revision) {
             tracing::error!(error = chain(&error), "failed to note the table's revision");
@@ -251,7 +248,7 @@ impl Node {
         self.parts.tables.send_replace(Some(table));
     }
 
-    /// The state on disk was lost: the numbers that the leads still know were given.
+    /// After a loss of state, marks the endpoint numbers in the table as used.
     fn know_numbers(&mut self, table: &Table) {
         if std::mem::replace(&mut self.has_numbers, true) {
             return;
@@ -263,14 +260,14 @@ impl Node {
         }
     }
 
-    /// Links, addresses, rules or routes changed: somebody may have gone, the node endpoint may have lost something, or the
-    /// underlay may carry larger or smaller packets.
+    /// Handles a change of links, addresses, rules or routes: a pod may be gone, the node endpoint damaged, or the
+    /// underlay MTU different.
     pub(super) async fn links_changed(&mut self) {
         self.endpoint = None;
         self.follow_mtu().await;
         self.collect_garbage().await;
         self.reconcile().await;
-        // Without a table, or with one that fails, nothing has seen to the guards.
+        // Without a usable table, reconciliation has not restored the guards.
         if self.endpoint.is_none()
             && !self.guarded.is_empty()
             && let Err(error) = self.parts.links.ensure_guards(&self.guarded).await
@@ -279,7 +276,7 @@ impl Node {
         }
     }
 
-    /// Takes the underlay's MTU as it is now; pods that are attached keep theirs, and are told of what is too big.
+    /// Adopts the underlay's current MTU. Attached pods keep theirs and get ICMP errors for oversized packets.
     async fn follow_mtu(&mut self) {
         let address = self.parts.settings.underlay.first().copied();
         let found = match self.parts.links.underlay_mtu(address).await {
@@ -303,7 +300,7 @@ impl Node {
         }
     }
 
-    /// Takes what the probes found.
+    /// Applies the latest probe results.
     pub(super) async fn take_sight(&mut self) {
         let Some((_, observed)) = &mut self.probes else {
             return;
@@ -325,7 +322,7 @@ impl Node {
         self.reconcile().await;
     }
 
-    /// What is due by the clock: flows, rested slots, retries, a look at everything.
+    /// Periodic work: flow sweep, slot reclamation, retries, full resync.
     pub(super) async fn tick(&mut self) {
         self.ticks += 1;
         self.install_plugin();
@@ -346,7 +343,7 @@ impl Node {
         }
     }
 
-    /// Makes the kernel match what is known, and tells who follows.
+    /// Makes the kernel match the desired state and publishes the result.
     pub(super) async fn reconcile(&mut self) {
         self.names = None;
         let result = match self.received.clone() {
@@ -361,7 +358,7 @@ impl Node {
             tracing::info!("the kernel matches the table again");
         }
         if is_doubtful {
-            // What was written before the error is not known exactly: read it back.
+            // Some writes may have succeeded: read the maps back.
             match self.parts.datapath.state() {
                 Ok(state) => self.planner.read_back(state),
                 Err(error) => tracing::error!(error = chain(&error), "failed to read the maps"),
@@ -441,7 +438,7 @@ impl Node {
         Ok(endpoint)
     }
 
-    /// The tunnel device; a predecessor's until the own keeper has looked at it, so that a restart is no gap.
+    /// The tunnel device. Until the keeper reports one, the previous daemon's is used, so a restart causes no outage.
     pub(super) fn tunnel(&self) -> Option<TunnelDevice> {
         match self.parts.tunnel.device() {
             Some(device) => Some(TunnelDevice {
@@ -472,7 +469,7 @@ impl Node {
         others.extend(devices.map(|ifindex| (ifindex, Hook::Tunnel)));
         for (ifindex, hook) in others {
             match self.parts.datapath.attach(ifindex, hook) {
-                // It went this instant; its event follows.
+                // The link was just removed; its event follows.
                 Err(DatapathError::NoLink { .. }) => {}
                 result => result?,
             }
@@ -481,8 +478,8 @@ impl Node {
     }
 }
 
-/// The table on disk. Where the kernel forwards by a newer one, whose writing was cut short, there is none: going
-/// back would bring dead backends to life; the agent has the newer one.
+/// The saved table, or `None` if the kernel has a newer one that was never fully saved. Rolling back would revive dead
+/// backends, and the agent has the newer table.
 fn saved_table(store: &Store, is_forwarding: bool) -> Result<Option<Table>, StoreError> {
     let table: Option<Table> = store.load(TABLE_FILE)?;
     let applied: Option<Revision> = store.load(APPLIED_FILE)?;
@@ -501,7 +498,7 @@ fn saved_table(store: &Store, is_forwarding: bool) -> Result<Option<Table>, Stor
     Ok(Some(table))
 }
 
-/// Writes the tables to disk that come in, the newest where they come faster, until nobody sends any.
+/// Persists incoming tables, skipping superseded ones, until the channel closes.
 pub(super) async fn keep_tables(
     store: Arc<Store>,
     mut tables: watch::Receiver<Option<Arc<Table>>>,

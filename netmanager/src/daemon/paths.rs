@@ -1,7 +1,6 @@
-//! What the paths to the peers carry: measured while there is a tunnel, and put into the kernel's map.
+//! Measures the peers' path MTUs while there is a tunnel and writes them to the kernel's map.
 //!
-//! The map outlives the daemon: what it holds is where a new one begins, so that a restart is no hole for large
-//! packets.
+//! The map outlives the daemon and seeds the next one, so a restart does not black-hole large packets.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +20,7 @@ use crate::{
 /// The path probes, what they found, and the kernel's map.
 pub(super) struct Paths {
     pub(super) probes: Option<PathProbes>,
-    /// The peers whose path carries less than the tunnel device, by node number.
+    /// Path MTUs below the tunnel device's MTU, by node number.
     narrow: watch::Sender<BTreeMap<u32, u32>>,
     map: Peers,
     /// Entries for which the map has no room.
@@ -43,8 +42,8 @@ impl Paths {
 }
 
 impl Node {
-    /// Measures the paths to the table's peers, and writes down what is known of them. Without probes the tunnel
-    /// device's size is taken for all of them.
+    /// Probes the table's peers and writes their path MTUs to the map. Without probes, the tunnel device's MTU applies
+    /// to all.
     pub(super) async fn measure_paths(&mut self, table: &Table) -> Result<(), DatapathError> {
         let mesh = Mesh6::new(table.mesh.prefix6.network().to_bits());
         let (Some(tunnel), Some(mesh)) = (self.tunnel(), mesh) else {
@@ -75,7 +74,7 @@ impl Node {
         Ok(())
     }
 
-    /// For waiting until a path carries another size.
+    /// Subscribes to path MTU changes.
     pub(super) fn watch_paths(&self) -> watch::Receiver<BTreeMap<u32, u32>> {
         self.paths.narrow.subscribe()
     }

@@ -1,4 +1,4 @@
-//! Whether the mesh's prefixes are free here, and how the node goes on where one is not.
+//! Handles collisions between the mesh's prefixes and the node's routes.
 
 use std::sync::Arc;
 
@@ -9,8 +9,7 @@ use super::node::{Node, ReconcileError};
 use crate::routes::collision;
 
 impl Node {
-    /// The table as this node may forward by it: refused where the IPv6 prefix collides, without IPv4 where
-    /// that one does.
+    /// The effective table. An IPv6 collision is an error; an IPv4 collision removes IPv4.
     pub(super) async fn check_prefixes(
         &self,
         received: &Arc<Table>,

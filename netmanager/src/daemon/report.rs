@@ -1,4 +1,4 @@
-//! What is said of the node: flows to draining backends, round-trip times, reached backends, endpoints.
+//! The node's reports: flows to draining backends, round-trip times, reached backends, endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ impl Node {
     /// Tells the agent and the metrics what changed.
     pub(super) fn publish(&self) {
         let draining_flows = match &self.census {
-            // Nothing is said before flows were counted: an agent would take silence for zero.
+            // Report no count before the first sweep: the agent would read it as drained.
             None => Vec::new(),
             Some(census) => self
                 .draining()

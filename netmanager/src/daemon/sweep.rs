@@ -1,4 +1,4 @@
-//! The walks over the flows: what is garbage goes, the accounts are kept true, drains are counted.
+//! Flow sweeps: collect garbage, correct the quota accounts, count flows to draining backends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,15 +15,15 @@ use crate::{
     tickle::Deaths,
 };
 
-/// Pages of 1,024 flows judged in a tick: a bounded share of one CPU. Full maps of the usual size are through
-/// after fourteen passes, and after four where somebody waits.
+/// Pages of 1,024 flows per tick, which bounds CPU use. Full maps of the default size take fourteen sweeps, or four
+/// when the sweep is urgent.
 const PAGES: usize = 16;
 const PAGES_WHILE_AWAITED: usize = 64;
-/// Where nobody waits, flows are looked at every so many ticks.
+/// Ticks between sweeps unless one is urgent.
 const SWEEP_TICKS: u64 = 5;
 
 impl Node {
-    /// Judges the next flows.
+    /// Sweeps the next pages.
     pub(super) fn sweep(&mut self) {
         if let Err(error) = self.try_sweep() {
             tracing::warn!(error = chain(&error), "failed to look at the flows");
@@ -78,10 +78,10 @@ impl Node {
         Ok(())
     }
 
-    /// Has the flows ended whose backends died since the last time.
+    /// Starts ending the flows of backends that died since the last call.
     pub(super) fn mourn(&mut self, died: bool) {
         let before = self.deaths.borrow().count;
-        // After a start nobody knows what the predecessor has told.
+        // After a restart it is unknown which clients the previous daemon notified.
         if !died && before > 0 {
             return;
         }

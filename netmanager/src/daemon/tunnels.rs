@@ -1,8 +1,7 @@
-//! Keeps the tunnel device and its peers as the table wants them, beside the loop, because it may wait.
+//! Reconciles the tunnel device and its peers with the table, in its own task because that may block.
 //!
-//! A peer is carried before a VIP leads to it and until none does ([`Carrier::carry`]), so that no new flow
-//! meets a tunnel that does not know its way yet. While the node moves to a next generation of its tunnel
-//! ([`generation`]) it has two devices; one of them sends.
+//! A peer is configured before any VIP points to it and stays until none does ([`Carrier::carry`]), so no new flow
+//! meets an unconfigured tunnel. During a renewal ([`generation`]) the node has two devices, and one of them sends.
 
 use std::{
     collections::BTreeMap,
@@ -34,21 +33,21 @@ use crate::{
     },
 };
 
-/// Which devices there are, in the state directory.
+/// Records the existing devices, in the state directory.
 const GENERATIONS_FILE: &str = "tunnel.json";
-/// The longest name of a link (`IFNAMSIZ`, linux/if.h, with its end).
+/// Maximum length of a link name: `IFNAMSIZ` (linux/if.h) less the NUL.
 const MAX_NAME: usize = 15;
 
-/// How often a device that should be there is looked at: a userspace tunnel may have died.
+/// Interval of device checks: a userspace tunnel may have died.
 const LOOK: Duration = Duration::from_secs(2);
-/// The same while the node moves to a next generation.
+/// The interval during a renewal.
 const LOOK_WHILE_MOVING: Duration = Duration::from_millis(250);
-/// An old device that nothing came in by for so long is used by nobody: peers are probed every second.
+/// An old device that receives nothing for this long is unused, since peers probe every second.
 const QUIET: Duration = Duration::from_secs(5);
-/// How long maps wait for a peer: a device takes milliseconds, a userspace tunnel that starts some tens.
+/// Maximum delay of map updates while a peer is configured. That takes milliseconds, or tens of them if a userspace
+/// tunnel must start.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How the tunnel should be.
 #[derive(Clone, Debug)]
 pub struct TunnelSettings {
     /// Name of the device, unique on this file system.
@@ -57,12 +56,12 @@ pub struct TunnelSettings {
     pub port: u16,
     /// Whether this start begins a next generation: another device, key and port.
     pub is_renewed: bool,
-    /// The socket of who starts userspace tunnels in the daemon's place.
+    /// Socket of the process that starts userspace tunnels on the daemon's behalf.
     pub keeper: Option<PathBuf>,
 }
 
 impl TunnelSettings {
-    /// Where a generation's device is: two places take turns, because there are at most two at a time.
+    /// A generation's device configuration. Two alternate, because at most two devices exist at a time.
     #[must_use]
     pub fn place(&self, generation: u32, state: &Path, mtu: u16) -> Config {
         let is_second = generation % 2 == 1;
@@ -92,12 +91,12 @@ impl TunnelSettings {
     }
 }
 
-/// What the keeper carries now.
+/// The devices and peers that the keeper has configured.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Carried {
     /// The device that sends, once it exists.
     pub(super) device: Option<Device>,
-    /// The one that is told to peers: the newest.
+    /// The newest device, which is advertised to peers.
     announced: Option<Device>,
     /// Every device that packets may come out of.
     ifindexes: Vec<u32>,
@@ -105,12 +104,12 @@ pub(super) struct Carried {
     peers: Vec<Peer>,
 }
 
-/// The node's end of the keeper.
+/// The daemon's handle to the keeper task.
 pub(super) struct Carrier {
     wanted: watch::Sender<Option<Arc<Table>>>,
     mtu: watch::Sender<u16>,
     carried: watch::Receiver<Carried>,
-    /// Peers that were waited for in vain; they are not waited for again.
+    /// Peers whose configuration timed out; they are not awaited again.
     late: Vec<Peer>,
 }
 
@@ -120,7 +119,7 @@ impl Carrier {
         self.carried.borrow().device.clone()
     }
 
-    /// The device that peers are to know.
+    /// The newest device, which is advertised to peers.
     pub(super) fn announced(&self) -> Option<Device> {
         self.carried.borrow().announced.clone()
     }
@@ -130,7 +129,7 @@ impl Carrier {
         self.carried.borrow().ifindexes.clone().into_iter()
     }
 
-    /// For waiting until the device or its peers change.
+    /// Subscribes to changes of the device and its peers.
     pub(super) fn watch(&self) -> watch::Receiver<Carried> {
         self.carried.clone()
     }
@@ -140,7 +139,7 @@ impl Carrier {
         self.mtu.send_replace(mtu);
     }
 
-    /// Makes the peers of `table` known beside those that are; returns when they are, or after [`PATIENCE`].
+    /// Adds the peers of `table` and waits until they are configured, at most [`PATIENCE`].
     pub(super) async fn carry(&mut self, table: &Arc<Table>) {
         if self.carried.borrow().peers == table.peers {
             return;
@@ -175,8 +174,8 @@ impl Carrier {
     }
 }
 
-/// Starts the keeper. The device exists from the start where there is an agent (who must be told its key),
-/// else from the first table that has peers.
+/// Starts the keeper. With an agent, which needs the public key, the device is created at once; otherwise with the
+/// first table that has peers.
 ///
 /// # Errors
 /// When the node's key cannot be had, or the kernel cannot be asked.
@@ -239,14 +238,14 @@ struct Keeper<T> {
     /// The one that the node moves to.
     next: Option<T>,
     generations: Generations,
-    /// Another version's process carries the device, or another is asked for.
+    /// A renewal is due: another version runs the device, or the operator asked for one.
     is_outdated: bool,
     open: Open<T>,
     forget_key: Box<dyn Fn(u32) + Send>,
     store: Arc<Store>,
-    /// What had come in by the old device when something last did, and when that was.
+    /// The old device's received bytes, and the time they last changed.
     heard: Option<(u64, Instant)>,
-    /// From the first need on the device is kept.
+    /// Stays true once the device was needed.
     is_needed: bool,
     carried: watch::Sender<Carried>,
     trouble: Option<String>,
@@ -279,7 +278,7 @@ impl<T: Tunnels> Keeper<T> {
                 self.trouble = trouble;
             }
             tokio::select! {
-                // Looked at again after a while, changed or not.
+                // Recheck periodically even without a change.
                 changed = timeout(self.rest(), wanting.changed()) => if let Ok(Err(_)) = changed { return },
                 Ok(()) = mtus.changed() => {}
                 () = shutdown.cancelled() => return,
@@ -295,7 +294,7 @@ impl<T: Tunnels> Keeper<T> {
         }
     }
 
-    /// Makes devices and peers so; gives what is wrong with peers that were left out.
+    /// Reconciles devices and peers. Returns the errors of skipped peers.
     async fn ensure(
         &mut self,
         table: Option<&Table>,
@@ -362,7 +361,7 @@ impl<T: Tunnels> Keeper<T> {
         Ok(())
     }
 
-    /// Goes on with the move to the next generation.
+    /// Advances the renewal.
     async fn go_on(
         &mut self,
         wanted: &BTreeMap<PublicKey, WantedPeer>,
@@ -402,12 +401,12 @@ impl<T: Tunnels> Keeper<T> {
         Ok(())
     }
 
-    /// Nothing comes in by the old device any more: it is removed.
+    /// Removes the old device once it is idle.
     async fn finish(&mut self, carried: &mut Carried) -> Result<(), TunnelsError> {
         self.tunnels.remove().await?;
         if let Some(next) = self.next.take() {
             self.tunnels = next;
-            // It is never quiet otherwise, and the next renewal waits for that.
+            // Keepalives would stop the device from ever going idle, which the next renewal waits for.
             self.tunnels.set_eager(false);
         }
         self.heard = None;

@@ -1,4 +1,4 @@
-//! The accounts of flows: what the programs counted, and what user space corrects.
+//! Per-endpoint flow accounts: the programs' counters and user space's corrections.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -25,7 +25,7 @@ impl FlowAccounts {
         })
     }
 
-    /// What the programs counted, by the endpoint's number.
+    /// The programs' counters, by endpoint number.
     ///
     /// # Errors
     /// When the map cannot be read.

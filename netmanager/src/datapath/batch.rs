@@ -1,8 +1,7 @@
-//! Many entries of a map by one system call (`BPF_MAP_LOOKUP_BATCH`, `BPF_MAP_UPDATE_BATCH`, since Linux 5.6).
+//! Batched map access (`BPF_MAP_LOOKUP_BATCH`, `BPF_MAP_UPDATE_BATCH`, since Linux 5.6).
 //!
-//! A walk that goes key by key costs two system calls per entry and starts over when its key is deleted; the
-//! batch goes by hash bucket, or by index, and does not mind. Entries that come or go meanwhile may be missed or
-//! seen twice.
+//! Iterating by key costs two system calls per entry and restarts when the current key is deleted. A batch iterates by
+//! bucket or index and has neither problem. Concurrently added or removed entries may be missed or seen twice.
 
 use std::{
     io,
@@ -70,10 +69,10 @@ fn is_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::E2BIG)
 }
 
-/// Some entries of a walk, and the token of those after them; `None` at the end.
+/// A page of entries and the cursor of the next page; `None` at the end.
 pub(super) type Entries<K, V> = (Vec<(K, V)>, Option<u32>);
 
-/// A hash map or array, by many entries at once.
+/// Batched access to a hash map or array.
 #[derive(Debug)]
 pub(super) struct Batch<K, V> {
     name: &'static str,
@@ -118,12 +117,10 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         })
     }
 
-    /// The map's name.
     pub(super) fn name(&self) -> &'static str {
         self.name
     }
 
-    /// How many entries it holds at most.
     pub(super) fn capacity(&self) -> Result<u32, DatapathError> {
         self.data
             .info()
@@ -196,7 +193,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         }
     }
 
-    /// Writes entries, over those that are there.
+    /// Inserts or overwrites entries.
     pub(super) fn put(&self, keys: &[K], values: &[V]) -> Result<(), DatapathError> {
         let mut attr = BatchAttr {
             in_batch: 0,
@@ -216,7 +213,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         })
     }
 
-    /// Writes as many of the entries as find room, over those that are there.
+    /// Inserts or overwrites as many entries as fit.
     pub(super) fn put_some(&self, keys: &[K], values: &[V]) -> Result<(), DatapathError> {
         match self.put(keys, values) {
             Err(DatapathError::Batch { source, .. }) if is_full(&source) => Ok(()),
@@ -224,17 +221,17 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         }
     }
 
-    /// Writes an entry where there is none. A batch cannot: its update takes no such flag.
+    /// Inserts an entry unless it exists. Batch updates have no such flag.
     pub(super) fn add(&self, key: &K, value: &V) -> Result<(), DatapathError> {
         self.update(key, value, BPF_NOEXIST, libc::EEXIST)
     }
 
-    /// Writes an entry where there is one.
+    /// Overwrites an entry if it exists.
     pub(super) fn replace(&self, key: &K, value: &V) -> Result<(), DatapathError> {
         self.update(key, value, BPF_EXIST, libc::ENOENT)
     }
 
-    /// Writes an entry; that `flags` left it as it was is no error.
+    /// Writes an entry. The errno `left` means that `flags` prevented the write, and is ignored.
     fn update(&self, key: &K, value: &V, flags: u64, left: i32) -> Result<(), DatapathError> {
         let mut attr = ElementAttr {
             map_fd: self.fd(),

@@ -48,7 +48,7 @@ use crate::{
 const CLSACT_PRIORITY: u16 = 0x5746;
 const CLSACT_HANDLE: TcHandle = TcHandle::new(0, 1);
 
-/// How a device carries the dispatcher.
+/// The mechanism that attaches the dispatcher to a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookMode {
     /// A TCX link (Linux 6.6 and later).
@@ -57,7 +57,7 @@ pub enum HookMode {
     Clsact,
 }
 
-/// How much the maps hold.
+/// Map capacities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
     /// Entries of `ENDPOINTS`; `LOCAL` has twice as many.
@@ -74,20 +74,17 @@ pub struct Sizes {
     pub paths: u32,
 }
 
-/// Where and how.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// A directory on a BPF file system, or one on which to mount it.
     pub bpffs: PathBuf,
-    /// How devices carry the dispatcher.
     pub mode: HookMode,
-    /// Sizes of the maps; what is in maps of other sizes is moved.
+    /// Existing maps of other sizes are migrated.
     pub sizes: Sizes,
     /// The cgroup v2 folder whose processes' connections may be spliced; `None` splices none.
     pub splice: Option<PathBuf>,
 }
 
-/// See the module.
 pub struct BpfDatapath {
     bpffs: PathBuf,
     _lock: File,
@@ -156,7 +153,7 @@ impl BpfDatapath {
         })
     }
 
-    /// How much the planner may give out.
+    /// The capacities available to the planner.
     ///
     /// # Errors
     /// When a map cannot be asked.
@@ -191,7 +188,7 @@ impl BpfDatapath {
         Reasons::open(&self.maps)
     }
 
-    /// What the paths to the peers carry.
+    /// The map of path MTUs.
     ///
     /// # Errors
     /// When the map cannot be opened.
@@ -207,7 +204,7 @@ impl BpfDatapath {
         Counts::open(&self.maps)
     }
 
-    /// The reading end of the flow log. It has one position: whoever opens it must be the only one.
+    /// The flow log's consumer. The ring has one read position, so open only one.
     ///
     /// # Errors
     /// When it cannot be opened.
@@ -215,7 +212,7 @@ impl BpfDatapath {
         FlowLog::open(&self.maps)
     }
 
-    /// What became of the flow log's events.
+    /// The flow log's counters of written and dropped events.
     ///
     /// # Errors
     /// When it cannot be opened.
@@ -223,7 +220,7 @@ impl BpfDatapath {
         LogCounters::open(&self.maps)
     }
 
-    /// The maps as they stand, for a trace.
+    /// Read access to the live maps, for traces.
     ///
     /// # Errors
     /// When they cannot be opened.
@@ -231,7 +228,7 @@ impl BpfDatapath {
         Live::open(&self.maps)
     }
 
-    /// Starts the counts of new owners from zero: elements of `VIP_COUNTS`, and indexes of backends.
+    /// Zeroes the counters of reassigned `VIP_COUNTS` elements and backend indexes.
     ///
     /// # Errors
     /// When a map cannot be written.
@@ -299,7 +296,7 @@ impl BpfDatapath {
 
     fn attach_tcx(&mut self, ifindex: u32, name: &str, hook: Hook) -> Result<(), DatapathError> {
         let pin = self.link_pin(ifindex);
-        // What is pinned for this index but not attached is of a device that is gone.
+        // A pin for this index that is not attached belongs to a removed device.
         bpffs::unpin(&pin)?;
         let (label, _, _) = hook.names();
         let program = self.dispatcher(hook);
@@ -338,7 +335,7 @@ impl BpfDatapath {
                 let link = program
                     .take_link(id)
                     .map_err(|source| program_error("attach", label, source))?;
-                // Dropped, it would be detached; it is meant to outlive this process.
+                // Dropping would detach it, and it must outlive this process.
                 std::mem::forget(link);
                 Ok(())
             }
@@ -385,7 +382,7 @@ impl Datapath for BpfDatapath {
                 }
                 match SchedClassifier::query_tcx(&name, TcAttachType::Ingress) {
                     Ok((_, programs)) => Ok(programs.iter().any(|program| program.id() == own)),
-                    // Opening a program by its number takes CAP_SYS_ADMIN, which a container has not: its own link says it, too.
+                    // Opening a program by id needs CAP_SYS_ADMIN, which a container lacks. Check our own link instead.
                     Err(error) if is_denied(&error) => {
                         let link = PinnedLink::from_pin(&pin).map(FdLink::from);
                         let info = link.and_then(|link| link.info());

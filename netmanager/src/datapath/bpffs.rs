@@ -69,7 +69,7 @@ pub(super) fn directory(path: &Path) -> Result<(), DatapathError> {
     })
 }
 
-/// Removes a pin; one that is not there is removed already.
+/// Removes a pin if it exists.
 pub(super) fn unpin(path: &Path) -> Result<(), DatapathError> {
     match fs::remove_file(path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DatapathError::File {
@@ -81,7 +81,7 @@ pub(super) fn unpin(path: &Path) -> Result<(), DatapathError> {
     }
 }
 
-/// Removes a directory with all pins below it; one that is not there is removed already.
+/// Removes a directory and all pins below it, if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), DatapathError> {
     match fs::remove_dir_all(path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DatapathError::File {
@@ -115,7 +115,7 @@ pub fn remove_pins(path: &Path) -> Result<(), DatapathError> {
         remove(&path.join(folder))?;
     }
     if !is_mounted(path) {
-        // A folder of a file system that others use too, who may have pins in it.
+        // The file system is shared, so others may have pins in this folder.
         let _ = fs::remove_dir(path);
         return Ok(());
     }
@@ -129,7 +129,7 @@ pub fn remove_pins(path: &Path) -> Result<(), DatapathError> {
     }
 }
 
-/// Whether a file system begins at `path`.
+/// Whether `path` is a mount point.
 fn is_mounted(path: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     device(path) != path.parent().and_then(device)

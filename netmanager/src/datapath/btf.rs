@@ -8,7 +8,6 @@
 
 use std::collections::HashMap;
 
-/// Why an offset is not known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BtfError {
     /// The bytes are no BTF.

@@ -1,4 +1,4 @@
-//! Copies what maps hold into maps of another size or layout, while packets flow.
+//! Copies map contents into maps of another size or layout while packets flow.
 //!
 //! What user space writes is copied once. Flows are the kernel's: they are copied in passes ([`flows`]). From
 //! layout 1 to 2 a value grows at its end, where zero means "not known"; from 2 to 1 its end is cut off.
@@ -28,7 +28,6 @@ pub(super) const FLOW_1: usize = 48;
 const CONFIG: usize = size_of::<Config>();
 const FLOW: usize = size_of::<Flow>();
 const KEY: usize = size_of::<FlowKey>();
-/// The flow maps.
 pub(super) const FLOWS: [&str; 2] = ["FLOWS", "FLOWS_LRU"];
 
 /// From one form of a value to another.
@@ -67,7 +66,7 @@ fn copy<K: aya::Pod, const S: usize, const T: usize>(
     to.put(&keys, &values)
 }
 
-/// Refuses sizes into which what is in use does not fit.
+/// Rejects sizes below current usage.
 pub(super) fn check_room((layout, maps): (u32, &Path), sizes: &Sizes) -> Result<(), DatapathError> {
     let mut needs = [
         ("--vips", sizes.vips, 0),

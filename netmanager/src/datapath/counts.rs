@@ -1,4 +1,4 @@
-//! What the programs counted: by VIP, by backend, by reason.
+//! The programs' counters by VIP, backend and reason.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -32,12 +32,12 @@ impl Counts {
         })
     }
 
-    /// How many VIPs can be counted apart.
+    /// The number of VIP counters.
     pub(super) fn len(&self) -> u32 {
         self.vips.len()
     }
 
-    /// What was counted of the VIP with an element.
+    /// Reads an element of `VIP_COUNTS`.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -45,7 +45,7 @@ impl Counts {
         read(&self.vips, counter).map_err(|source| map_error(VIPS, "be read", source))
     }
 
-    /// What was counted of the backend with an index.
+    /// Reads an element of `BACKEND_COUNTS`.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -65,7 +65,7 @@ impl Counts {
             .map_err(|source| map_error(REFUSED, "be read", source))
     }
 
-    /// Starts the counts of new owners from zero: elements of VIPs, and indexes of backends.
+    /// Zeroes the counters of reassigned `VIP_COUNTS` elements and backend indexes.
     ///
     /// # Errors
     /// When a map cannot be written.

@@ -1,9 +1,9 @@
-//! `ENDPOINTS_DIRECT` and `LOCAL_DIRECT`: what `ENDPOINTS` and `LOCAL` know, by a place instead of a hash.
+//! `ENDPOINTS_DIRECT` and `LOCAL_DIRECT`: direct-mapped caches of `ENDPOINTS` and `LOCAL`.
 //!
-//! A place is empty or holds what the hash map has of one key. Who has it keeps it: another endpoint that would stand
-//! there stays in the hash map alone. So neither packets nor the planner depend on what is here, only the cost of a packet
-//! does, and every write is right by itself. An element is written while programs read it; `ifindex`, without which
-//! it is nobody's, is cleared before the rest changes and set after it.
+//! A slot is empty or mirrors one entry of the hash map. On a collision the occupant stays, and the other endpoint is
+//! only in the hash map. The caches thus affect only the cost of a packet, and each write is correct on its own.
+//! Programs read concurrently, so `ifindex`, which marks a slot as valid, is cleared before the other fields change and
+//! set afterwards.
 
 use std::path::Path;
 
@@ -11,7 +11,6 @@ use ebpf_common::layout::{Addr, DIRECT_PLACES, Endpoint, direct_link};
 
 use super::{DatapathError, batch::Batch, raw::Raw};
 
-/// See the module.
 pub(super) struct Direct {
     links: Batch<u32, Raw<Endpoint>>,
     local: Batch<u32, Raw<Endpoint>>,
@@ -27,7 +26,7 @@ impl Direct {
         })
     }
 
-    /// Makes all places agree with the hash maps, whatever a version left in them that did not know them.
+    /// Rebuilds all slots from the hash maps. A version unaware of the caches may have left them stale.
     pub(super) fn rebuild(
         &self,
         endpoints: &Batch<u32, Raw<Endpoint>>,
@@ -49,7 +48,7 @@ impl Direct {
         places.write(&self.local)
     }
 
-    /// Follows a write of `ENDPOINTS`, which comes before it; a removal comes after it.
+    /// Mirrors a change of `ENDPOINTS`. Call it after a write and before a removal.
     pub(super) fn link(
         &self,
         ifindex: u32,
@@ -61,7 +60,7 @@ impl Direct {
         })
     }
 
-    /// Follows a write of `LOCAL`, which comes before it; a removal comes after it.
+    /// Mirrors a change of `LOCAL`. Call it after a write and before a removal.
     pub(super) fn address(
         &self,
         address: &Addr,
@@ -74,7 +73,7 @@ impl Direct {
     }
 }
 
-/// Writes a place, unless it is another's.
+/// Writes a slot unless another key occupies it.
 fn follow(
     map: &Batch<u32, Raw<Endpoint>>,
     place: u32,
@@ -88,7 +87,7 @@ fn follow(
     }
 }
 
-/// What a place becomes when its key gets another endpoint, or none; `None` where it stays as it is.
+/// A slot's new value after its key is updated or removed; `None` if unchanged.
 fn next(
     owner: &Endpoint,
     endpoint: Option<&Endpoint>,
@@ -119,7 +118,7 @@ fn write(
     map.put(places, &raw(|element| *element))
 }
 
-/// What the places should hold: of two that would stand at one, the first.
+/// The desired slot contents. The first endpoint wins a collision.
 struct Places(Vec<Endpoint>);
 
 impl Places {
@@ -160,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// One of a few addresses of three places.
+    /// One of a few addresses that collide in three slots.
     fn address() -> impl Strategy<Value = Addr> {
         (0u32..3, 0u32..3, any::<bool>()).prop_map(|(place, other, is_v4)| {
             let tail = place + other * DIRECT_PLACES / 2;

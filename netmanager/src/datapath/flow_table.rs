@@ -1,4 +1,4 @@
-//! The flows, as who walks them sees them: connections, wherever their entries are, or datagrams.
+//! Iteration over connections or datagram flows, across the maps that hold them.
 
 use std::path::Path;
 
@@ -13,27 +13,27 @@ use super::{
 };
 use crate::janitor::{FlowSource, Page};
 
-/// Entries of places in a page of a walk, as many as of a map.
+/// Entries per page of direct slots, the same as for a map.
 const STEP: usize = 1_024;
 
 /// One of the two tables of flows.
 pub struct FlowTable {
     map: Batch<Raw<FlowKey>, Raw<Flow>>,
-    /// Of connections only.
+    /// Only connections have direct slots.
     places: Option<Places>,
     at: At,
-    /// Which places the entries of the map have that this walk has seen.
+    /// The slots to which the hash map entries seen in this walk belong.
     needed: Vec<bool>,
-    /// When the walk of the map began, seconds of kernel monotonic time.
+    /// Start of the walk over the hash map, seconds of kernel monotonic time.
     since_s: u32,
 }
 
-/// Where a walk goes on.
+/// The position of a walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
-    /// At this place.
+    /// At this direct slot.
     Place(u32),
-    /// Behind this token of the map; `None` is its start.
+    /// After this batch token of the hash map; `None` is its start.
     Entry(Option<u32>),
 }
 
@@ -73,7 +73,7 @@ impl FlowTable {
         Ok(self.map.get(&Raw(*key))?.map(|flow| flow.0))
     }
 
-    /// The places from `from` on; `None` where there are no more.
+    /// A page of direct slots starting at `from`; `None` past the end.
     fn places_page(&mut self, from: u32) -> Option<Page> {
         let places = self.places.as_ref().filter(|places| from < places.len())?;
         let mut flows = Vec::new();
@@ -97,7 +97,7 @@ impl FlowTable {
             let count = self.places.as_ref().map_or(0, Places::len);
             self.needed.resize(count as usize, false);
         }
-        // Where it cannot be read, the walk starts over.
+        // A read error restarts the walk.
         self.at = At::Place(0);
         let (entries, next) = self.map.page(at)?;
         let flows: Vec<(FlowKey, Flow)> = entries

@@ -1,4 +1,4 @@
-//! The maps as they stand, element by element, for a trace.
+//! Single-element reads of the live maps, for traces.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use ebpf_common::layout::{
 use super::{DatapathError, FlowTable, object::open_map, raw::Raw};
 use crate::observe::trace::{Maps, Place, Word};
 
-/// See the module. What cannot be read is taken for absent.
+/// Treats an unreadable element as absent.
 pub struct Live {
     vips: HashMap<MapData, Raw<VipKey>, Raw<Vip>>,
     callers: HashMap<MapData, Raw<CallerKey>, u32>,

@@ -1,4 +1,4 @@
-//! The flow log's ring, its configuration and what it lost.
+//! The flow log's ring buffer, configuration and loss counters.
 
 use std::{
     io,
@@ -21,18 +21,17 @@ const RING: &str = "LOG";
 const CONFIG: &str = "LOG_CONFIG";
 const STATE: &str = "LOG_STATE";
 
-/// What became of the events, since the maps were made.
+/// Event totals since the maps were created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogCounts {
     /// Written into the ring.
     pub written: u64,
-    /// Left out because the second had its share.
+    /// Dropped by the rate limit.
     pub limited: u64,
     /// Left out because the ring was full.
     pub full: u64,
 }
 
-/// The counters of the flow log.
 pub struct LogCounters(PerCpuArray<MapData, Raw<LogState>>);
 
 /// The reading end of the flow log; its descriptor is readable when there is an event.
@@ -46,7 +45,7 @@ impl LogCounters {
         open_map(&maps.join(STATE), STATE).map(Self)
     }
 
-    /// What became of the events, on all CPUs.
+    /// Sums the counters over all CPUs.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -86,7 +85,7 @@ impl FlowLog {
         self.config.set(0, Raw(config), 0).map_err(failed)
     }
 
-    /// The log as something to wait for, on the runtime of the caller.
+    /// Registers the log with the caller's runtime.
     ///
     /// # Errors
     /// When it cannot be waited for.

@@ -1,4 +1,4 @@
-//! The kernel object: loaded over the maps that are pinned, its dispatchers taken over.
+//! Loads the eBPF object over the pinned maps and takes over its dispatchers.
 
 use std::path::Path;
 
@@ -69,7 +69,7 @@ pub(super) const MAPS: [(&str, usize, usize); 31] = [
     ("SPLICE_OFFSETS", 4, size_of::<Offsets>()),
 ];
 
-/// How many entries a map should have, where that is configured.
+/// A map's capacity, if it is configurable.
 pub(super) fn entries(name: &str, sizes: &Sizes) -> Option<u32> {
     match name {
         "ENDPOINTS" => Some(sizes.endpoints),
@@ -89,7 +89,7 @@ pub(super) fn entries(name: &str, sizes: &Sizes) -> Option<u32> {
     }
 }
 
-/// How many entries `CALLERS` has for so many of `VIPS`: several endpoints for each address of a port.
+/// Capacity of `CALLERS` for a given capacity of `VIPS`: several endpoints per entry.
 pub(super) fn callers(vips: u32) -> u32 {
     vips.saturating_mul(8).min(1 << 20).max(vips)
 }
@@ -114,7 +114,7 @@ pub(super) fn load(
         }
     }
     let loaded = loader.load(object);
-    // The loader has parsed the kernel's types, some 15 MiB. They go before the verifier takes its 25 MiB of the same limit.
+    // Free the parsed kernel BTF (about 15 MiB) before the verifier charges its 25 MiB to the same memory limit.
     drop(loader);
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and gives only free pages back to the kernel.
@@ -144,11 +144,11 @@ pub(super) fn load_program<'a>(
     Ok(program)
 }
 
-/// How often a load is tried that the kernel breaks off.
+/// Attempts at a load that the kernel interrupts.
 const LOADS: u32 = 5;
 
-/// Loads a program, again where the kernel broke off: the verifier looks for signals while it works, and says `EAGAIN` to a
-/// process that has one waiting (bpf_check in the kernel's verifier.c).
+/// Loads a program and retries on `EAGAIN`, which the verifier returns when a signal is pending (bpf_check in the
+/// kernel's verifier.c).
 pub(super) fn patiently(
     load: impl FnMut() -> Result<(), ProgramError>,
 ) -> Result<(), ProgramError> {

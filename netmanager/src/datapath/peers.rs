@@ -1,4 +1,4 @@
-//! What the paths to the peers carry (`PEERS`): an entry where that is less than the tunnel device takes.
+//! `PEERS`: the path MTUs that are below the tunnel device's MTU.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -13,7 +13,6 @@ use super::{
 
 const PEERS: &str = "PEERS";
 
-/// See the module.
 pub struct Peers(HashMap<MapData, Raw<Addr>, Raw<Peer>>);
 
 impl Peers {
@@ -21,7 +20,7 @@ impl Peers {
         open_map(&maps.join(PEERS), PEERS).map(Self)
     }
 
-    /// What the map holds.
+    /// Reads the current map contents.
     ///
     /// # Errors
     /// When it cannot be read.

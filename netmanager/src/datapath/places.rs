@@ -1,6 +1,6 @@
-//! `FLOWS_DIRECT`, in memory that is shared with the kernel programs: what is removed here is removed by the same word by which
-//! they take and leave a place, and only if it was born when what was judged was, so that never the next connection goes in
-//! its stead.
+//! `FLOWS_DIRECT`, memory-mapped and shared with the eBPF programs. Removal uses the same atomic word with which the
+//! programs claim and free a slot, and checks the connection's creation time, so it never removes a successor in that
+//! slot.
 
 use std::{
     num::NonZeroUsize,
@@ -18,12 +18,11 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 use super::{DatapathError, object::map_error};
 
-/// The map's name.
 pub(super) const FLOWS_DIRECT: &str = "FLOWS_DIRECT";
-/// How often a place is read until no program wrote meanwhile.
+/// Attempts to read a slot without a concurrent write.
 const TRIES: usize = 8;
 
-/// The places of connections.
+/// The direct-mapped connection slots.
 #[derive(Debug)]
 pub struct Places {
     memory: NonNull<Connection>,
@@ -44,10 +43,10 @@ impl Places {
         Self::new(&data)
     }
 
-    /// The places in a map; the mapping outlives the descriptor.
+    /// Maps the slots into memory. The mapping outlives the descriptor.
     ///
     /// # Errors
-    /// When the map's values are not places, or the kernel does not map it.
+    /// When the map's values are not connection slots, or mmap fails.
     pub fn new(data: &MapData) -> Result<Self, DatapathError> {
         let failed = |what| move |source| map_error(FLOWS_DIRECT, what, source);
         let info = data.info().map_err(failed("be asked"))?;
@@ -83,7 +82,6 @@ impl Places {
         })
     }
 
-    /// How many places there are.
     pub(super) const fn len(&self) -> u32 {
         self.count
     }
@@ -105,7 +103,7 @@ impl Places {
         Some(unsafe { AtomicU32::from_ptr(&raw mut (*connection.as_ptr()).spilled_s) })
     }
 
-    /// Every place that is not as it was when the map was made, whatever is in it.
+    /// Every slot that differs from its initial state.
     pub fn used(&self) -> impl Iterator<Item = (u32, Connection)> {
         let read = |place| {
             // SAFETY: as in `read`.
@@ -119,7 +117,7 @@ impl Places {
             .filter(|(_, connection)| *connection != Connection::default())
     }
 
-    /// The connection in a place, if there is one.
+    /// The connection in a slot, if any.
     fn read(&self, place: u32) -> Option<Connection> {
         let (state, memory) = (self.state(place)?, self.at(place)?);
         for _ in 0..TRIES {
@@ -140,8 +138,8 @@ impl Places {
         None
     }
 
-    /// The two entries of the connection in a place. What is noted in one only, and when one was used, both say: they are
-    /// judged alike, because they go together.
+    /// The forward and reverse entries of a slot's connection. They share flags and time of last use, so they expire
+    /// together.
     pub(super) fn entries(&self, place: u32) -> Option<[(FlowKey, Flow); 2]> {
         self.read(place).map(|connection| entries(&connection))
     }
@@ -173,7 +171,7 @@ impl Places {
             .map(|(_, flow)| *flow)
     }
 
-    /// Removes the connection that has this key, of either direction, if it is the one that `flow` was read of; false where it was gone.
+    /// Removes the connection with this key, in either direction, if `flow` was read from it. False if it was gone.
     pub(super) fn remove(&self, key: &FlowKey, flow: &Flow) -> bool {
         let is_it = |connection: &Connection| connection.forward.born_s == flow.born_s;
         let Some(connection) = self.find(key).filter(is_it) else {
@@ -196,7 +194,7 @@ impl Places {
         }
     }
 
-    /// Says of all places that `FLOWS` must be asked too: it has entries of which no place knows.
+    /// Marks all slots as spilled, so that lookups also consult `FLOWS`.
     pub(super) fn ask_flows(&self, now_s: u32) {
         for place in 0..self.count {
             if let Some(spilled) = self.spilled(place) {
@@ -205,8 +203,8 @@ impl Places {
         }
     }
 
-    /// `FLOWS` need not be asked any more for places that nothing in it `is_needed` for, as a walk saw that began at `since_s`; where
-    /// it is, and no place says so, it must be.
+    /// Updates the spill marks after a walk of `FLOWS` that began at `since_s`: sets them where `is_needed`, and clears
+    /// the others.
     pub(super) fn spare_flows(&self, since_s: u32, is_needed: impl Fn(u32) -> bool) {
         for place in 0..self.count {
             let Some(spilled) = self.spilled(place) else {
@@ -216,11 +214,12 @@ impl Places {
             let says = match (at, is_needed(place)) {
                 (0, true) => since_s.max(1),
                 (0, false) | (_, true) => continue,
-                // The programs write the time before the entry: what is a whole second older than the walk was there for it to see.
+                // The programs write the time before the entry, so the walk saw every spill that is a full second older
+                // than its start.
                 (at, false) if at.saturating_add(1) >= since_s => continue,
                 (_, false) => 0,
             };
-            // Whoever goes to `FLOWS` now writes another time.
+            // A concurrent spill writes another time and wins.
             let _ = spilled.compare_exchange(at, says, Ordering::AcqRel, Ordering::Relaxed);
         }
     }

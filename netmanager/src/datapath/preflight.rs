@@ -1,4 +1,4 @@
-//! What the machine must have before anything is touched.
+//! Checks the machine's prerequisites before anything is changed.
 
 use std::fs;
 
@@ -14,10 +14,8 @@ const SYS_ADMIN: u32 = 21;
 const PERFMON: u32 = 38;
 const BPF: u32 = 39;
 
-/// What was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Preflight {
-    /// Whether the kernel has TCX.
     pub has_tcx: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use ebpf_common::{layout, splice};
 
-/// A layout type, so that it can be `Pod` (neither the trait nor the types are ours to join).
+/// A newtype that lets a layout type implement `Pod` despite the orphan rule.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
 pub(super) struct Raw<T>(pub(super) T);

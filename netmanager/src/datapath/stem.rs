@@ -1,4 +1,4 @@
-//! What outlives every version of the programs: the links, their dispatchers, and the slots that these call.
+//! The pins that outlive program versions: links, dispatchers and tail-call slots.
 //!
 //! ```text
 //!  <bpffs>/links/IFINDEX                     a TCX link per device

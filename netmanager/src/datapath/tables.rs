@@ -7,7 +7,6 @@ use ebpf_common::layout::{Addr, Backend, CallerKey, Config, Endpoint, TargetKey,
 use super::{DatapathError, batch::Batch, direct::Direct, raw::Raw};
 use crate::plan::{Capacity, KernelState, Op};
 
-/// See the module.
 pub(super) struct Tables {
     config: Batch<u32, Raw<Config>>,
     endpoints: Batch<u32, Raw<Endpoint>>,
@@ -39,7 +38,7 @@ impl Tables {
         Ok(tables)
     }
 
-    /// How much the planner may give out.
+    /// The capacities available to the planner.
     pub(super) fn capacity(&self, counters: u32) -> Result<Capacity, DatapathError> {
         Ok(Capacity {
             backends: self.backends.capacity()?,
@@ -51,7 +50,7 @@ impl Tables {
         })
     }
 
-    /// What the maps hold.
+    /// Reads the current map contents.
     pub(super) fn state(&self) -> Result<KernelState, DatapathError> {
         let mut state = KernelState::default();
         self.config.each(|_, config| {
@@ -81,7 +80,7 @@ impl Tables {
         self.slots.each(|_, slot| slots.push(slot))?;
         for vip in state.vips.values().filter(|vip| vip.slot_count > 0) {
             let end = vip.slot_base as usize + vip.slot_count as usize;
-            // A run that ends outside is nobody's; its VIPs are pointed elsewhere.
+            // Ignore a run that is out of bounds; its VIPs are repointed.
             if let Some(run) = slots.get(vip.slot_base as usize..end) {
                 state.runs.insert(vip.slot_base, run.to_vec());
             }
@@ -89,7 +88,7 @@ impl Tables {
         Ok(state)
     }
 
-    /// Does writes in their order; those in a row that go to one map go together.
+    /// Applies writes in order, batching consecutive ones to the same map.
     pub(super) fn apply(&self, ops: &[Op]) -> Result<(), DatapathError> {
         let kind = |op: &Op| std::mem::discriminant(op);
         for group in ops.chunk_by(|a, b| kind(a) == kind(b)) {
@@ -166,7 +165,7 @@ impl Tables {
     }
 }
 
-/// What goes to one map together.
+/// A batch for one map.
 struct Entries<K, V> {
     keys: Vec<K>,
     values: Vec<V>,

@@ -1,13 +1,13 @@
-//! Puts a version's programs in charge of a node, with all that its predecessor left.
+//! Switches a node to this version's programs and keeps its predecessor's state.
 //!
 //! ```text
 //!  <bpffs>/v<LAYOUT>/maps/NAME    the maps of the running version
 //!                   /next/NAME    those that it is about to move to
 //! ```
 //!
-//! Where the maps are of this layout and of the wanted sizes, the programs are loaded over them, and nothing
-//! moves. Else new maps are made beside, those that did not change are shared, the rest is copied, and the slots of
-//! `PROGRAMS` are switched: one update for all links. Flows begin all the time, so they are copied in passes:
+//! If the maps have this layout and the wanted sizes, the programs are loaded over them. Otherwise new maps are
+//! created, unchanged ones are shared, the rest is copied, and the slots of `PROGRAMS` are switched in one update for
+//! all links. Flows begin all the time, so they are copied in passes:
 //!
 //! ```text
 //!  all ---- hold ---- exact ---- switch ---- late ---- release
@@ -50,11 +50,11 @@ use super::{
 };
 use crate::follow::chain;
 
-/// How long a hold may last; a pass over full maps takes a tenth of it.
+/// Maximum duration of a hold. A pass over full maps takes a tenth of it.
 const HOLD: Duration = Duration::from_secs(2);
 /// `enum membarrier_cmd` in `linux/membarrier.h`.
 const MEMBARRIER_CMD_GLOBAL: libc::c_long = 1;
-/// The queue of connections that give way.
+/// The queue of evictable connections.
 const AGEING: &str = "AGEING";
 /// The layout before this one.
 const PREVIOUS: u32 = 1;
@@ -179,7 +179,7 @@ pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), 
         }
         source => {
             if source.is_none() {
-                // What stands there is of a start that did not come to an end.
+                // Remove the leftovers of an interrupted start.
                 bpffs::remove(&own.maps)?;
                 bpffs::directory(&own.maps)?;
             }
@@ -190,7 +190,8 @@ pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), 
                 let used = running::maps(bpffs)?;
                 if !used.contains(&places.id()) {
                     let places = Places::open(&own.maps.join(FLOWS_DIRECT))?;
-                    // A version that knows no places runs: what stands in them is old. Of nothing that runs nothing is known.
+                    // The running version does not use the direct slots, so they are stale. If nothing runs, that is
+                    // unknown.
                     if !used.is_empty() {
                         places.clear();
                     }
@@ -257,7 +258,7 @@ fn move_to(
     let started = Instant::now();
     let moved = prepare(bpffs, object, (source, &next), sizes).and_then(|(mut object, flows)| {
         let moved = exchange(bpffs, &mut object, (source, &next), flows);
-        // Whatever happened, nobody waits longer.
+        // Release the hold, whatever the result.
         for set in [source, &next] {
             if let Err(error) = set.hold(0, Duration::ZERO) {
                 tracing::warn!(error = chain(&error), "a hold ends by itself, not at once");
@@ -299,7 +300,7 @@ fn prepare(
             continue;
         }
         let is_foreign = source.layout != next.layout && carry::differs(name);
-        // What is in the places goes to `FLOWS`, so that there must be something to be brought to.
+        // Connections in direct slots move to `FLOWS`, so that map must be migrated too.
         let is_awaited = name == carry::FLOWS[0] && copied.contains(&FLOWS_DIRECT);
         if is_foreign || is_awaited || !source.fits(map, sizes)? {
             copied.push(name);
@@ -418,7 +419,7 @@ fn switch(bpffs: &Path, object: &mut Ebpf) -> Result<(), DatapathError> {
     Ok(())
 }
 
-/// Gives the maps of `next` the place of those of `target`.
+/// Replaces the maps of `target` with those of `next`.
 fn replace(next: &Set, target: &Set) -> Result<(), DatapathError> {
     bpffs::remove(&target.maps)?;
     bpffs::rename(&next.maps, &target.maps)

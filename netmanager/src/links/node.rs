@@ -10,12 +10,10 @@
 //!         to MESH unreachable
 //! ```
 //!
-//! Host processes, host-network pods and probes reach VIPs through it. The gateway is a permanent neighbour
-//! that nobody has to answer for. The guards are routes without a device, so that they stay when the pair is
-//! set down or removed and no packet of the mesh ever leaves by a default route. Only the host's own processes
-//! may say that they are the node: a packet that the host would forward, of an unattached pod or from the underlay,
-//! has no source in the mesh. Everything is idempotent:
-//! [`Links::ensure_node`] adds what is missing and leaves what is right alone.
+//! Host processes, host-network pods and probes reach VIPs through it. The gateway is a permanent neighbour entry, so
+//! it needs no address resolution. The guards are routes without a device: they survive the pair going down or away, so
+//! mesh traffic never leaves by a default route. Only local processes may send as the node: a forwarded packet, from an
+//! unattached pod or the underlay, must not have a mesh source address. [`Links::ensure_node`] is idempotent.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -40,7 +38,7 @@ const GUARD_METRIC: u32 = 1_000;
 /// Next hops that exist as permanent neighbours only (link-local, RFC 3927 and RFC 4291).
 const GATEWAY4: Ipv4Addr = Ipv4Addr::new(169, 254, 87, 70);
 const GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x5746);
-/// What the node endpoint should be.
+/// The desired configuration of the node endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeWish {
     /// The end with the addresses.
@@ -53,9 +51,7 @@ pub struct NodeWish {
     pub mesh6: Ipv6Net,
     /// Its IPv4 prefix.
     pub mesh4: Option<Ipv4Net>,
-    /// The endpoint's IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
 }
 
@@ -73,7 +69,7 @@ impl Links {
     /// Makes the node endpoint, its routes, rules and guards, or what is missing of them.
     ///
     /// # Errors
-    /// When the kernel refuses; what was made so far stays, and calling again goes on.
+    /// When the kernel refuses. Partial changes stay, and another call resumes.
     pub async fn ensure_node(&self, wish: &NodeWish) -> Result<NodeEndpoint, LinksError> {
         self.ensure_guards(&wish.prefixes()).await?;
         let (own, peer) = self.ensure_pair(wish).await?;
@@ -221,11 +217,11 @@ impl Links {
         Ok(())
     }
 
-    /// Makes the guards of these prefixes of the mesh, which need no device, then the rules that lead to them; rules and routes
-    /// for other prefixes go.
+    /// Creates the guard routes of these prefixes, then the rules that lead to them. Removes our rules and routes for
+    /// other prefixes.
     ///
     /// # Errors
-    /// When the kernel refuses; what was made so far stays, and calling again goes on.
+    /// When the kernel refuses. Partial changes stay, and another call resumes.
     pub async fn ensure_guards(&self, prefixes: &[IpNet]) -> Result<(), LinksError> {
         // wg-quick asks the main table before its own: the guard there holds until our rules are ahead of its again.
         for table in [TABLE, RouteHeader::RT_TABLE_MAIN.into()] {

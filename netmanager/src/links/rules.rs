@@ -7,8 +7,9 @@
 //!  5749: to MESH unreachable               somebody has emptied TABLE
 //! ```
 //!
-//! A packet out of the node endpoint is believed to be the node's, so only the host's own processes may say so; a forger is not
-//! answered, because the answer would go to the forged address. (IPv4 drops such a source as a martian by itself, IPv6 does not.)
+//! Packets from the node endpoint are trusted as the node's, so only local processes may use a mesh source address.
+//! Spoofed packets are dropped silently, because a reply would go to the spoofed address. (IPv4 drops them as martians
+//! anyway; IPv6 does not.)
 //!
 //! The rules carry protocol `kernel`, the only one that systemd-networkd leaves alone. No fixed priority is ahead of a VPN's: a
 //! rule without one, as wg-quick adds them, goes before all others. So ours move ahead of any rule that would route their packets.
@@ -29,7 +30,7 @@ use super::{
     node::{TABLE, ignore_existing},
 };
 
-/// The first of our priorities where nothing is in the way.
+/// Our first priority unless another rule conflicts.
 const PRIORITY: u32 = 5_746;
 const RULES: u32 = RuleKind::ALL.len() as u32;
 /// `RT_TABLE_LOCAL`: it delivers to the node endpoint's addresses, and stays ahead of ours.
@@ -91,7 +92,7 @@ impl Rule {
         message
     }
 
-    /// `None` where a rule is somebody else's. Those of the first release have no protocol.
+    /// `None` for a foreign rule. Rules of the first release have no protocol.
     fn read(message: &RuleMessage) -> Option<Self> {
         let has = |attribute| message.attributes.contains(&attribute);
         let (mesh, priority) = (destination(message)?, priority(message));
@@ -170,7 +171,7 @@ fn first_priority(present: &[RuleMessage], mesh: IpNet) -> Result<u32, u32> {
 }
 
 impl Links {
-    /// Makes the rules for these prefixes of the mesh, then removes our others: there is no moment without.
+    /// Adds the rules for these prefixes before removing our stale ones, so there is no gap.
     pub(super) async fn ensure_rules(&self, prefixes: &[IpNet]) -> Result<(), LinksError> {
         let present = self.rules().await?;
         let mut wanted = Vec::new();

@@ -1,4 +1,4 @@
-//! What the NetManager exports: every family with its labels besides `node`.
+//! The NetManager's metric families and their labels other than `node`.
 
 use netmanager_api::families;
 

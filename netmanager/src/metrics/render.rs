@@ -1,4 +1,4 @@
-//! From what was counted and is known to the text of one scrape.
+//! Renders counters and gauges as the text of one scrape.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     observe::{BackendName, Names, VipName},
 };
 
-/// What the programs counted, at one moment.
+/// A snapshot of the kernel's counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reading {
     pub(super) reasons: Vec<(Reason, u64)>,

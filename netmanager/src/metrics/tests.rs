@@ -68,7 +68,7 @@ fn reading() -> Reading {
             ..LogCounts::default()
         },
         reasons: vec![(Reason::NotLinked, 3)],
-        // What has no name any more is not exported.
+        // Counters that no longer have a name are not exported.
         vips: vec![(1, count), (2, count), (9, count)],
         backends: vec![(7, count), (8, count)],
         refused: vec![

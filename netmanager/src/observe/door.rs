@@ -1,4 +1,4 @@
-//! The observe door: a unix socket for root, beside the CNI door's.
+//! The observe server: a root-only unix socket next to the CNI socket.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -25,11 +25,11 @@ use crate::{
     follow::chain,
 };
 
-/// How long a client may take to ask, and to take a line.
+/// Timeout for reading a request and for writing a reply.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a probe's hops are waited for; longer than any round trip that is of use.
+/// Timeout for a probe's hops; longer than any useful round trip.
 const PROBE: Duration = Duration::from_secs(2);
-/// How many clients may be connected at once.
+/// Limit of concurrent connections.
 const MAX_CLIENTS: usize = 32;
 
 /// Serves until the daemon is gone, which aborts it.
@@ -52,7 +52,7 @@ pub async fn serve(door: Door, log: FlowLog, counters: LogCounters, asks: mpsc::
                 Ok(stream) if clients.len() < MAX_CLIENTS => {
                     clients.spawn(serve_one(stream, orders.clone(), asks.clone()));
                 }
-                // Dropped: the client reads an end.
+                // The connection is dropped, so the client reads EOF.
                 Ok(_) => tracing::warn!(MAX_CLIENTS, "too many clients at the observe door"),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept at the observe door");
@@ -90,7 +90,7 @@ async fn serve_one(
     }
 }
 
-/// What the client asks, and its end, which says when it is gone.
+/// Reads the request. Also returns the read half, for detecting a disconnect.
 async fn request(reader: OwnedReadHalf) -> Result<(Request, OwnedReadHalf), String> {
     let mut line = Vec::new();
     let mut reader = BufReader::new(reader.take(MAX_LINE as u64));
@@ -104,20 +104,19 @@ async fn request(reader: OwnedReadHalf) -> Result<(Request, OwnedReadHalf), Stri
     Ok((request, reader.into_inner().into_inner()))
 }
 
-/// A client's end.
 struct Client {
     writer: OwnedWriteHalf,
 }
 
 impl Client {
-    /// Says one line; fails where it is not taken in time.
+    /// Writes one line, with a timeout.
     async fn say(&mut self, said: &Said) -> io::Result<()> {
         let mut line = serde_json::to_vec(said).expect("every key is a string");
         line.push(b'\n');
         timeout(PATIENCE, self.writer.write_all(&line)).await?
     }
 
-    /// Says why it is cut off, if there is room for that.
+    /// Sends the reason for the disconnect, if the socket has room.
     async fn cut(&mut self, why: String) -> io::Result<()> {
         self.say(&Said::Cut { why }).await
     }
@@ -142,7 +141,7 @@ async fn flows(
     loop {
         let received = tokio::select! {
             received = joined.messages.recv() => received,
-            // The client has nothing more to say: it is gone.
+            // The client sends nothing after its request, so it has disconnected.
             _ = gone.read(&mut nothing) => return Ok(()),
         };
         match received {
@@ -204,7 +203,7 @@ async fn trace(
     }
 }
 
-/// Tells the hops of a probe as they are seen, until its answer was, or nothing comes any more.
+/// Streams a probe's hops until its reply is seen or the timeout expires.
 async fn hops(
     client: &mut Client,
     mut events: broadcast::Receiver<Arc<Said>>,

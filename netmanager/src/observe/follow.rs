@@ -1,8 +1,7 @@
-//! Takes the flow log out of the kernel's ring, gives the events their names, and tells them to who follows.
+//! Reads the flow log from the kernel's ring buffer, resolves names, and broadcasts the events to followers.
 //!
-//! The ring is read always, so that a probe is seen whoever follows; the programs sample flows only while somebody
-//! does. Nobody is waited for: a follower that falls [`BEHIND`] messages back has lost some and is cut off by
-//! its door.
+//! The ring is always read, so probes are seen even without followers. The programs sample flows only while there is a
+//! follower. The reader never blocks: a follower that lags by [`BEHIND`] messages has lost some and is disconnected.
 
 use std::{
     collections::BTreeMap,
@@ -25,31 +24,31 @@ use crate::{
     follow::chain,
 };
 
-/// How many messages a follower may be behind.
+/// Maximum lag of a follower, messages.
 const BEHIND: usize = 1_024;
-/// How many may follow at once.
+/// Limit of concurrent followers.
 const MAX_FOLLOWERS: usize = 8;
-/// How many events are taken before others have their turn.
+/// Events read before yielding to other tasks.
 const BATCH: usize = 256;
-/// How often it is said what was lost.
+/// Interval of loss reports.
 const LOST_EVERY: Duration = Duration::from_secs(1);
 
-/// What the door asks of the reader.
+/// A command from the server to the reader.
 #[derive(Debug)]
 pub(super) enum Order {
-    /// Wants events.
+    /// Subscribes and enables sampling.
     Join(FlowsRequest, oneshot::Sender<Result<Joined, String>>),
-    /// Only wants the events of probes.
+    /// Subscribes without sampling, for probe events.
     Listen(oneshot::Sender<broadcast::Receiver<Arc<Said>>>),
-    /// Has gone.
+    /// Unsubscribes.
     Leave(u64),
 }
 
-/// A follower's end.
+/// Unsubscribes on drop.
 #[derive(Debug)]
 pub(super) struct Joined {
     pub(super) messages: broadcast::Receiver<Arc<Said>>,
-    /// What is sampled now.
+    /// The effective sampling.
     pub(super) following: Said,
     number: u64,
     orders: mpsc::UnboundedSender<Order>,
@@ -62,7 +61,6 @@ impl Drop for Joined {
     }
 }
 
-/// The reader's state.
 pub(super) struct Reader {
     log: AsyncFd<FlowLog>,
     counters: LogCounters,
@@ -103,7 +101,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Serves until the door is gone.
+    /// Runs until the server is gone.
     pub(super) async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
         let mut ticks = interval(LOST_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -142,12 +140,12 @@ impl Reader {
             return;
         }
         let names = names(&self.asks).await;
-        // Both clocks now: a moment of the one is a moment of the other.
+        // Read both clocks together, to convert event times to wall time.
         let (now, wall) = (monotonic(), wall());
         for event in events {
             let ago = now.saturating_sub(Duration::from_nanos(event.time_ns));
             let time_ms = wall.saturating_sub(ago).as_millis() as u64;
-            // Nobody listens any more: nothing is lost.
+            // Fails only if there is no subscriber.
             let _ = self
                 .told
                 .send(Arc::new(Said::Flow(Box::new(told(event, &names, time_ms)))));
@@ -172,7 +170,7 @@ impl Reader {
         match order {
             Order::Join(wish, reply) => {
                 let joined = self.join(wish);
-                // Who is gone leaves at once, by the drop of what it would have got.
+                // If the client is gone, dropping the subscription ends it.
                 let _ = reply.send(joined);
             }
             Order::Listen(reply) => {
@@ -216,7 +214,7 @@ impl Reader {
         })
     }
 
-    /// Tells the kernel the most that anybody wants.
+    /// Configures the highest rates that any follower requests.
     fn sample(&mut self) -> Result<(u32, u32), DatapathError> {
         let wishes = self.followers.values();
         let sample_every = wishes.clone().map(|wish| wish.sample_every).min();
@@ -227,7 +225,7 @@ impl Reader {
     }
 }
 
-/// What the numbers stand for, as the daemon knows it; nothing has a name where it is gone.
+/// Fetches the names from the daemon; empty if it has stopped.
 pub(super) async fn names(asks: &mpsc::Sender<Ask>) -> Arc<Names> {
     let (sender, receiver) = oneshot::channel();
     match asks.send(Ask::Names(sender)).await {

@@ -1,4 +1,4 @@
-//! What the numbers of the kernel's maps stand for.
+//! Names for the numeric ids in the kernel's maps.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -29,18 +29,15 @@ pub struct Names {
     pub peers: BTreeMap<u32, String>,
 }
 
-/// A VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VipName {
     /// `namespace/application/service`.
     pub service: Arc<str>,
-    /// The policy's name.
     pub policy: &'static str,
     /// The instance's number for policy `instance`.
     pub instance: Option<u32>,
 }
 
-/// A backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendName {
     /// `namespace/application/service`.
@@ -54,7 +51,7 @@ pub struct BackendName {
 }
 
 impl Names {
-    /// The names of what stands in `state`, by `table` and `attachments`.
+    /// Resolves the ids in `state` using `table` and `attachments`.
     #[must_use]
     pub fn of(node: &str, table: &Table, state: &KernelState, attachments: &Attachments) -> Self {
         let indexes: BTreeMap<Addr, u32> = state

@@ -28,28 +28,24 @@ use nix::{
 /// A trace, and the probe that was asked for.
 #[derive(Clone, Debug)]
 pub struct Traced {
-    /// What would happen.
     pub trace: Trace,
-    /// What to send.
     pub probe: Option<Plan>,
 }
 
-/// What to send, and from where.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The pod's network namespace; `None` is the node's own.
     pub netns: Option<PathBuf>,
     /// Whether it is a TCP SYN; else an ICMP echo.
     pub is_tcp: bool,
-    /// From; for an echo the port is its identifier.
+    /// For an echo, the port is its identifier.
     pub from: SocketAddr,
-    /// Whither; for an echo without port.
+    /// An echo has no port here.
     pub to: SocketAddr,
-    /// The node of the backend that the trace named, where it is another.
+    /// The backend's node, if it is remote.
     pub elsewhere: Option<String>,
 }
 
-/// Why nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
     /// The namespace cannot be entered.
@@ -57,20 +53,15 @@ pub(crate) enum ProbeError {
         "failed to enter the pod's network namespace {path}: it is gone, or CAP_SYS_ADMIN is missing"
     )]
     Netns {
-        /// Its path.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The kernel does not send it.
     #[error("failed to {what} the probe from {from}")]
     Send {
-        /// What was tried.
         what: &'static str,
-        /// From where.
         from: IpAddr,
-        /// Why.
         #[source]
         source: Errno,
     },
@@ -91,7 +82,7 @@ impl Plan {
             || event.verdict == Verdict::Delivered && event.from.address == self.to
     }
 
-    /// What to say at the end.
+    /// The closing remark for the user.
     #[must_use]
     pub fn note(&self, answered: bool) -> String {
         let elsewhere = self.elsewhere.as_ref().map(|node| {
@@ -106,8 +97,6 @@ impl Plan {
     }
 }
 
-/// Sends the probe.
-///
 /// # Errors
 /// When the namespace cannot be entered or the kernel does not send.
 pub(super) fn send(plan: &Plan) -> Result<(), ProbeError> {

@@ -1,4 +1,4 @@
-//! An event of the kernel, told with names.
+//! Converts kernel events to flow events with names.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -13,7 +13,7 @@ use netmanager_api::observe::{FlowEvent, Place, Verdict};
 
 use super::Names;
 
-/// `event` as people read it. What ended is told from the client's side, whoever ended it.
+/// Resolves the names in `event`. A flow's end is reported from the client's side, whichever side ended it.
 #[must_use]
 pub fn told(event: &Event, names: &Names, time_ms: u64) -> FlowEvent {
     let verdict = match u32::from(event.kind) {
@@ -36,7 +36,7 @@ pub fn told(event: &Event, names: &Names, time_ms: u64) -> FlowEvent {
     let (from, to, translated_to) = match (is_translated, event.direction) {
         (false, _) => (src, dst, None),
         (true, FLOW_REVERSE) if is_flow => (to_dst, to_src, Some(src)),
-        // Of an answer, what matters is where it seems to come from and whom it reaches.
+        // For a reply, report the addresses after translation.
         (true, FLOW_REVERSE) => (to_src, to_dst, None),
         (true, _) => (src, dst, Some(to_dst)),
     };
@@ -82,7 +82,7 @@ fn socket(address: Addr, port_be: u16) -> SocketAddr {
     SocketAddr::new(ip(&address), u16::from_be(port_be))
 }
 
-/// An address of the maps as everybody else writes it.
+/// Converts an address from the maps' form.
 pub(super) fn ip(address: &Addr) -> IpAddr {
     if address.is_v4() {
         Ipv4Addr::from_bits(u32::from_be(address.v4_be())).into()

@@ -1,8 +1,7 @@
-//! What the programs would do with a packet of an endpoint to a VIP, told without sending one.
+//! Predicts how the programs would handle a packet from an endpoint to a VIP, without sending one.
 //!
-//! The maps are read as they stand and walked in the programs' order (`ebpf/src/pod.rs`, `ebpf/src/vip.rs`),
-//! with the same code where it is pure: the address codec, the hash, the pick. What depends on how much of
-//! something is used at the moment (a full flow table, a quota, a free source port) is not foreseen.
+//! The trace reads the live maps in the programs' order (`ebpf/src/pod.rs`, `ebpf/src/vip.rs`) and shares their pure
+//! code: address codec, hash and selection. It does not predict resource exhaustion (flow table, quota, source ports).
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -29,44 +28,39 @@ pub trait Maps {
     fn word(&self, of: Word) -> Option<u32>;
     /// An element of `BACKENDS`.
     fn backend(&self, index: u32) -> Option<layout::Backend>;
-    /// What `LOCAL` and `PEERS` know of an endpoint's address.
+    /// Looks an endpoint's address up in `LOCAL` and `PEERS`.
     fn place(&self, address: &Addr) -> Place;
     /// A flow's entry, in the table that counts.
     fn flow(&self, key: &FlowKey) -> Option<Flow>;
 }
 
-/// Names an element that is one number.
+/// The key of a `u32` element in `CALLERS`, `SLOTS` or `TARGETS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// Of `CALLERS`.
     Caller(CallerKey),
-    /// Of `SLOTS`.
     Slot(u32),
-    /// Of `TARGETS`.
     Target(TargetKey),
 }
 
-/// What is known of an endpoint's address.
+/// The entries of `LOCAL` and `PEERS` for an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The number of the local endpoint that has it.
     pub endpoint: Option<u32>,
-    /// What the path to its node carries, where that was measured to be less than the tunnel takes, bytes.
+    /// The path MTU to its node in bytes, if measured below the tunnel's MTU.
     pub path_mtu: Option<u32>,
 }
 
-/// Who asks, and in which mesh.
+/// The sender and its node's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a> {
-    /// What the mesh and this node are.
     pub config: &'a Config,
     /// The sender.
     pub endpoint: &'a Endpoint,
-    /// The names on this node.
     pub names: &'a Names,
 }
 
-/// Says what would become of the packet.
+/// Predicts how a packet would be handled.
 ///
 /// # Errors
 /// When the request contradicts itself; the message names the field, the value and the way out.
@@ -95,7 +89,7 @@ pub fn trace(maps: &impl Maps, asker: Asker<'_>, request: &TraceRequest) -> Resu
     })
 }
 
-/// What a destination names.
+/// The kind of a destination address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Named {
     Vip(Policy),
@@ -103,7 +97,7 @@ enum Named {
     Foreign,
 }
 
-/// The packet, checked.
+/// A validated request.
 struct Question {
     key: FlowKey,
     has_port: bool,
@@ -193,7 +187,7 @@ impl<M: Maps> Tracer<'_, M> {
             }
         } else if place.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
             match self.follows(key).then(|| self.anew(key, policy)) {
-                // Where there is nowhere else to go, a draining backend serves on.
+                // Without an alternative, a draining backend keeps the flow.
                 Some(Err(Reason::NoBackend)) if place.is_some() => {}
                 Some(moved) => return moved,
                 // A datagram's flow is ended first; the next datagram opens another.
@@ -215,7 +209,7 @@ impl<M: Maps> Tracer<'_, M> {
         Ok(Outcome::Opens { slot, of, backend })
     }
 
-    /// The slot that a new flow picks, of how many, and whom it names.
+    /// The slot that a new flow picks, the run's length, and the slot's backend.
     fn opens(&self, key: &FlowKey, policy: Policy) -> Result<(u32, u32, Backend), Reason> {
         let vip = self.lookup(key)?;
         let choice = pick::choice(key, policy, self.asker.config.seed);

@@ -1,8 +1,8 @@
-//! Who has which element of `VIP_COUNTS`.
+//! Allocates the elements of `VIP_COUNTS`.
 //!
-//! A VIP, named by its IPv6 address, keeps its element while it lives, and afterwards until another needs it:
-//! flows that outlive their VIP go on counting where nobody looks. The one that rests for the longest is given
-//! out first. An element that is given out may hold what a former owner counted ([`Counters::take_given`]).
+//! A VIP, identified by its IPv6 address, keeps its element even after removal, until another VIP needs it. Flows that
+//! outlive their VIP thus count into an unexported element. The element idle longest is reused first, and may still
+//! hold its former owner's counts ([`Counters::take_given`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,13 @@ use std::{
 
 use ebpf_common::layout::{self, Addr, PROTO_ICMP6, VIP_ITSELF_PORT, VipKey};
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Counters {
     capacity: u32,
     held: BTreeMap<Addr, Held>,
-    /// Who rests, the longest first.
+    /// Idle elements, oldest first.
     idle: BTreeSet<(Duration, Addr)>,
-    /// The lowest element that nobody ever had; element 0 is what all share that have none.
+    /// The lowest element never allocated. VIPs without an element share element 0.
     next: u32,
     given: Vec<u32>,
 }
@@ -30,7 +29,7 @@ struct Held {
 }
 
 impl Counters {
-    /// Nobody has any of the `capacity` elements.
+    /// All elements start free.
     pub(super) fn new(capacity: u32) -> Self {
         Self {
             capacity,
@@ -41,7 +40,7 @@ impl Counters {
         }
     }
 
-    /// What the entries of `VIPS` say.
+    /// Recovers the allocation from `VIPS`.
     pub(super) fn adopt(capacity: u32, vips: &BTreeMap<VipKey, layout::Vip>) -> Self {
         let mut counters = Self::new(capacity);
         for (key, vip) in vips {
@@ -82,7 +81,7 @@ impl Counters {
         index
     }
 
-    /// An entry of `VIPS` goes: where it was a VIP's own, the VIP's element rests from `now` on.
+    /// Handles the removal of a `VIPS` entry. If it was the VIP's own, its element is idle from `now`.
     pub(super) fn rest(&mut self, key: &VipKey, now: Duration) {
         if let Some(held) = self.held.get_mut(&key.addr).filter(|_| is_vip6(key))
             && held.idle_since.is_none()
@@ -92,7 +91,7 @@ impl Counters {
         }
     }
 
-    /// The elements that were given out since this was asked last: they are to start from zero.
+    /// The elements allocated since the last call. The caller must zero them.
     pub(super) fn take_given(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.given)
     }

@@ -1,4 +1,4 @@
-//! From the pieces of a table to the entries of the maps.
+//! Converts the parts of a table to map entries.
 
 use std::{
     collections::BTreeMap,
@@ -14,20 +14,17 @@ use netmanager_api::table::{self, BackendState, Protocol, Table};
 
 use crate::policy::{self, Candidate, Chosen, Sight, View, Wanted};
 
-/// What the desired state is made of.
 #[derive(Clone, Copy, Debug)]
 pub struct Inputs<'a> {
-    /// The node's table.
     pub table: &'a Arc<Table>,
     /// The node's own endpoint.
     pub node: &'a NodeEndpoint,
-    /// The attached pods.
     pub pods: &'a [PodEndpoint],
-    /// How this node sees its peers.
+    /// Reachability, distance and load as seen from this node.
     pub sight: &'a Sight,
     /// The tunnel device, while there is one.
     pub tunnel: Option<TunnelDevice>,
-    /// How many TCP connections one pod may have, and half as many UDP flows; 0 is no limit.
+    /// Limit of TCP connections per pod; the UDP limit is half of it. 0 is unlimited.
     pub quota: u32,
 }
 
@@ -40,9 +37,7 @@ pub struct NodeEndpoint {
     pub mac: [u8; 6],
     /// MAC address of the end at `ifindex`.
     pub host_mac: [u8; 6],
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
 }
 
@@ -57,9 +52,7 @@ pub struct PodEndpoint {
     pub mac: [u8; 6],
     /// The host-side link's MAC address.
     pub host_mac: [u8; 6],
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
     /// The service that it is an instance of, if any.
     pub service: Option<String>,
@@ -67,10 +60,8 @@ pub struct PodEndpoint {
     pub namespace: String,
 }
 
-/// The tunnel device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TunnelDevice {
-    /// Its index.
     pub ifindex: u32,
     /// The largest inner packet it takes, bytes.
     pub mtu: u32,
@@ -84,7 +75,7 @@ fn addr_v4(address: Option<Ipv4Addr>) -> Addr {
     address.map_or_else(Addr::default, |address| Addr::from_v4(address.to_bits()))
 }
 
-/// What the mesh and this node are.
+/// The value of `CONFIG`.
 pub(super) fn config(inputs: &Inputs<'_>) -> layout::Config {
     let mesh = &inputs.table.mesh;
     layout::Config {

@@ -1,8 +1,7 @@
-//! Who has which element of `BACKENDS`.
+//! Allocates the indexes of `BACKENDS`.
 //!
-//! A backend keeps its index while a service names it; dead, it keeps it until its flows had [`DEAD_REST`] to be
-//! collected, and the next holder raises the generation. Index 0 is never given out, so that a zeroed slot
-//! names nobody.
+//! A backend keeps its index while a service refers to it, and for [`DEAD_REST`] afterwards, so that its flows can be
+//! collected. Reuse increments the generation. Index 0 is never allocated, so a zeroed slot refers to no backend.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -11,13 +10,12 @@ use std::{
 
 use ebpf_common::layout::Addr;
 
-/// How long a dead backend keeps its index: longer than a pass of the flow janitor over the largest map.
+/// Quarantine of a dead backend's index: longer than a janitor pass over the largest map.
 pub const DEAD_REST: Duration = Duration::from_secs(120);
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Indexes {
-    /// By index; the first is nobody's.
+    /// By index; 0 is unused.
     slots: Vec<Slot>,
     by_addr: HashMap<Addr, u32>,
     dead: BTreeSet<(Duration, u32)>,
@@ -27,9 +25,9 @@ pub(super) struct Indexes {
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     addr: Addr,
-    /// How many services name it.
+    /// Number of services that refer to it.
     holders: u32,
-    /// How many of them say that new flows may pick it.
+    /// Number of those that list it as ready.
     ready: u32,
     dead_since: Option<Duration>,
 }
@@ -59,8 +57,8 @@ impl Indexes {
         self.by_addr.get(&addr).copied()
     }
 
-    /// The index for `addr`: its own, else one that was never used, else the one whose holder is dead for the
-    /// longest, if long enough; `None` when there is none. True where it named another before.
+    /// The index for `addr`: its current one, else an unused one, else the oldest out of quarantine. `None` if there is
+    /// none. The flag is true if the index was not this address's before.
     pub(super) fn take(&mut self, addr: Addr, now: Duration) -> Option<(u32, bool)> {
         if let Some(index) = self.get(addr) {
             return Some((index, false));
@@ -82,7 +80,7 @@ impl Indexes {
         Some((index, true))
     }
 
-    /// One more service names `index`.
+    /// Adds a service's reference to `index`.
     pub(super) fn hold(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.holders += 1;
@@ -91,18 +89,18 @@ impl Indexes {
         }
     }
 
-    /// A service that said `before` of `index`, whether new flows may pick it, says `now`.
+    /// Records that one service's readiness for `index` changed from `before` to `now`.
     pub(super) fn say(&mut self, index: u32, before: bool, now: bool) {
         let slot = &mut self.slots[index as usize];
         slot.ready = (slot.ready + u32::from(now)).saturating_sub(u32::from(before));
     }
 
-    /// Whether new flows may pick `index`: a service that names it says so.
+    /// Whether any service lists `index` as ready.
     pub(super) fn is_ready(&self, index: u32) -> bool {
         self.slots[index as usize].ready > 0
     }
 
-    /// One service less names `index`; true when it was the last.
+    /// Drops a reference to `index`; true if it was the last.
     pub(super) fn release(&mut self, index: u32) -> bool {
         let slot = &mut self.slots[index as usize];
         slot.holders = slot.holders.saturating_sub(1);

@@ -1,14 +1,13 @@
-//! The planner: remembers what it planned, and plans again only what changed.
+//! The incremental planner.
 //!
 //! ```text
 //!  table ---service by service, against the last one---> changed services ---> want, touched
 //!  sight ---node by node, against the last one---------> concerned services ----^
 //! ```
 //!
-//! All that it remembers can be told from the kernel's maps ([`Planner::adopt`]), so that a restarted daemon goes
-//! on: which service has which VIPs and runs, who has which index. A service whose run or backends find no room
-//! keeps what it had, so far as it is true, and is planned again each time until there is room; the others do not
-//! wait for it.
+//! Its state, the ownership of VIPs, runs and indexes, can be recovered from the kernel's maps ([`Planner::adopt`]), so
+//! a restarted daemon resumes. A service whose run or backends do not fit keeps its still valid entries and is
+//! replanned until they fit. Other services are not delayed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,31 +34,30 @@ mod moved;
 mod service;
 mod targets;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub struct Planner {
     capacity: Capacity,
     indexes: Indexes,
     runs: Runs,
     counters: Counters,
-    /// Indexes that were given to a backend since somebody asked.
+    /// Backend indexes allocated since the last `take_given`.
     given: Vec<u32>,
-    /// What the maps hold, as far as this side knows.
+    /// The planner's copy of the maps' contents.
     have: KernelState,
     want: KernelState,
-    /// Where the two may differ; `None` is everywhere.
+    /// Keys at which `have` and `want` may differ; `None` means all.
     touched: Option<Touched>,
     /// By number.
     services: BTreeMap<u32, Planned>,
-    /// What was planned last.
+    /// The inputs of the last plan.
     last: Option<(Arc<Table>, Sight)>,
     /// Carbon intensity of each node's power, gCO2e/kWh, as the last table says.
     carbon: BTreeMap<u32, u32>,
-    /// The node's endpoints, by what callers are named by.
+    /// This node's endpoints, indexed by the names that links and grants use.
     residents: Residents,
 }
 
-/// What a service has in the maps.
+/// A service's entries in the maps.
 #[derive(Clone, Debug, Default)]
 struct Planned {
     /// Its position in the last table.
@@ -71,11 +69,11 @@ struct Planned {
     /// The numbers of the endpoints that may call it.
     callers: BTreeSet<u32>,
     targets: BTreeSet<TargetKey>,
-    /// The indexes of its backends, and whether it says that new flows may pick them.
+    /// The indexes of its backends, and whether it lists each as ready.
     backends: BTreeMap<u32, bool>,
-    /// What its policies chose last.
+    /// Its policies' previous choices.
     chosen: Chosen,
-    /// Something found no room: it is planned again.
+    /// Some entries did not fit, so it is replanned.
     is_short: bool,
 }
 
@@ -96,7 +94,7 @@ impl Planner {
             let planned = services.entry(vip.service).or_default();
             planned.vips.insert(*key);
             let is_new = vip.slot_count > 0 && !planned.runs.contains(&vip.slot_base);
-            // What overlaps is nobody's: whoever points there is pointed elsewhere by the next plan.
+            // An overlapping run is not adopted; the next plan repoints its VIPs.
             if is_new && runs.adopt(vip.slot_base, vip.slot_count) {
                 planned.runs.insert(vip.slot_base);
             }
@@ -109,7 +107,7 @@ impl Planner {
             let planned = services.entry(key.service).or_default();
             planned.targets.insert(*key);
         }
-        // What no VIP points at is nobody's.
+        // Drop the runs that no VIP points to.
         let pointed: BTreeSet<u32> = services
             .values()
             .flat_map(|one| &one.runs)
@@ -132,7 +130,7 @@ impl Planner {
         }
     }
 
-    /// What the maps hold.
+    /// The planner's copy of the maps' contents.
     #[must_use]
     pub fn have(&self) -> &KernelState {
         &self.have
@@ -144,20 +142,17 @@ impl Planner {
         self.indexes.get(addr6)
     }
 
-    /// What was given to a new owner since this was asked last, whose counts are to start from zero: elements
-    /// of `VIP_COUNTS` and of `BACKEND_COUNTS`.
+    /// The elements of `VIP_COUNTS` and `BACKEND_COUNTS` allocated since the last call. The caller must zero them.
     pub fn take_given(&mut self) -> (Vec<u32>, Vec<u32>) {
         (self.counters.take_given(), std::mem::take(&mut self.given))
     }
 
-    /// Whether planning the same again would change something: a run rests, or a service found no room.
+    /// Whether replanning unchanged inputs may have an effect: a run is in its grace period, or a service did not fit.
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.runs.is_resting()
     }
 
-    /// Plans `inputs`.
-    ///
     /// # Errors
     /// The first of the services that found no room; everything else is planned.
     pub fn plan(&mut self, inputs: &Inputs<'_>, now: Duration) -> Result<(), Shortage> {
@@ -197,7 +192,7 @@ impl Planner {
                 changed.push(service);
             }
         }
-        // Those that go make room first.
+        // Remove services first, to make room.
         for (number, planned) in before {
             self.forget(number, &planned, now);
         }
@@ -241,7 +236,7 @@ impl Planner {
         self.touched = Some(Touched::default());
     }
 
-    /// Some of the writes were done, it is not known which: the maps were read back.
+    /// Takes the maps' actual contents after a partly failed write.
     pub fn read_back(&mut self, have: KernelState) {
         self.have = have;
         self.touched = None;
@@ -275,7 +270,7 @@ impl Planner {
         self.want.local = local;
     }
 
-    /// What a predecessor left alive and no service names.
+    /// Marks adopted backends that no service refers to as dead.
     fn bury_unheld(&mut self, now: Duration) {
         let unheld: Vec<u32> = self
             .want
@@ -289,7 +284,7 @@ impl Planner {
         }
     }
 
-    /// Frees what has rested.
+    /// Frees the runs whose grace period is over.
     fn collect(&mut self, now: Duration) {
         for base in self.runs.collect(now) {
             self.want.runs.remove(&base);

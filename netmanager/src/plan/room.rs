@@ -1,6 +1,6 @@
-//! How much the maps hold, and what is said where that is too little.
+//! Map capacities, and the errors for exceeding them.
 
-/// How much the maps hold.
+/// Map capacities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
     /// Elements of `BACKENDS`.
@@ -25,7 +25,6 @@ pub enum Shortage {
         "service {service} has backends that find no room among {capacity}: raise --backends and start again (dead backends keep their place for 120 s)"
     )]
     Backends {
-        /// The service.
         service: String,
         /// Elements of `BACKENDS`.
         capacity: u32,
@@ -35,7 +34,6 @@ pub enum Shortage {
         "service {service} finds no {length} free slots in a row among {capacity}: raise --slots and start again"
     )]
     Slots {
-        /// The service.
         service: String,
         /// Length of the run.
         length: u32,
@@ -47,7 +45,6 @@ pub enum Shortage {
         "service {service} has callers that find no room among {capacity} and are refused: raise --vips and start again"
     )]
     Callers {
-        /// The service.
         service: String,
         /// Entries of `CALLERS`.
         capacity: u32,
@@ -57,7 +54,6 @@ pub enum Shortage {
         "service {service} has backends with other ports that find no room among {capacity}: raise --backends and start again"
     )]
     Targets {
-        /// The service.
         service: String,
         /// Entries of `TARGETS`.
         capacity: u32,
@@ -67,7 +63,6 @@ pub enum Shortage {
         "service {service} has ports that find no room among {capacity}: raise --vips and start again"
     )]
     Vips {
-        /// The service.
         service: String,
         /// Entries of `VIPS`.
         capacity: u32,

@@ -1,37 +1,35 @@
-//! Who has which slots of `SLOTS`.
+//! Allocates runs of consecutive slots in `SLOTS`.
 //!
 //! ```text
 //!  | run | run |  rests  | run    |      free      |      a run is written once and never changed
 //! ```
 //!
-//! A VIP whose slots change gets another run, and the old one rests [`RUN_REST`], because a packet may be
-//! between reading the VIP and reading the slot. Lengths are rounded up to four steps per power of two (at most
-//! a quarter too long, a run of 16,381 takes 16,384), and the shortest hole that is long enough is taken: what one
-//! run leaves fits another, so that holes nobody can use stay few.
+//! A VIP whose slots change gets a new run. The old one stays for [`RUN_REST`], because a program may have read the VIP
+//! but not yet the slot. To limit fragmentation, allocation is best-fit with four size classes per power of two (at
+//! most 25 % waste; a run of 16,381 takes 16,384).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
-/// How long a run that no VIP points at stays as it is: longer than any program runs.
+/// Grace period of an unreferenced run: longer than any program runs.
 pub const RUN_REST: Duration = Duration::from_secs(2);
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Runs {
     taken: BTreeMap<u32, Taken>,
     /// Free slots: lengths by first slot, and the same by length.
     holes: BTreeMap<u32, u32>,
     by_length: BTreeSet<(u32, u32)>,
-    /// Since when which run rests, oldest first.
+    /// Released runs with their release time, oldest first.
     resting: VecDeque<(Duration, u32)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     length: u32,
-    /// How many services point at it.
+    /// Number of services that refer to it.
     holders: u32,
 }
 
@@ -80,7 +78,7 @@ impl Runs {
         Some(base)
     }
 
-    /// One service less points at a run; the last one lets it rest from `now` on.
+    /// Drops a reference to a run. The last one starts its grace period.
     pub(super) fn release(&mut self, base: u32, now: Duration) {
         if let Some(taken) = self.taken.get_mut(&base) {
             taken.holders = taken.holders.saturating_sub(1);
@@ -90,7 +88,7 @@ impl Runs {
         }
     }
 
-    /// Frees the runs that have rested and names them.
+    /// Frees and returns the runs whose grace period is over.
     pub(super) fn collect(&mut self, now: Duration) -> Vec<u32> {
         let mut rested = Vec::new();
         while let Some((_, base)) = self
@@ -105,12 +103,12 @@ impl Runs {
         rested
     }
 
-    /// Whether a run rests.
+    /// Whether any run is in its grace period.
     pub(super) fn is_resting(&self) -> bool {
         !self.resting.is_empty()
     }
 
-    /// Makes a hole, one with its neighbours.
+    /// Frees a range and merges it with adjacent holes.
     fn free(&mut self, mut base: u32, mut length: u32) {
         if length == 0 {
             return;

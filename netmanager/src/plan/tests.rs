@@ -404,7 +404,7 @@ proptest! {
     }
 }
 
-/// What happens to a node between two plans.
+/// The changes on a node between two plans.
 #[derive(Clone, Debug)]
 struct Step {
     /// Services by number, each with the instances that are there and whether they drain.
@@ -418,7 +418,7 @@ struct Step {
     pods: BTreeSet<u32>,
     unreachable: BTreeSet<u32>,
     millis: u64,
-    /// The daemon is another one and reads the maps.
+    /// The daemon restarts and adopts the maps.
     is_restart: bool,
 }
 
@@ -445,7 +445,7 @@ fn target_of(state: &KernelState, key: &VipKey, vip: &Vip, index: u32) -> u16 {
     u16::from_be(own.map_or(vip.target_port_be, |port| *port as u16))
 }
 
-/// Who may call whom: endpoints and services, by their numbers.
+/// The permitted pairs of endpoint number and service number.
 fn permitted(state: &KernelState) -> BTreeSet<(u32, u32)> {
     let mut permitted = BTreeSet::new();
     for vip in state.vips.values() {
@@ -648,7 +648,7 @@ proptest! {
                 }
             }
             planner.wrote(&writes);
-            // What was planned piece by piece is what is planned at once.
+            // Incremental planning must equal planning from scratch.
             let mut fresh = Planner::adopt(capacity, kernel.clone(), now);
             prop_assert_eq!(plan_for(&table, &pods, &sight, &mut fresh, now), Ok(()));
             prop_assert_eq!(fresh.writes(), vec![]);

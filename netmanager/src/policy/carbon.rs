@@ -1,9 +1,9 @@
 //! `greenest`: weights by the carbon of the backend's power, within a latency bound.
 //!
-//! A backend's weight is `(cleanest / its own) ^ 2` of the carbon intensities: one whose power is twice as
-//! dirty gets a quarter, and below a thirty-second nothing. What is farther than [`BOUND_US`] is not
-//! looked at; where nothing is within, the nearest band serves, weighed alike. Where no distance but this node's own is
-//! known, all are within. Unknown carbon counts as the dirtiest that is known; where none is known all are equal.
+//! A backend's weight is `(cleanest / its own) ^ 2` of the carbon intensities: twice the intensity gets a quarter, and
+//! a weight below 1/32 gets nothing. Nodes beyond [`BOUND_US`] are excluded; if none remains, the nearest band is used
+//! with the same weighting. If no distance to another node is known, all are included. An unknown intensity counts as
+//! the highest known one; if none is known, all are equal.
 
 use std::collections::BTreeSet;
 

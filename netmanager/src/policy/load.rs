@@ -1,10 +1,9 @@
 //! `least_loaded`: weights that even out the reported load.
 //!
-//! Once a round each weight is multiplied by `(mean / load) ^ 1/4`: what is loaded above the mean gets less, and
-//! only equal loads are at rest. Weights in proportion to free room would be simpler and swing without end
-//! once a service is busy: what was avoided is idle by the next report and draws everything. This step is stable
-//! at any load while at most five rounds pass between a change of the shares and the report that shows it
-//! (a delayed integrator of gain g and delay d is stable for g < 2 sin(pi / (4d + 2))).
+//! Each round multiplies every weight by `(mean / load) ^ 1/4`, so equal load is the only fixed point. Weights
+//! proportional to spare capacity would be simpler, but oscillate in a busy service: an avoided backend is idle by the
+//! next report and attracts all traffic. This step is stable at any load if a change shows in the reports within five
+//! rounds (an integrator with gain g and delay d is stable for g < 2 sin(pi / (4d + 2))).
 //!
 //! A load below [`IDLE`] counts as that, and differences within [`ALIKE`] as none, so that a service that
 //! idles shares equally. A backend that nobody reports has the mean weight; when nobody reports any, all are equal.
@@ -13,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Candidate;
 
-/// From here on a backend is saturated, percent of what it asked for ...
+/// A backend becomes saturated at this percentage of its request ...
 pub const SATURATED: u16 = 90;
 /// ... until it is down here again.
 pub const EASED: u16 = 60;
@@ -21,7 +20,7 @@ pub const EASED: u16 = 60;
 pub const IDLE: u16 = 10;
 /// Loads that differ from the mean by no more than this many percent of it count as equal.
 pub const ALIKE: f64 = 0.10;
-/// How strongly one round follows the load.
+/// The exponent of one round's correction.
 const GAIN: f64 = 0.25;
 /// No weight is this many times above or below the mean.
 const STEEPEST: f64 = 8.0;

@@ -19,9 +19,9 @@ pub struct Entry {
     pub weight: u32,
 }
 
-/// For each of `places` (a prime) the position in `entries` of the backend that has it; empty without entries.
+/// For each of `places` (a prime) slots, its backend's position in `entries`; empty without entries.
 ///
-/// At most as many as there are places get any.
+/// At most `places` backends get a slot.
 #[must_use]
 pub fn table(entries: &[Entry], places: usize) -> Vec<u16> {
     let most = entries.iter().map(|entry| entry.weight.max(1)).max();
@@ -53,7 +53,7 @@ pub fn table(entries: &[Entry], places: usize) -> Vec<u16> {
     table
 }
 
-/// One backend's way through the table.
+/// One backend's permutation of the table.
 struct Walk {
     at: usize,
     skip: usize,
@@ -140,7 +140,7 @@ mod tests {
         shares
     }
 
-    /// Who has each place, by name.
+    /// The name of each slot's backend.
     fn owners(entries: &[Entry]) -> Vec<u128> {
         let places = table(entries, SLOTS);
         places

@@ -5,11 +5,10 @@
 //!             enters the band here ^                     ^ and leaves it only here
 //! ```
 //!
-//! A band begins at the nearest node that is left and is the larger of 1 ms and 10 % wide; all backends in it
-//! share. The next band joins while every backend of those before is saturated. A node that is in a band leaves
-//! it only at twice the width: jitter below a fifth of the width moves a node at most once. The distance is what
-//! was measured, else what network coordinates say; this node is at 0. Nodes of which neither is known count
-//! only where nothing is known of any.
+//! A band starts at the nearest remaining node and is 1 ms or 10 % wide, whichever is larger. Its backends share the
+//! traffic. The next band joins while all backends of the nearer ones are saturated. A node leaves its band only at
+//! twice the width, so jitter below a fifth of the width moves it at most once. Distances are measured, or else
+//! estimated from coordinates; this node is at 0. Nodes of unknown distance are used only if no distance is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,7 @@ pub const BAND_RATIO: u32 = 10;
 /// The nodes of each band, nearest first.
 pub(super) type Bands = Vec<BTreeSet<u32>>;
 
-/// The backends that share.
+/// The backends that receive traffic.
 pub(super) fn closest(usable: &[Candidate], view: View<'_>, chosen: &mut Chosen) -> Vec<Candidate> {
     load::note_saturated(usable, &mut chosen.saturated);
     let known = distances(usable, view);
@@ -52,7 +51,7 @@ pub(super) fn closest(usable: &[Candidate], view: View<'_>, chosen: &mut Chosen)
         .collect()
 }
 
-/// How far the nodes of `candidates` are, as far as that is known, microseconds.
+/// The known distances to the nodes of `candidates`, microseconds.
 pub(super) fn distances(candidates: &[Candidate], view: View<'_>) -> BTreeMap<u32, u32> {
     let sight = view.sight;
     candidates

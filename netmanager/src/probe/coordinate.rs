@@ -1,40 +1,38 @@
-//! Where this node is in the network: coordinates whose distances are round-trip times, so that the distance to
-//! a node that was never asked is known.
+//! Network coordinates, which estimate the round-trip time to nodes that were never probed.
 //!
-//! Vivaldi (Dabek, Cox, Kaashoek, Morris: SIGCOMM 2004, section 3) in three dimensions with a height vector:
-//! every answer pulls this node toward or pushes it from the one that answered like a spring, more strongly the
-//! less certain this node is and the more certain the other. An error below [`MARGIN_US`] counts as none (Ledlie,
-//! Gardner, Seltzer: NSDI 2007, section 4), or nodes of one rack would never become certain. A distance that
-//! no map can show (the triangle inequality does not hold in the Internet) stays an error, and is told as such.
+//! Vivaldi (Dabek, Cox, Kaashoek, Morris: SIGCOMM 2004, section 3) in three dimensions with a height vector. Each reply
+//! moves this node like a spring, the more so the less confident it is and the more confident the peer. An error below
+//! [`MARGIN_US`] is ignored (Ledlie, Gardner, Seltzer: NSDI 2007, section 4), or nodes in one rack would never gain
+//! confidence. Violations of the triangle inequality remain in the reported error.
 //!
-//! Pure: the direction in which two nodes at one place part comes from the seed.
+//! Deterministic: the seed picks the direction in which two coincident nodes separate.
 
 use netmanager_api::conditions::Coordinate;
 
 use super::rtt::mix;
 
-/// How fast the place follows one answer (Dabek: c_c).
+/// Gain of the position update (Dabek: c_c).
 const FOLLOW: f64 = 0.25;
-/// How fast the certainty follows one answer (Dabek: c_e).
+/// Gain of the error update (Dabek: c_e).
 const TRUST: f64 = 0.25;
-/// A difference below this is the scheduler's, microseconds.
+/// Smaller differences are scheduler noise, microseconds.
 const MARGIN_US: f64 = 300.0;
-/// The least height, microseconds: nobody is in the middle of the network.
+/// Minimum height, microseconds: every access link has some latency.
 const LOWEST_US: f64 = 50.0;
-/// No place is farther out than this, microseconds: an answer in time takes less than a second.
+/// Bound on coordinates, microseconds. A timely reply takes under a second.
 const FARTHEST_US: f64 = 4_000_000.0;
-/// So many answers make a place worth telling.
+/// Replies needed before the coordinate is published.
 const ENOUGH: u32 = 8;
-/// A place is told anew when it moved by this, microseconds ...
+/// The coordinate is republished when it has moved this far, microseconds ...
 const MOVED_US: f64 = 1_000.0;
 /// ... and by one in this many of the usual distance to those that answer, ...
 const MOVED_RATIO: f64 = 10.0;
 /// ... or when its error changed by this, thousandths.
 const SURER_PERMILLE: u16 = 100;
-/// An estimate by a place whose error is larger says nothing, thousandths.
+/// A coordinate with a larger error gives no estimate, thousandths.
 pub const TOO_VAGUE_PERMILLE: u16 = 500;
 
-/// This node's place.
+/// This node's coordinate and its error.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Place {
     now: Point,
@@ -74,7 +72,7 @@ fn length(vector: [f64; 3]) -> f64 {
 }
 
 impl Place {
-    /// Nowhere in particular.
+    /// The state before any reply.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -90,7 +88,7 @@ impl Place {
         }
     }
 
-    /// Learns from an answer of a node at `other` after `rtt_us`. Returns whether what is told changed.
+    /// Takes a sample of `rtt_us` to the node at `other`. Returns whether the published coordinate changed.
     pub fn learn(&mut self, other: &Coordinate, rtt_us: u32) -> bool {
         let rtt = f64::from(rtt_us.max(1));
         let there = Point::of(other);
@@ -117,7 +115,7 @@ impl Place {
         self.tell()
     }
 
-    /// Where it is, for others: whole microseconds, as it is now.
+    /// The current coordinate, in whole microseconds.
     #[must_use]
     pub fn coordinate(&self) -> Coordinate {
         Coordinate {
@@ -127,7 +125,7 @@ impl Place {
         }
     }
 
-    /// Where it is, without the small moves; `None` before enough answers.
+    /// The published coordinate, which ignores small moves; `None` before enough replies.
     #[must_use]
     pub fn told(&self) -> Option<Coordinate> {
         self.told
@@ -150,7 +148,7 @@ impl Place {
         is_news
     }
 
-    /// A direction for two nodes at one place.
+    /// A direction that separates two coincident nodes.
     fn anywhere(&mut self) -> [f64; 3] {
         let vector = std::array::from_fn(|_| {
             self.random = mix(self.random.wrapping_add(0x9e37_79b9_7f4a_7c15));
@@ -161,7 +159,7 @@ impl Place {
     }
 }
 
-/// The round-trip time between two nodes, microseconds; `None` where one of them does not know where it is.
+/// The estimated round-trip time, microseconds; `None` if either coordinate is too uncertain.
 #[must_use]
 pub fn estimate_us(a: &Coordinate, b: &Coordinate) -> Option<u32> {
     let is_sure = |it: &Coordinate| it.error_permille <= TOO_VAGUE_PERMILLE;

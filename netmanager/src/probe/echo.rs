@@ -1,12 +1,12 @@
-//! The echo between node endpoints: its message.
+//! The wire format of echoes between node endpoints.
 //!
 //! ```text
 //! | 4: "WEFT" | 1: version | 1: 1 question, 2 answer | 2: error, permille | 8: sequence | 3 * 4: place, us | 4: height, us |
 //! ```
 //!
-//! 32 bytes over UDP, in network byte order. Place, height and error are the sender's network coordinate, which
-//! an answer brings along for [`coordinate`](super::coordinate). An answer is as long as its question, goes to the
-//! port it came from and only to a node endpoint of the mesh, so the echo amplifies nothing and answers no pod.
+//! 32 bytes over UDP, in network byte order. Position, height and error are the sender's
+//! [`coordinate`](super::coordinate). A reply is as long as its request and goes only to the requesting port of a node
+//! endpoint, so the echo amplifies nothing and answers no pod.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,22 +14,20 @@ use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
 use netmanager_api::conditions::Coordinate;
 
 pub use ebpf_common::addr::ECHO_PORT;
-/// Length of a message.
 pub(super) const LEN: usize = 32;
 const MAGIC: [u8; 4] = *b"WEFT";
 /// 1 had no coordinate.
 const VERSION: u8 = 2;
 
-/// A question or its answer.
+/// A request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Echo {
     pub(super) kind: Kind,
     pub(super) sequence: u64,
-    /// Where the sender is.
+    /// The sender's coordinate.
     pub(super) from: Coordinate,
 }
 
-/// Which of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Ask,

@@ -1,4 +1,4 @@
-//! What the path to each peer carries: the state of the padded probes, without sockets and clocks.
+//! The state machine of path MTU discovery, without sockets or clocks.
 //!
 //! ```text
 //!             answer at `low`                     three misses at the size that is in use
@@ -7,15 +7,13 @@
 //!      '-------------------------------------------------------------'   (if not, the peer is silent: nothing changes)
 //! ```
 //!
-//! A search by packets alone (RFC 8899, datagram packetization layer path MTU discovery), because an error message
-//! of the underlay may never come. Sizes are of whole inner packets. The largest that the device takes is asked
-//! first, so that a path without a bottleneck costs one probe; until an answer says otherwise, it is also what is
-//! used. A path that is settled is asked again every [`INTERVAL`] with the size that is in use, and after
-//! [`RAISE`] with larger ones. Only probes of a size tell that it is lost: while nothing at all is answered, the
-//! last known size stays.
+//! The search relies only on probes (RFC 8899, datagram packetization layer path MTU discovery), because the underlay's
+//! ICMP errors may never arrive. Sizes are those of whole inner packets. The device MTU is probed first and assumed
+//! until disproved, so a path without a bottleneck costs one probe. A settled path is confirmed every [`INTERVAL`] and
+//! probed for a larger size after [`RAISE`]. While a peer answers nothing at all, its last known MTU stays.
 //!
-//! Time is the time since the prober began. One probe to a peer is open at a time, and all peers together are asked
-//! at most [`PER_SECOND`] times a second once they are settled.
+//! Times count from the prober's start. Each peer has at most one probe outstanding, and all settled paths together get
+//! at most [`PER_SECOND`] probes a second.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,7 +23,7 @@ mod prober;
 
 pub use prober::PathProbes;
 
-/// How often the size in use is confirmed, where there are few peers.
+/// Interval at which the current MTU is confirmed, with few peers.
 pub const INTERVAL: Duration = Duration::from_secs(1);
 /// A probe that has no answer by then is lost.
 pub const TIMEOUT: Duration = Duration::from_millis(500);
@@ -38,30 +36,29 @@ pub const RAISE: Duration = Duration::from_secs(60);
 pub const PER_SECOND: u32 = 100;
 /// A search ends when no size is left that differs by more: WireGuard pads to 16 bytes.
 const STEP: u32 = 16;
-/// Asked second: what a tunnel over a common Ethernet carries.
+/// Probed second: the tunnel MTU over standard Ethernet.
 const COMMON: u32 = 1420;
-/// A first probe waits, so that a peer whose tunnel is being made is not asked in vain.
+/// Delays the first probe while the peer's tunnel is set up.
 const FIRST: Duration = Duration::from_millis(20);
 
 /// A probe to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Padded {
-    /// The node to ask.
     pub node: u32,
-    /// What the answer must repeat.
+    /// Echoed by the reply.
     pub sequence: u64,
     /// Bytes of the whole packet, from the IP header on.
     pub size: u32,
 }
 
-/// What one peer's path is asked for.
+/// The discovery phase of one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// For a size between what passes and what does not.
+    /// Probing between the largest size that passed and the smallest that failed.
     Searching,
-    /// Whether the size in use still passes.
+    /// Confirming the current MTU.
     Settled { raise: Duration },
-    /// Whether anything passes, after the size in use did not.
+    /// The current MTU failed; checking whether any size passes.
     Doubted,
 }
 
@@ -92,12 +89,12 @@ pub struct Paths {
     peers: BTreeMap<u32, Path>,
     most: u32,
     sequence: u64,
-    /// What was known before the first probe.
+    /// Path MTUs known before the first probe.
     known: BTreeMap<u32, u32>,
 }
 
 impl Paths {
-    /// No peers; of some it is known what their paths carried, by node number.
+    /// Starts without peers. `known` holds earlier path MTUs by node number.
     #[must_use]
     pub fn new(known: BTreeMap<u32, u32>) -> Self {
         Self {
@@ -123,7 +120,7 @@ impl Paths {
         self.most = most;
     }
 
-    /// When [`Paths::tick`] has something to do next.
+    /// The next deadline for [`Paths::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         self.peers
@@ -159,8 +156,7 @@ impl Paths {
         probes
     }
 
-    /// Notes an answer of `node`; one that came too late or was never asked for counts for nothing. Returns whether
-    /// what its path carries changed.
+    /// Records a reply from `node`, ignoring late and unsolicited ones. Returns whether the path MTU changed.
     pub fn answered(&mut self, node: u32, sequence: u64, now: Duration) -> bool {
         let rest = self.rest();
         let Some(path) = self.peers.get_mut(&node) else {
@@ -177,7 +173,7 @@ impl Paths {
         path.mtu != before
     }
 
-    /// What the paths carry that carry less than the device takes, by node number.
+    /// Path MTUs below the tunnel device's MTU, by node number.
     #[must_use]
     pub fn narrow(&self) -> BTreeMap<u32, u32> {
         self.peers
@@ -187,7 +183,7 @@ impl Paths {
             .collect()
     }
 
-    /// What the path to a peer carries, as far as is known.
+    /// The current path MTU to a peer.
     #[must_use]
     pub fn mtu(&self, node: u32) -> Option<u32> {
         self.peers.get(&node).map(|path| path.mtu)
@@ -213,7 +209,7 @@ impl Path {
         }
     }
 
-    /// The size of the next question.
+    /// The size of the next probe.
     fn size(&mut self, now: Duration, most: u32) -> u32 {
         if let Phase::Settled { raise } = self.phase
             && now >= raise

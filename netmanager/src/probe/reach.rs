@@ -1,4 +1,4 @@
-//! Reaches new backends through the network: each is tried until it was reached once.
+//! Probes each new backend over the network until it answers once.
 //!
 //! The state is pure; [`attempt`] does one try. A try is an ICMPv6 echo, which the backend's kernel answers: it proves
 //! the path whatever the service listens on, by either family, and opens no connection. Readiness is judged by the
@@ -21,7 +21,7 @@ use nix::sys::{
     time::{TimeVal, TimeValLike},
 };
 
-/// Rest between two tries: a migration waits for this.
+/// Pause between attempts; it delays a migration.
 const REST: Duration = Duration::from_millis(200);
 /// Tries at once; the others wait.
 const AT_ONCE: usize = 32;
@@ -60,7 +60,7 @@ impl Reaches {
         }
     }
 
-    /// When [`Reaches::tick`] has something to do next.
+    /// The next deadline for [`Reaches::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         if self.trying() >= AT_ONCE {
@@ -96,7 +96,7 @@ impl Reaches {
             .count()
     }
 
-    /// Notes how the try of `instance` at `address` ended; that of a target that changed meanwhile counts for nothing.
+    /// Records an attempt's outcome, unless the target has changed since.
     pub fn tried(
         &mut self,
         instance: &InstanceRef,
@@ -115,7 +115,6 @@ impl Reaches {
         }
     }
 
-    /// Those that were reached.
     #[must_use]
     pub fn reached(&self) -> BTreeSet<InstanceRef> {
         self.targets
@@ -126,7 +125,6 @@ impl Reaches {
     }
 }
 
-/// How a try ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The backend answered.

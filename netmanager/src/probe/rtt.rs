@@ -1,4 +1,4 @@
-//! Who answers, and how fast: the state of the echo probes, without sockets and clocks.
+//! The state machine of reachability and round-trip probes, without sockets or clocks.
 //!
 //! ```text
 //!            answer                         third miss in a row
@@ -6,42 +6,41 @@
 //!    '-------------------- third miss in a row ------------------------^
 //! ```
 //!
-//! A node asks at most [`BUDGET`] questions a second, however large the mesh is. A peer whose backends are in use
-//! is asked once a second, as long as there are no more than [`IN_USE`] of them; the others share what is left, at
-//! most once a second each: they are there for the network coordinates. A peer that missed a question is asked
-//! again at once, so that a peer in use which falls silent is unreachable after at most [`SILENT`]. The next
-//! question is never asked before the last one was answered or missed.
+//! A node sends at most [`BUDGET`] probes a second, whatever the mesh's size. Peers with backends in use are probed
+//! once a second, if there are at most [`IN_USE`] of them. The others, probed for the network coordinates, share the
+//! rest at up to one probe a second each. A lost probe is retried at once, so a silent peer in use is unreachable
+//! within [`SILENT`]. Each peer has at most one probe outstanding.
 //!
-//! A new peer's time is said after a few questions in quick succession, and the shortest counts: nodes are met while
-//! everything starts, and a busy machine adds to a round trip. In a crowd, whose peers are asked more seldom than once a
-//! second, one answer must do. Time is the time since the prober began.
+//! A new peer's round-trip time is the minimum of a few quick probes, because peers appear during startup, when busy
+//! machines inflate it. If peers are probed less than once a second, one reply must do. Times count from the prober's
+//! start.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-/// Shortest time between two questions to one peer.
+/// Minimum interval between probes of one peer.
 pub const INTERVAL: Duration = Duration::from_secs(1);
-/// A question not answered by then is missed.
+/// A probe unanswered for this long is a miss.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// Misses in a row that make a peer unreachable.
 pub const MISSES: u32 = 3;
-/// Questions a second in all; as many may be asked at once after a pause.
+/// Total probes per second, and the burst size.
 pub const BUDGET: u32 = 64;
-/// Questions a second that peers in use may take of the budget.
+/// The part of the budget available to peers in use.
 pub const IN_USE: u32 = 48;
 /// From the last answer of a peer in use to its third miss: an interval, its jitter, and three misses.
 pub const SILENT: Duration = Duration::from_millis(1_000 + 200 + 3 * 1_000);
-/// Added to an interval is at most a fifth of it, so that nodes that started together do not ask together.
+/// Up to a fifth is added to each interval, to desynchronise nodes that started together.
 const JITTER: u32 = 5;
-/// The first question to a new peer waits at most this long.
+/// Maximum delay of a new peer's first probe.
 const FIRST: Duration = Duration::from_millis(50);
-/// Answers before the time of a new peer is said ...
+/// Replies needed before a new peer's round-trip time is reported ...
 const FIRST_SAMPLES: u32 = 5;
-/// ... and the time between their questions.
+/// ... and the interval of their probes.
 const QUICK: Duration = Duration::from_millis(200);
-/// Up to so many answers the shortest time counts.
+/// Up to this many samples, the minimum is used.
 const EARLY: u32 = 15;
 /// Weight of a new sample is one in this many (RFC 6298 section 2: alpha = 1/8).
 const SMOOTHING: u32 = 8;
@@ -56,32 +55,31 @@ const STICKY_US: u32 = 100;
 /// ... or within one in this many of it: `closest` must not follow noise.
 const STICKY_RATIO: u32 = 8;
 
-/// Why a peer is probed.
+/// The reason for probing a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interest {
     /// Backends on it may get this node's flows.
     InUse,
-    /// It is a peer: its distance tells where this node is.
+    /// It is probed only to compute this node's coordinate.
     Known,
 }
 
-/// A question to send.
+/// A probe to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ask {
-    /// The node to ask.
     pub node: u32,
-    /// What the answer must repeat.
+    /// Echoed by the reply.
     pub sequence: u64,
 }
 
-/// What an answer changed.
+/// The effect of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answered {
-    /// It was missed already, or never asked for.
+    /// The probe had timed out or was never sent.
     Late,
     /// The time that is reported stays.
     Same,
-    /// The time that is reported is another.
+    /// The reported time changed.
     Changed,
 }
 
@@ -137,7 +135,7 @@ pub struct Rtts {
     seed: u64,
 }
 
-/// How often one peer is asked.
+/// Per-peer probe intervals.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pace {
     in_use: Duration,
@@ -158,7 +156,7 @@ impl Pace {
         }
     }
 
-    /// Answers that a peer must have given before its time is said.
+    /// Replies needed before a peer's round-trip time is reported.
     fn samples(&self, interest: Interest) -> u32 {
         match self.interval(interest) == INTERVAL {
             true => FIRST_SAMPLES,
@@ -174,14 +172,14 @@ impl Pace {
     }
 }
 
-/// The questions that may still be asked (a virtual clock: ITU-T I.371, generic cell rate algorithm).
+/// The probe rate limiter (ITU-T I.371, generic cell rate algorithm).
 #[derive(Clone, Copy, Debug, Default)]
 struct Budget {
     paid_until: Duration,
 }
 
 impl Budget {
-    /// When the next question may be asked.
+    /// The earliest time for the next probe.
     fn free_at(self) -> Duration {
         self.paid_until.saturating_sub(INTERVAL)
     }
@@ -196,7 +194,7 @@ impl Budget {
 }
 
 impl Rtts {
-    /// No peers; `seed` spreads the questions of this node in time.
+    /// Starts without peers. `seed` drives the jitter.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -229,7 +227,7 @@ impl Rtts {
         }
     }
 
-    /// When [`Rtts::tick`] has something to do next.
+    /// The next deadline for [`Rtts::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         self.peers
@@ -241,7 +239,7 @@ impl Rtts {
             .min()
     }
 
-    /// Notes what was missed by `now` and returns the questions that are due: those in use first, then the oldest.
+    /// Records timeouts and returns the due probes: peers in use first, then the oldest.
     pub fn tick(&mut self, now: Duration) -> Vec<Ask> {
         let mut due = Vec::new();
         for (node, peer) in &mut self.peers {
@@ -327,7 +325,7 @@ impl Rtts {
             .collect()
     }
 
-    /// Those that missed the last [`MISSES`] questions.
+    /// The peers that missed the last [`MISSES`] probes.
     #[must_use]
     pub fn unreachable(&self) -> BTreeSet<u32> {
         self.peers

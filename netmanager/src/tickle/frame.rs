@@ -5,7 +5,7 @@ use ebpf_common::layout::{Addr, Endpoint, FlowKey};
 /// `ETH_P_IP` and `ETH_P_IPV6` (linux/if_ether.h).
 const ETH_P_IP: u16 = 0x0800;
 const ETH_P_IPV6: u16 = 0x86dd;
-/// How many hops it may take; it takes none.
+/// The TTL or hop limit; the frame crosses no router.
 const HOPS: u8 = 64;
 
 pub(super) fn octets(address: &Addr) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! The ICMP error by which a client of datagrams hears that its backend is gone, as a whole frame.
+//! Builds the ICMP error that tells a UDP client that its backend is gone.
 
 use ebpf_common::layout::{Endpoint, FlowKey, PROTO_ICMP, PROTO_ICMP6, PROTO_UDP};
 
@@ -10,7 +10,7 @@ const ICMP6_PORT: [u8; 2] = [1, 4];
 /// A UDP header, alone.
 const UDP_LEN: u16 = 8;
 
-/// That nobody is at the port of the VIP of a forward entry, quoting a datagram that its client may have sent.
+/// A port unreachable error from a forward entry's VIP, quoting a datagram that the client could have sent.
 #[must_use]
 pub fn notice(key: &FlowKey, endpoint: &Endpoint) -> Vec<u8> {
     let is_v4 = key.dst.is_v4();

@@ -1,4 +1,4 @@
-//! The segment that makes a pod speak, as a whole frame.
+//! Builds the TCP segment that provokes an acknowledgement from a pod.
 
 use ebpf_common::layout::{Endpoint, Flow, FlowKey, PROTO_TCP};
 

@@ -22,10 +22,9 @@ use serde::{Deserialize, Serialize};
 
 use super::supervisor::{self, Launch, SupervisorError};
 
-/// How long the other end may take for its line.
+/// Timeout for reading the other side's line.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What the keeper is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
@@ -43,7 +42,7 @@ pub(super) enum Request {
 /// The options of `weft-netmanager tunnels`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Where a NetManager asks for its tunnels.
+    /// Socket on which to accept a NetManager's requests.
     #[arg(long, default_value = "/run/weft/tunnels.sock")]
     pub socket: PathBuf,
 }

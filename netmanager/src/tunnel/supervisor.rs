@@ -1,7 +1,7 @@
-//! Keeps the tunnel process alive without being its keeper: starts it, finds it again, starts it anew.
+//! Supervises the tunnel process: starts it, rediscovers it after a daemon restart, and restarts it.
 //!
-//! Whether it lives is asked of the lock on its pid file, which the kernel drops with the process: a number
-//! alone may belong to another process by now. A daemon that restarts finds the lock taken and does nothing.
+//! The lock on the pid file shows liveness, because the kernel releases it on exit, whereas a pid may be reused. A
+//! restarted daemon finds the lock held and does nothing.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -19,28 +19,27 @@ use super::{
     pid_path,
 };
 
-/// Rest before the first restart; doubles with each failure up to [`MAX_REST`].
+/// Initial restart back-off; doubles with each failure up to [`MAX_REST`].
 const MIN_REST: Duration = Duration::from_millis(200);
-/// Longest rest between two starts.
+/// Maximum restart back-off.
 const MAX_REST: Duration = Duration::from_secs(10);
-/// A tunnel that lived this long is started again without a rest.
+/// A tunnel that ran this long restarts without back-off.
 const STEADY: Duration = Duration::from_secs(30);
-/// How long a tunnel that another process starts may take.
+/// Startup timeout of a tunnel that another process starts.
 const MAX_START: Duration = Duration::from_secs(2);
-/// The log is begun anew at a start that finds it longer.
+/// A longer log is truncated at startup.
 const MAX_LOG: u64 = 1 << 20;
-/// How long a tunnel may take to end after SIGTERM.
+/// Time allowed to exit after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// The version whose process a start makes. The suffix counts what the programs rely on it for: 1 is fragmenting IPv4.
+/// The version of newly started tunnels. The suffix counts features that the programs rely on: 1 is IPv4 fragmentation.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
 
-/// How to start a tunnel.
 #[derive(Clone, Debug)]
 pub struct Launch {
     /// The program; its first argument will be `tunnel`. `/proc/self/exe` is the daemon's own.
     pub program: PathBuf,
-    /// The socket of who starts it in this process' place.
+    /// Socket of the process that starts userspace tunnels on the daemon's behalf.
     pub keeper: Option<PathBuf>,
     /// Name of the device.
     pub name: String,
@@ -52,35 +51,27 @@ pub struct Launch {
     pub mtu: u16,
 }
 
-/// Why a tunnel is not running.
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
-    /// A file of its state refused.
+    /// A state file is inaccessible.
     #[error("failed to {action} {}", path.display())]
     State {
-        /// What was tried.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// The program cannot be started.
     #[error("failed to start {} tunnel", program.display())]
     Start {
-        /// The program.
         program: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// It ended and is started again after a rest.
+    /// It exited and restarts after a back-off.
     #[error("tunnel {name} ended ({status}), next start in {} ms; its last words: {words}", rest.as_millis())]
     Ended {
-        /// The device.
         name: String,
-        /// How it ended.
         status: String,
         /// Time until the next start.
         rest: Duration,
@@ -90,7 +81,6 @@ pub enum SupervisorError {
     /// It does not end.
     #[error("tunnel {name} does not end on SIGTERM")]
     Stuck {
-        /// The device.
         name: String,
     },
 }
@@ -104,7 +94,7 @@ pub struct Supervisor {
     rest: Rest,
 }
 
-/// How long to wait before the next start; pure.
+/// The delay before the next start.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Rest {
     failures: u32,
@@ -125,7 +115,7 @@ impl Rest {
         self.until = Some(now + rest);
     }
 
-    /// What is left of the rest at `now`.
+    /// The remaining back-off at `now`.
     fn left(&self, now: Instant) -> Option<Duration> {
         self.until
             .map(|until| until.saturating_duration_since(now))
@@ -134,7 +124,6 @@ impl Rest {
 }
 
 impl Supervisor {
-    /// A supervisor that has done nothing yet.
     #[must_use]
     pub fn new(launch: Launch) -> Self {
         Self {
@@ -145,7 +134,6 @@ impl Supervisor {
         }
     }
 
-    /// How the tunnel is started.
     #[must_use]
     pub fn launch(&self) -> &Launch {
         &self.launch
@@ -190,7 +178,7 @@ impl Supervisor {
     /// Starts the tunnel unless it lives or is just starting.
     ///
     /// # Errors
-    /// When it cannot be started, and while it rests after an end.
+    /// When it cannot be started, and during back-off.
     pub fn ensure(&mut self, now: Instant) -> Result<(), SupervisorError> {
         let ended = match self.child.as_mut().map(Child::try_wait) {
             Some(Ok(None)) => return Ok(()),
@@ -288,7 +276,7 @@ impl Supervisor {
         match &self.launch.keeper {
             None => nix::sys::signal::kill(pid(number), Signal::SIGTERM)
                 .map_err(|errno| state("end the process of")(errno.into()))?,
-            // Its number is one of another container's.
+            // Its pid belongs to another container's namespace.
             Some(socket) => {
                 let name = self.launch.name.clone();
                 keeper::ask(socket, &Request::Stop { name })?;

@@ -35,7 +35,7 @@ const TRAIN: usize = VIRTIO_NET_HDR_LEN + 65_535;
 /// Queue between decryption and the writer: two batches, so that one fills while the other is written.
 const QUEUE: usize = 2 * BATCH;
 
-/// How often the device is asked for its MTU: the daemon changes it when the underlay's changes.
+/// Polling interval of the device's MTU, which the daemon changes with the underlay's.
 const MTU_LOOK: Duration = Duration::from_secs(3);
 
 /// An open device: what gotatun reads from and writes to, and the tasks behind them, which end only when the

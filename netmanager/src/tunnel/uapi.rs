@@ -1,11 +1,11 @@
-//! The tunnel's door: the userspace WireGuard protocol on a unix socket.
+//! The tunnel's UAPI server: the WireGuard configuration protocol on a unix socket.
 //!
 //! The socket speaks what `wg(8)` and the `wireguard-control` crate speak
 //! (<https://www.wireguard.com/xplatform/#configuration-protocol>), so that a kernel device and this one are
 //! configured by one path. The device's own server is not used for changes, because it makes a changed peer
 //! anew and so ends its session; here a change goes through the in-process interface, which keeps it.
 //!
-//! The private key is the device's identity and is not changed through the door.
+//! The private key is the device's identity and cannot be changed through this socket.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Where every WireGuard tool looks for sockets.
+/// The standard socket directory of WireGuard tools.
 const FOLDER: &str = "/var/run/wireguard";
 /// Bytes of the longest request: 10,000 peers with 40 networks each are about 15 MB.
 const MAX_REQUEST: u64 = 32 << 20;
@@ -41,7 +41,6 @@ pub fn socket_path(name: &str) -> PathBuf {
     Path::new(FOLDER).join(format!("{name}.sock"))
 }
 
-/// Why the door cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
     /// Another tunnel answers there, maybe of another network namespace: the folder is shared.
@@ -50,15 +49,13 @@ pub enum DoorError {
     /// The file system refused.
     #[error("failed to open {}", path.display())]
     Io {
-        /// The socket.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
 }
 
-/// An open door; its socket is removed on drop.
+/// Removes its socket on drop.
 pub(super) struct Door {
     listener: UnixListener,
     path: PathBuf,

@@ -1,13 +1,12 @@
-//! The outer side of the userspace tunnel: one UDP socket for both families, in large strides.
+//! The outer side of the userspace tunnel: one dual-stack UDP socket with batched I/O.
 //!
 //! Encrypted packets to one peer are nearly all of one size, so a run of them leaves in one system call and
 //! crosses the stack as one packet (`UDP_SEGMENT`, udp(7)); the receiver is given such runs whole (`UDP_GRO`)
 //! and splits them. Where the device under it cannot, the kernel says so once and packets go one by one.
 //!
-//! A packet that is too large for the underlay's path is lost, not fragmented (the do-not-fragment bit is set and
-//! what the kernel believes of the path does not count): that is what the path probes measure. Only a packet that
-//! holds no more than every path must carry may be fragmented, where the underlay is narrower than IPv6's minimum
-//! with the tunnel's overhead on top ([`Pieces`]).
+//! A packet too large for the underlay path is dropped, not fragmented: DF is set and the kernel's path MTU is ignored.
+//! The path probes rely on this. Only packets within the size that every path must carry may be fragmented, for
+//! underlays narrower than the IPv6 minimum plus tunnel overhead ([`Pieces`]).
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -251,7 +250,7 @@ fn refuses_segments(error: &io::Error) -> bool {
     )
 }
 
-/// How many of the first packets can leave as one: to one peer, of one size, the last may be shorter.
+/// The number of leading packets that fit one send: same peer and same size, except that the last may be shorter.
 fn run_len(mut packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
     let Some((size, to)) = packets.next() else {
         return 0;
@@ -275,7 +274,7 @@ pub(super) struct UdpRx {
     socket: UdpSocket,
 }
 
-/// What one receive needs; lives as long as its task.
+/// Receive buffers, reused for the life of their task.
 pub(super) struct Runs {
     buffers: Vec<Vec<u8>>,
     pool: PacketPool,

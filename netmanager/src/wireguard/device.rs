@@ -21,12 +21,12 @@ use super::{
 };
 use crate::tunnel::{Launch, Supervisor, key_path, socket_path};
 
-/// How long one question to the device may take; it answers within a millisecond.
+/// Timeout of a request to the device, which normally takes under a millisecond.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a tunnel process may take until its door is open; it takes some 20 ms.
+/// Timeout for a new tunnel process to open its socket, which normally takes about 20 ms.
 const START: Duration = Duration::from_secs(3);
 
-/// How often an eager device speaks to its peers, seconds: as often as peers are probed.
+/// Keepalive interval of an eager device, seconds; equal to the probe interval.
 const EAGER_S: u16 = 1;
 
 /// One WireGuard device.
@@ -67,7 +67,7 @@ impl WireGuard {
         });
         let kind = match config.kind {
             Some(kind) => kind,
-            // What carries traffic now goes on carrying it.
+            // Keep the implementation that already carries traffic.
             None if supervisor.is_alive()? => Kind::Userspace,
             None if link::kernel_has_wireguard()? => Kind::Kernel,
             None => Kind::Userspace,
@@ -96,7 +96,6 @@ impl WireGuard {
         Ok(self.kind == Kind::Userspace && self.supervisor.is_outdated()?)
     }
 
-    /// What carries the device.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
@@ -118,8 +117,7 @@ impl WireGuard {
         }
     }
 
-    /// Runs a blocking question on a thread of its own and waits for it in bounded time: a process that hangs
-    /// must not hang the daemon.
+    /// Runs a blocking request on its own thread with a timeout, so a hung tunnel cannot hang the daemon.
     async fn ask<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -308,7 +306,7 @@ impl Tunnels for WireGuard {
     }
 }
 
-/// Each peer once: the kernel tells a large one in several parts, of which only the first has more than allowed addresses.
+/// Merges the parts into which the kernel splits a large peer. Parts after the first hold only allowed addresses.
 fn whole(parts: Vec<PeerInfo>) -> Vec<PeerInfo> {
     let mut peers: Vec<PeerInfo> = Vec::with_capacity(parts.len());
     for part in parts {
@@ -322,14 +320,14 @@ fn whole(parts: Vec<PeerInfo>) -> Vec<PeerInfo> {
     peers
 }
 
-/// Whether the device speaks to a peer where nobody else has anything to say.
+/// Whether the peer has a persistent keepalive.
 fn speaks(peer: &PeerInfo) -> bool {
     let interval = peer.config.persistent_keepalive_interval;
     interval.is_some_and(|interval| interval > 0)
 }
 
-/// A peer as the device tells it. The device counts by the wall clock; a handshake of the future (the clock
-/// was set back) is a fresh one.
+/// Converts a peer's status. Handshake times are wall-clock; one in the future (the clock was set back) counts as
+/// fresh.
 fn present(peer: &PeerInfo, now: SystemTime) -> (PublicKey, PeerReport) {
     let report = PeerReport {
         endpoint: peer.config.endpoint.map(canonical),

@@ -1,16 +1,16 @@
-//! From one tunnel device to the next without losing a packet.
+//! Replaces the tunnel device without losing a packet.
 //!
 //! ```text
 //!  node A   old device, key, port <==========> old device of B      both accept on both, all the time
 //!           next device, key, port <---------> next device of B     each sends on the next once all answer there
 //! ```
 //!
-//! A generation is a device with a key and a port of its own, beside the one before. A node that begins one tells
-//! its key to the leads as ever; a peer in whose table that key arrives, while the old one still lives, begins a
-//! generation too. So no session is ever replaced: the old device keeps the peers that it has ([`held`]), the
-//! next one has those of the table, and the old one is removed when nothing comes in by it any more.
+//! A generation is a device with its own key and port that runs alongside the previous one. A node that starts one
+//! reports the new key to the leads as usual. A peer that sees the new key while the old session is alive starts a
+//! generation too. No session is thus ever replaced: the old device keeps its peers ([`held`]), the new one gets the
+//! table's, and the old one is removed once it receives nothing.
 //!
-//! What is here decides; the keeper in the daemon acts.
+//! This module only decides; the daemon's keeper task acts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,7 +26,7 @@ use super::{
 type Present = BTreeMap<PublicKey, PeerReport>;
 type Wanted = BTreeMap<PublicKey, WantedPeer>;
 
-/// Which devices a node has; kept on disk.
+/// The node's devices; persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generations {
     /// The number of the device that all peers know.
@@ -37,7 +37,7 @@ pub struct Generations {
     pub is_switched: bool,
 }
 
-/// What names a peer for all its keys: its IPv6 prefix.
+/// A peer's IPv6 prefix, which identifies it across key changes.
 fn node_of<'a>(allowed: impl IntoIterator<Item = &'a IpNet>) -> Option<IpNet> {
     allowed
         .into_iter()
@@ -67,8 +67,7 @@ pub fn has_moved(present: &Present, wanted: &Wanted) -> bool {
     })
 }
 
-/// The peers of a device that a next one is beside: who is there stays under the key that it has, who is new comes,
-/// and who is wanted no more goes.
+/// The old device's peers during a renewal: existing ones keep their keys, new ones are added, unwanted ones removed.
 #[must_use]
 pub fn held(present: &Present, wanted: &Wanted) -> Wanted {
     let nodes = by_node(present);
@@ -90,9 +89,8 @@ pub fn held(present: &Present, wanted: &Wanted) -> Wanted {
         .collect()
 }
 
-/// How old a handshake must be before anything is sent over it: both sides have then heard each other by it, more
-/// than once. The side that answered a handshake knows only by the first packet that the other has its keys
-/// (WireGuard whitepaper section 5.1).
+/// Minimum age of a handshake before its session is used, so that both sides have received several packets. The
+/// responder gets key confirmation only with the first packet (WireGuard whitepaper section 5.1).
 const SETTLED: Duration = Duration::from_millis(2_500);
 
 /// Whether the next device may send: every peer that lives on the old one has answered there, and not just now.

@@ -14,7 +14,7 @@ use std::{
 
 use wireguard_control::Key;
 
-/// Who may read the private key: its owner.
+/// Only the owner may read the private key.
 const MODE: u32 = 0o600;
 
 /// A WireGuard public key; in text it is base64.
@@ -49,32 +49,25 @@ impl fmt::Debug for PublicKey {
 #[error("public key {0:?} is not 32 bytes of base64 with a value other than zero")]
 pub struct BadKey(pub String);
 
-/// Why the private key cannot be had.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The file system refused.
     #[error("failed to {action} the private key {}", path.display())]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// Others than the owner may read it.
     #[error("private key {} has mode {mode:o}: set it to 600", path.display())]
     Exposed {
-        /// The file.
         path: PathBuf,
-        /// Its permission bits.
         mode: u32,
     },
     /// Its content is no key.
     #[error("private key {} is not 32 bytes of base64: remove the file to be given a new key", path.display())]
     Malformed {
-        /// The file.
         path: PathBuf,
     },
 }

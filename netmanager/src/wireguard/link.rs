@@ -1,4 +1,4 @@
-//! The tunnel's link, whoever carries it: up, with its MTU; and whether the kernel can carry it.
+//! Sets the tunnel's link up with its MTU, and detects kernel WireGuard.
 
 use std::io;
 

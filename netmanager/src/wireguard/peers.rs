@@ -1,4 +1,4 @@
-//! Which peers a device should have, and the shortest way there.
+//! A device's desired peers, and the minimal changes to reach them.
 //!
 //! A peer's endpoint in the table is where its node *says* it listens. A device knows better: it answers to
 //! the address that the last authenticated packet came from, which behind a NAT is another. So the table's
@@ -23,7 +23,7 @@ pub const ALIVE: Duration = Duration::from_secs(180);
 /// A peer as it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedPeer {
-    /// Where its node says that it listens.
+    /// The address that its node advertises.
     pub endpoint: Option<SocketAddr>,
     /// The addresses of its endpoints: its IPv4 blocks and its /96.
     pub allowed: BTreeSet<IpNet>,
@@ -32,11 +32,11 @@ pub struct WantedPeer {
 /// A peer as the device has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PresentPeer {
-    /// Where its packets go.
+    /// Its current underlay address.
     pub endpoint: Option<SocketAddr>,
     /// The addresses that are routed to it and accepted from it.
     pub allowed: BTreeSet<IpNet>,
-    /// How long ago the last handshake was; `None` before the first.
+    /// `None` before the first handshake.
     pub handshake_age: Option<Duration>,
 }
 
@@ -55,7 +55,6 @@ pub enum PeerOp {
     Remove(PublicKey),
     /// Makes or changes a peer; its session stays.
     Put {
-        /// The peer.
         key: PublicKey,
         /// A new endpoint; `None` leaves the one it has.
         endpoint: Option<SocketAddr>,
@@ -64,17 +63,14 @@ pub enum PeerOp {
     },
 }
 
-/// Why a table's peer cannot be one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPeer {
-    /// Its key is none.
+    /// Its key is invalid.
     #[error("peer {name} (node {number})")]
     Key {
         /// `cluster/node`.
         name: String,
-        /// Its number.
         number: u32,
-        /// What is wrong.
         #[source]
         source: BadKey,
     },
@@ -85,7 +81,6 @@ pub enum BadPeer {
         first: String,
         /// The one that is left out.
         second: String,
-        /// The key.
         key: PublicKey,
     },
     /// The mesh's prefix is no ULA /48.

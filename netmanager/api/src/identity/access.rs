@@ -1,4 +1,4 @@
-//! What a user may do at the control API.
+//! Users' access levels at the control API.
 //!
 //! ```text
 //!  admin               everything            a certificate without more: weft://MESH/user/NAME
@@ -6,26 +6,23 @@
 //!  viewer              reads                 weft://MESH/user/NAME/viewer
 //! ```
 //!
-//! The same text stands in certificates and beside tokens. What each of them opens is the leads' to say.
+//! Certificates and tokens use the same text form. The leads define what each level permits.
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use super::{IdentityError, is_label};
 
-/// The most namespaces of one deployer.
+/// Maximum number of namespaces per deployer.
 const NAMESPACES: usize = 16;
 
-/// What a user may do at the control API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Access {
     /// Read what is not secret.
     Viewer,
     /// Read, and change what is in these namespaces; at least one.
     Deployer {
-        /// The namespaces.
         namespaces: BTreeSet<String>,
     },
-    /// Everything.
     Admin,
 }
 

@@ -1,4 +1,4 @@
-//! The files that a holder has, and how others take their place.
+//! Credential files and their crash-safe replacement.
 //!
 //! ```text
 //!  DIR/tls.crt  own certificate, then whoever signed it for the authority
@@ -6,8 +6,8 @@
 //!  DIR/ca.crt   the authorities that count, the one that signs first
 //! ```
 //!
-//! What takes the place of others is on the disk before the first of them goes. The certificate goes first and the key
-//! last: a crash between the two leaves the key beside its place, and [`mend`] puts it there.
+//! All new files are on disk before the first old one is replaced. The certificate is renamed first and the key last. A
+//! crash in between leaves the key in its temporary file, and [`mend`] completes the rename.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -28,11 +28,10 @@ const AUTHORITIES: &str = "ca.crt";
 /// A holder's files, PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Files {
-    /// Its certificate, and what leads from it to an authority.
+    /// The certificate, followed by its intermediates.
     pub chain: Vec<u8>,
-    /// Its key.
     pub key: Vec<u8>,
-    /// The authorities that count for it.
+    /// The trusted CAs.
     pub authorities: Vec<u8>,
 }
 
@@ -57,10 +56,10 @@ impl Files {
         })
     }
 
-    /// What their certificate says, if the key is its own and the authorities among them vouch for it.
+    /// Parses the certificate and verifies it against the key and the CAs.
     ///
     /// # Errors
-    /// When they do not serve.
+    /// When verification fails.
     pub fn check(&self) -> Result<Shown, IdentityError> {
         let current = Current::of(self.clone(), Path::new(""))?;
         current.check().cloned()
@@ -79,7 +78,7 @@ impl Files {
         self.each().into_iter().try_for_each(new)
     }
 
-    /// Puts them in the place of those in `dir`.
+    /// Replaces the files in `dir`.
     ///
     /// # Errors
     /// When one cannot be written: none has been replaced then.
@@ -101,7 +100,7 @@ impl Files {
         })
     }
 
-    /// In the order in which they take their places.
+    /// The files in replacement order.
     fn each(&self) -> [(&str, &[u8], u32); 3] {
         [
             (AUTHORITIES, &self.authorities, 0o644),
@@ -111,14 +110,14 @@ impl Files {
     }
 }
 
-/// The files of a holder in `dir`, none of which may exist yet; the first that does.
+/// The first credential file that already exists in `dir`.
 #[must_use]
 pub fn existing(dir: &Path) -> Option<PathBuf> {
     let paths = [CHAIN, KEY, AUTHORITIES].map(|name| dir.join(name));
     paths.into_iter().find(|path| path.exists())
 }
 
-/// Goes on where a crash has ended [`Files::replace`] between the certificate and its key.
+/// Completes a [`Files::replace`] that crashed between the certificate and the key.
 pub(super) fn mend(dir: &Path) -> Result<(), IdentityError> {
     let (key, beside) = (dir.join(KEY), beside(&dir.join(KEY)));
     if !beside.exists() || fits(dir, &key) || !fits(dir, &beside) {
@@ -160,7 +159,7 @@ pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
-/// A file that is written and has not taken its place.
+/// A temporary file that is written but not yet renamed to its destination.
 #[derive(Debug)]
 pub struct Fresh {
     written: PathBuf,
@@ -168,7 +167,7 @@ pub struct Fresh {
 }
 
 impl Fresh {
-    /// Takes its place: whoever reads sees the one or the other.
+    /// Atomically replaces the destination.
     ///
     /// # Errors
     /// When the file system refuses.
@@ -179,9 +178,8 @@ impl Fresh {
         dir.map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 
-    /// Is not wanted any more.
     fn discard(self) {
-        // What stays is replaced by the next try.
+        // The next attempt replaces a leftover file.
         let _ = fs::remove_file(self.written);
     }
 }
@@ -192,13 +190,13 @@ fn beside(path: &Path) -> PathBuf {
     PathBuf::from(written)
 }
 
-/// Writes what is to take the place of `path`, on the same disk.
+/// Stages a replacement for `path` on the same file system.
 ///
 /// # Errors
 /// When it cannot be written.
 pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<Fresh> {
     let written = beside(&path);
-    // What a crash has left may have another mode.
+    // A file left by a crash may have another mode.
     match fs::remove_file(&written) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -227,12 +225,12 @@ mod tests {
         let dir = dir.path();
         files(&authority).create(dir).unwrap();
         let next = files(&authority);
-        // As after a crash: the certificate has taken its place, the key lies beside.
+        // Simulate a crash: the certificate is replaced, the key only staged.
         let _key = write_beside(dir.join(KEY), &next.key, 0o600).unwrap();
         fs::write(dir.join(CHAIN), &next.chain).unwrap();
         Credentials::load(dir).unwrap();
         assert!(Files::read(dir).unwrap() == next);
-        // One that fits nothing stays beside, and one that is not needed, too.
+        // A staged key that does not match, or is not needed, is left alone.
         let _key = write_beside(dir.join(KEY), &files(&authority).key, 0o600).unwrap();
         Credentials::load(dir).unwrap();
         assert!(Files::read(dir).unwrap() == next);

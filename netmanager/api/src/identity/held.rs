@@ -1,4 +1,4 @@
-//! The key, the certificate and the authorities that a process holds, and what takes their place while it runs.
+//! A process's key, certificate and CAs, reloaded while it runs.
 //!
 //! ```text
 //!  DIR/tls.crt tls.key ca.crt --every few seconds--> the same twice? serves? --> Current
@@ -6,8 +6,8 @@
 //!                                                                  '--> Guarded: who an authority that left vouched for
 //! ```
 //!
-//! So a certificate is renewed, and the mesh's authority replaced, without a restart and without a connection less. Files
-//! are replaced one after the other: what does not belong together is not taken, and what served goes on.
+//! Certificate renewal and CA rotation thus need no restart and drop no connection. The files change one at a time, so
+//! an inconsistent set is ignored and the last valid one stays in use.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -37,22 +37,22 @@ use super::{
     fingerprint, provider, verify,
 };
 
-/// How often the files are looked at.
+/// Polling interval of the files.
 const LOOK: Duration = Duration::from_secs(2);
-/// How long before its end a certificate is complained of, and how often.
+/// Remaining lifetime below which expiry warnings begin.
 const SOON: Duration = Duration::from_secs(30 * DAY.as_secs());
-/// The same of one that a lead signed: its holder renews it when ten days are left.
+/// The threshold for a lead-signed certificate, which its holder renews ten days before expiry.
 const SOON_BY_LEAD: Duration = Duration::from_secs(7 * DAY.as_secs());
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// What handshakes use from now on.
+/// The credentials that new handshakes use.
 pub(super) struct Current {
     files: Files,
     own: Arc<CertifiedKey>,
     shown: Shown,
     /// Fingerprints.
     pub(super) authorities: Vec<String>,
-    /// The own chain, and the authorities behind it.
+    /// This process's chain, followed by the CA certificates.
     introducing: Arc<CertifiedKey>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     pub(super) servers: Arc<WebPkiServerVerifier>,
@@ -98,7 +98,7 @@ impl Current {
         })
     }
 
-    /// Whether the authorities vouch for who showed this chain.
+    /// Verifies a chain against the CAs.
     pub(super) fn vouch_for(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let Some((certificate, others)) = chain.split_first() else {
             return Err(rustls::Error::NoCertificatesPresented);
@@ -114,7 +114,7 @@ impl Current {
         &self.shown
     }
 
-    /// Whether the first authority alone vouches for the own certificate.
+    /// Whether this process's certificate chains to the signing CA, the first in `ca.crt`.
     pub(super) fn is_of_who_signs(&self) -> bool {
         let Some(first) = self.introducing.cert.get(self.own.cert.len()) else {
             return false;
@@ -136,18 +136,18 @@ impl Current {
         verify::vouched(own, others, by).is_ok()
     }
 
-    /// What the own certificate says, if the own authorities vouch for it: else nobody would open to it, and it to nobody.
+    /// Verifies this process's certificate against its own CAs. Without that, no handshake would succeed.
     pub(super) fn check(&self) -> Result<&Shown, IdentityError> {
         self.vouch_for(&self.own.cert).map_err(IdentityError::Own)?;
         Ok(&self.shown)
     }
 }
 
-/// What a process holds now; its TLS looks here with each handshake.
+/// The current credentials, read on every handshake.
 pub(super) struct Held {
     dir: PathBuf,
     current: RwLock<Arc<Current>>,
-    /// Counts what was taken.
+    /// Number of reloads. Connections opened before a reload still use the old certificate.
     generation: AtomicU64,
 }
 
@@ -159,24 +159,23 @@ impl fmt::Debug for Held {
     }
 }
 
-/// What became of the files at a look.
 #[derive(Debug)]
 enum Look {
-    /// Nothing is new, or it is new since this look only.
+    /// The files are unchanged, or changed only since the previous poll.
     Wait,
     Taken,
-    /// Said once.
+    /// Reported once.
     Refused(IdentityError),
 }
 
-/// What the last looks saw.
+/// Results of the previous polls.
 #[derive(Default)]
 struct Seen {
     /// New, and not yet seen twice.
     once: Option<Files>,
-    /// Seen, and of no use.
+    /// Already rejected.
     refused: Option<Files>,
-    /// Why nothing could be read.
+    /// The last read error.
     unread: Option<String>,
 }
 
@@ -206,7 +205,7 @@ impl Held {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// False when what is held has changed since `asked`, and vouches for `shown` no more.
+    /// False if the CAs have changed since generation `asked` and `shown` no longer chains to one.
     pub(super) fn vouches_for(&self, shown: &Shown, asked: &mut u64) -> bool {
         let generation = self.generation();
         if generation == *asked {
@@ -216,7 +215,7 @@ impl Held {
         self.current().vouch_for(&shown.chain).is_ok()
     }
 
-    /// Takes what is new in the folder; runs until the task is dropped.
+    /// Reloads changed files until the task is dropped.
     pub(super) async fn follow(&self) {
         let mut seen = Seen::default();
         let mut complained: Option<Instant> = None;
@@ -348,7 +347,7 @@ impl ResolvesClientCert for Held {
     }
 }
 
-/// Shows the authorities behind the own chain.
+/// Presents the CA certificates after this process's chain.
 #[derive(Debug)]
 pub(super) struct Introducing(pub(super) Arc<Held>);
 

@@ -5,7 +5,6 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 /// A key and the request for its certificate, PEM.
 #[derive(Clone)]
 pub struct KeyRequest {
-    /// The private key.
     pub key: String,
     /// The request that is signed with it.
     pub request: String,
@@ -18,7 +17,7 @@ impl std::fmt::Debug for KeyRequest {
 }
 
 impl KeyRequest {
-    /// A new key; the name is for people, whoever signs takes the key only.
+    /// Generates a key. The name is informational: the signer uses only the key.
     ///
     /// # Errors
     /// When the machine gives no randomness.

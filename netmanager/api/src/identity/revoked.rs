@@ -1,13 +1,13 @@
-//! Certificates that count no more, though they have not expired.
+//! Certificate revocation.
 //!
 //! ```text
-//!  leads' state --> RevokedList of every lead --> TLS of its door and of its calls
-//!       '--> with the assignments --> RevokedList of every agent --> TLS of its node door and of its calls
+//!  leads' state --> RevokedList of every lead --> TLS of its server and of its calls
+//!       '--> with the assignments --> RevokedList of every agent --> TLS of its node server and of its calls
 //!                                          '--> on the node stream --> RevokedList of every node --> TLS of its calls
 //! ```
 //!
-//! Either every certificate of a holder that was issued up to a moment, so that who lost one gets another under the
-//! same name; or one certificate by its fingerprint.
+//! An entry revokes either one certificate by fingerprint, or all that were issued to a holder up to some time. The
+//! latter lets a holder replace a lost certificate under the same name.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,11 +17,10 @@ use tokio::sync::watch;
 
 use super::{IdentityError, Mark, Shown, held::Held};
 
-/// What is revoked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
-    /// Holders ([`Identity::holder`](super::Identity::holder)), whose certificates issued up to this time count no
-    /// more, milliseconds since the Unix epoch.
+    /// Per holder ([`Identity::holder`](super::Identity::holder)), the time up to which issued certificates are
+    /// revoked, milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holders: BTreeMap<String, u64>,
     /// Certificates by fingerprint, with their holder.
@@ -30,10 +29,10 @@ pub struct Revoked {
 }
 
 impl Revoked {
-    /// Whether this certificate is revoked, or one of who signed it.
+    /// Whether this certificate or one of its signers is revoked.
     #[must_use]
     pub fn holds(&self, shown: &Shown) -> bool {
-        // The usual case, asked whenever something is read.
+        // Fast path: this runs on every read.
         if self.is_empty() {
             return false;
         }
@@ -54,13 +53,12 @@ impl Revoked {
             || self.certificates.contains_key(fingerprint)
     }
 
-    /// Whether nothing is.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty() && self.certificates.is_empty()
     }
 
-    /// Adds what `other` says: what is revoked once stays so.
+    /// Merges `other` in. A revocation is never undone.
     pub fn join(&mut self, other: Self) {
         for (holder, until) in other.holders {
             let known = self.holders.entry(holder).or_default();
@@ -69,7 +67,7 @@ impl Revoked {
         self.certificates.extend(other.certificates);
     }
 
-    /// The part of `holders` and `certificates` that is of holders which `concerns` takes.
+    /// The entries of `holders` and `certificates` whose holder satisfies `concerns`.
     #[must_use]
     pub fn of(
         holders: &BTreeMap<String, u64>,
@@ -90,11 +88,11 @@ impl Revoked {
     }
 }
 
-/// What is revoked, as the doors of one process look it up; clones are the same list.
+/// A process's revocation list. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct RevokedList {
     revoked: Arc<watch::Sender<Revoked>>,
-    /// The authorities that count; `None` where nobody holds any.
+    /// Source of the trusted CAs; `None` without credentials.
     held: Option<Arc<Held>>,
 }
 
@@ -106,13 +104,13 @@ impl RevokedList {
         }
     }
 
-    /// False when the authorities have changed since `asked`, and none vouches for who has shown this.
+    /// False if the CAs have changed since generation `asked` and `shown` no longer chains to one.
     pub(super) fn has_an_authority_for(&self, shown: &Shown, asked: &mut u64) -> bool {
         let held = self.held.as_ref();
         held.is_none_or(|held| held.vouches_for(shown, asked))
     }
 
-    /// The fingerprints of the authorities that count, the one that signs first; none where nobody holds any.
+    /// Fingerprints of the trusted CAs, the signing one first; empty without credentials.
     #[must_use]
     pub fn authorities(&self) -> Vec<String> {
         let held = self.held.as_ref();
@@ -120,10 +118,10 @@ impl RevokedList {
             .unwrap_or_default()
     }
 
-    /// What a chain says, if these doors would take it now: an authority vouches for it, and it is not revoked.
+    /// Parses a chain and checks that it leads to a trusted CA and is not revoked.
     ///
     /// # Errors
-    /// With the reason why they would not.
+    /// When the chain is rejected.
     pub fn accept(&self, chain: &[CertificateDer<'_>]) -> Result<Shown, IdentityError> {
         let held = self.held.as_ref();
         let held = held.ok_or_else(|| IdentityError::Authority("there is none".to_owned()))?;
@@ -138,7 +136,7 @@ impl RevokedList {
         Ok(shown)
     }
 
-    /// From now on this is revoked, and nothing else.
+    /// Replaces the whole list.
     pub fn set(&self, revoked: Revoked) {
         self.revoked.send_if_modified(|known| {
             let is_new = *known != revoked;
@@ -147,13 +145,12 @@ impl RevokedList {
         });
     }
 
-    /// What is revoked, now and whenever that changes.
+    /// Subscribes to the list.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Revoked> {
         self.revoked.subscribe()
     }
 
-    /// Whether this certificate is revoked.
     #[must_use]
     pub fn holds(&self, shown: &Shown) -> bool {
         self.revoked.borrow().holds(shown)
@@ -187,7 +184,7 @@ mod tests {
             ("weft://m/user/ann", 999, true),
             ("weft://m/user/ann", 1_000, true),
             ("weft://m/user/ann", 1_001, false),
-            // Whatever she may do.
+            // The access level does not matter.
             ("weft://m/user/ann/deployer/shop", 5, true),
             ("weft://m/user/bob", 5, false),
             ("weft://m/lead/ann", 5, false),

@@ -1,4 +1,4 @@
-//! A certificate as its holder shows it at a door.
+//! Parsed certificates, and connections that close when the peer's certificate becomes invalid.
 
 use std::{
     io,
@@ -20,40 +20,38 @@ use super::{Identity, IdentityError, RevokedList, fingerprint};
 /// Certificates begin this long before they are issued, because clocks differ.
 pub const BACKDATED: Duration = Duration::from_secs(300);
 
-/// How long a connection may go on when its authority counts no more: new ones are made at once, and what was asked on
-/// the old one is answered there.
+/// Grace period for requests in flight on a connection whose CA is no longer trusted.
 const UNDER_WAY: Duration = Duration::from_secs(10);
 
-/// What a certificate is revoked by, for who must know that later and does not keep the certificate.
+/// Enough of a certificate to check later whether it is revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Its holder ([`Identity::holder`]).
     pub holder: String,
     /// The SHA-256 of its DER form, in hexadecimal digits.
     pub fingerprint: String,
-    /// When it was issued, milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub issued_ms: u64,
 }
 
-/// What a certificate says, and which one it is.
+/// A certificate's identity, fingerprint and validity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shown {
-    /// Its holder.
     pub identity: Identity,
     /// The SHA-256 of its DER form, in hexadecimal digits.
     pub fingerprint: String,
-    /// When it was issued: [`BACKDATED`] after its validity begins; milliseconds since the Unix epoch.
+    /// Issue time, [`BACKDATED`] after the start of validity; milliseconds since the Unix epoch.
     pub issued_ms: u64,
-    /// When it ends, milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// All that was shown, the holder's own certificate first; empty where it was not shown on a connection.
+    /// The presented chain, leaf first; empty unless it was presented on a connection.
     pub(super) chain: Vec<CertificateDer<'static>>,
-    /// Who signed it for the authority, as far as that was shown: what is revoked of theirs is revoked of it.
+    /// The presented intermediates. Revoking one revokes this certificate too.
     pub(super) signers: Vec<Shown>,
 }
 
 impl Shown {
-    /// Reads a certificate; whether it is worth anything is the chain's to say.
+    /// Parses a certificate without verifying it.
     ///
     /// # Errors
     /// When it cannot be parsed, or does not name exactly one identity.
@@ -74,14 +72,14 @@ impl Shown {
         })
     }
 
-    /// Reads a chain, the holder's own certificate first; it ends with the first of them that does.
+    /// Parses a chain, leaf first. The earliest expiry in the chain applies.
     ///
     /// # Errors
     /// As [`Shown::of_certificate`], and when there is none.
     pub fn of_chain(chain: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
         let (own, others) = chain.split_first().ok_or(IdentityError::Count(0))?;
         let own = Self::of_certificate(own)?;
-        // What names nobody signs for nobody: see `verify`.
+        // A certificate without an identity cannot be a signer: see `verify`.
         let signers: Vec<_> = others
             .iter()
             .filter_map(|it| Self::of_certificate(it).ok())
@@ -107,7 +105,7 @@ impl Shown {
         Self::of_chain(&super::certificates(path)?)
     }
 
-    /// Reads what the other end of a connection showed.
+    /// Parses the peer's chain.
     ///
     /// # Errors
     /// As [`Shown::of_certificate`], and when it showed nothing.
@@ -115,7 +113,7 @@ impl Shown {
         Self::of_chain(session.peer_certificates().unwrap_or_default())
     }
 
-    /// What it is revoked by: it, and who signed it.
+    /// The revocation keys of this certificate and its signers.
     #[must_use]
     pub fn marks(&self) -> Vec<Mark> {
         let all = std::iter::once(self).chain(&self.signers);
@@ -127,13 +125,13 @@ impl Shown {
         all.map(mark).collect()
     }
 
-    /// Whether a lead signed it for the authority, as far as that was shown.
+    /// Whether the presented chain has a lead as intermediate.
     #[must_use]
     pub fn is_signed_by_a_lead(&self) -> bool {
         !self.signers.is_empty()
     }
 
-    /// How long until it expires; zero once it has.
+    /// Remaining lifetime; zero after expiry.
     #[must_use]
     pub fn expires_in(&self) -> Duration {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
@@ -141,23 +139,21 @@ impl Shown {
     }
 }
 
-/// A connection whose other end showed a certificate; it breaks when that one is revoked or expires, or its
-/// authority is one of the mesh's no more.
+/// A connection that fails once the peer's certificate is revoked, expires, or loses its CA.
 ///
-/// Looked at whenever something is read: pings make that a matter of seconds, of who knocks as of who opens.
+/// Every read checks this. Pings bound the delay to seconds, for clients and servers alike.
 #[derive(Debug)]
 pub struct Guarded<S> {
     stream: S,
     shown: Arc<Shown>,
     revoked: RevokedList,
-    /// Which authorities vouched for it last.
+    /// The credentials' generation at the last successful verification.
     vouched: u64,
-    /// Since when none does.
+    /// The time at which the peer lost its CA.
     alone_since: Option<Instant>,
 }
 
 impl<S> Guarded<S> {
-    /// The connection `stream` with who showed `shown`.
     pub fn new(stream: S, shown: Arc<Shown>, revoked: RevokedList) -> Self {
         Self {
             stream,
@@ -168,13 +164,12 @@ impl<S> Guarded<S> {
         }
     }
 
-    /// What the other end showed.
     #[must_use]
     pub fn shown(&self) -> &Arc<Shown> {
         &self.shown
     }
 
-    /// Whether no authority has vouched for it for long enough that what was under way has ended.
+    /// Whether the peer has lost its CA and the grace period is over.
     fn is_alone(&mut self) -> bool {
         if !self
             .revoked
@@ -220,7 +215,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // Who is told something for long may say nothing meanwhile.
+        // The receiver of a long stream may send nothing, so writes check too.
         self.check()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -1,14 +1,14 @@
-//! What both sides of a door check of each other's certificate, within the TLS handshake.
+//! Verification of client and server certificates in the TLS handshake.
 //!
 //! ```text
 //!  the chain leads to the mesh's CA, it has not expired --> it names one identity, of this mesh
-//!      --> it is not revoked --> (who knocks) the role is the one that should be there
+//!      --> it is not revoked --> (client only) the server has the expected role
 //! ```
 //!
-//! The chain is the authority's signature, or that of one lead that it lets sign: such a lead vouches for agents and nodes
-//! only. Otherwise whoever has a lead's key could make a lead or an admin of themselves.
+//! A certificate is signed by the CA, or by one lead acting as intermediate. A lead may sign only for agents and nodes;
+//! otherwise a stolen lead key could create leads and admins.
 //!
-//! What is refused is logged with who the certificate says that it is: of a foreign CA's that is a claim only.
+//! Rejections are logged with the certificate's identity, which is only a claim if the CA is foreign.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -26,8 +26,8 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::{RevokedList, Role, Shown, fingerprint, held::Held, provider};
 
-/// What `by` says of a certificate that came with `others`: an authority's own signature is good for every role, one of
-/// a lead that the authority lets sign for agents and nodes.
+/// Verifies with `by` a certificate that came with the intermediates `others`. The CA may sign any role, a lead only
+/// agents and nodes.
 pub(super) fn vouched<T>(
     certificate: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
@@ -43,7 +43,7 @@ pub(super) fn vouched<T>(
     }
 }
 
-/// Whether who signed for the authority may sign this.
+/// Checks that the intermediate may sign this certificate.
 fn check_signer(
     certificate: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
@@ -67,9 +67,9 @@ fn check_signer(
     Err(Error::General(error))
 }
 
-/// What is checked after the chain.
+/// The checks that follow chain verification.
 struct Check {
-    /// `None`: whichever the CA is of.
+    /// `None` accepts any mesh name.
     mesh: Option<String>,
     revoked: RevokedList,
 }
@@ -131,7 +131,7 @@ impl fmt::Debug for ClientCheck {
 
 impl ClientCertVerifier for ClientCheck {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Whoever knocks has one certificate; which authorities count may change at any time.
+        // No hints: a client has only one certificate, and the trusted CAs may change at any time.
         &[]
     }
 
@@ -180,11 +180,10 @@ impl ClientCertVerifier for ClientCheck {
     }
 }
 
-/// By which authorities a server is known.
+/// The CAs that a server is verified against.
 pub(super) enum Chain {
-    /// Those that the process holds now.
+    /// The process's current, reloadable CAs.
     Held(Arc<Held>),
-    /// These.
     Fixed(Arc<WebPkiServerVerifier>),
 }
 
@@ -278,7 +277,7 @@ impl ServerCertVerifier for ServerCheck {
     }
 }
 
-/// Accepts a server that shows an authority of a known fingerprint, which has signed for it itself, and whose role the
+/// Accepts a server that presents a CA with a pinned fingerprint, is signed directly by it, and has a role that the
 /// caller accepts.
 pub(super) struct PinCheck {
     pins: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Whether `docs/metrics.md` lists what a daemon exports: for the tests of every daemon, which include this file.
+//! Checks that `docs/metrics.md` lists a daemon's metrics. Every daemon's tests include this file.
 
 use std::{fmt::Write, fs, path::Path};
 

@@ -1,11 +1,11 @@
-//! Reads what a daemon exports, and the page that lists it: for the tests of every daemon, which include this file.
+//! Parses exported metrics. Every daemon's tests include this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The samples by family, each series with its labels.
 pub(crate) type Families = BTreeMap<String, Vec<(String, f64)>>;
 
-/// Reads the exposition format (Prometheus, 0.0.4); what is wrong with which line, if something is.
+/// Parses Prometheus exposition format 0.0.4. The error names the offending line.
 pub(crate) fn parse(text: &str) -> Result<Families, String> {
     let is_name = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

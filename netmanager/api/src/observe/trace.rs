@@ -1,4 +1,4 @@
-//! What the programs would do with a packet, and why.
+//! Traces: predictions of how the eBPF programs would handle a packet.
 
 use std::{
     fmt,
@@ -7,7 +7,6 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The packet that is asked about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceRequest {
     /// `namespace/name` of a pod of this node, or its name alone; `node` is the node itself.
@@ -22,35 +21,31 @@ pub struct TraceRequest {
     /// The source port, or an echo's identifier: policies pick by it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sport: Option<u16>,
-    /// Send a marked packet, and tell where it is seen.
+    /// Also sends a marked packet and reports its hops.
     #[serde(default)]
     pub probe: bool,
 }
 
-/// What would happen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trace {
     /// The node that answers.
     pub node: String,
-    /// Who sends.
+    /// The sending pod.
     pub from: String,
     /// Its address, and the source port if one is given.
     pub source: SocketAddr,
     /// The VIP and port.
     pub to: SocketAddr,
-    /// The protocol.
     pub protocol: String,
     /// The VIP's service, where this node knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// The policy that the address says.
+    /// The policy encoded in the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
-    /// The end of it.
     pub outcome: Outcome,
 }
 
-/// What comes of a packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
@@ -58,16 +53,15 @@ pub enum Outcome {
     Refused {
         /// The reason's name, as in the metrics.
         reason: String,
-        /// What is missing or wrong.
+        /// An explanation for people.
         why: String,
-        /// What the sender hears.
+        /// The response that the sender gets.
         answer: String,
     },
-    /// It belongs to a flow that is there.
+    /// It belongs to an existing flow.
     Existing {
-        /// The flow's backend.
         backend: Backend,
-        /// What a SYN with another sequence number would open instead; only of TCP.
+        /// TCP only: the backend that a SYN with another sequence number would get.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         anew: Option<Backend>,
     },
@@ -77,10 +71,9 @@ pub enum Outcome {
         slot: u32,
         /// The length of the run.
         of: u32,
-        /// Whom it names.
         backend: Backend,
     },
-    /// Which backend depends on the source port, which was not given.
+    /// The backend depends on the source port, which was not given.
     Depends {
         /// The backends, the likeliest first.
         backends: Vec<Backend>,
@@ -99,19 +92,17 @@ pub struct Backend {
     pub instance: Option<u32>,
     /// `cluster/node` of its node, else its number.
     pub node: String,
-    /// How it is reached.
+    /// The route to it.
     pub way: Way,
-    /// In how many of a thousand flows it is picked; 1,000 where it is sure.
+    /// Its share of new flows, in thousandths.
     pub share: u32,
 }
 
-/// How a backend is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
 pub enum Way {
     /// An endpoint of this node: handed to its veth.
     Local {
-        /// Its number.
         endpoint: u32,
     },
     /// Through the tunnel.
@@ -119,7 +110,7 @@ pub enum Way {
         /// The largest packet that goes through, bytes.
         mtu: u32,
     },
-    /// Nobody has the address: a packet is refused.
+    /// No endpoint has the address, so packets are refused.
     Nowhere,
 }
 

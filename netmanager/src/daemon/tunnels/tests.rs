@@ -52,7 +52,6 @@ impl Tunnels for FakeTunnels {
     }
 }
 
-/// 32 bytes in base64.
 fn key(number: u32) -> String {
     let last = ["A", "E", "I", "M"][number as usize];
     format!("B{}{last}=", "A".repeat(41))

@@ -1,4 +1,4 @@
-//! Flows on their way from one set of maps to another, in passes, while packets flow.
+//! Migrates flows between two sets of maps, in passes, while packets flow.
 //!
 //! ```text
 //!  All      what is there, so that the passes after it have little to do
@@ -35,21 +35,20 @@ const SPARE: usize = 8;
 /// One pass over the flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::datapath) enum Pass {
-    /// Copies what is there and finds room.
+    /// Bulk copy of all flows that fit.
     All,
-    /// Makes the copy as what is there; exact while no flow begins.
+    /// Makes the copy equal to the source; exact while no flow begins.
     Exact,
-    /// Brings what changed since; the copies are in use already.
+    /// Applies later changes to the copy, which is already in use.
     Late,
 }
 
 /// Flows on their way between two forms.
 pub(in crate::datapath) trait Flows {
-    /// Makes a pass; gives how many flows it met.
+    /// Runs a pass and returns the number of flows seen.
     fn pass(&mut self, pass: Pass) -> Result<usize, DatapathError>;
 
-    /// The connections that were copied and give way in the target, but are not in its queue: the forward keys, the
-    /// oldest first.
+    /// Forward keys of the copied connections that are evictable but not in the target's queue, oldest first.
     fn giving_way(&self) -> Vec<Key>;
 }
 
@@ -76,25 +75,25 @@ struct Carrier<const S: usize, const T: usize> {
     pairs: Vec<Pair<S, T>>,
 }
 
-/// Which entries of one map go into which of the other.
+/// A source map, a target map, and a filter for the entries to copy.
 struct Pair<const S: usize, const T: usize> {
     takes: fn(&Key, &[u8; S]) -> bool,
     /// Takes no room that others need.
     is_guest: bool,
     from: Batch<Key, [u8; S]>,
-    /// Where more of its source is.
+    /// Direct slots that also belong to the source.
     places: Option<Places>,
-    /// What was met there that gives way, with the time of its last use.
+    /// Evictable connections found in those slots, with their time of last use.
     unqueued: Vec<(u64, Key)>,
     to: Batch<Key, [u8; T]>,
-    /// What was met in this pass.
+    /// The keys seen in this pass.
     keys: Vec<Key>,
     values: Vec<[u8; T]>,
-    /// What was copied, with its flags.
+    /// The copied keys and their flags.
     copied: HashMap<Key, u32>,
 }
 
-/// What was met in a pass, and the map that it goes to.
+/// The keys seen in a pass, each with its target map.
 type Met = HashMap<Key, &'static str>;
 
 impl<const S: usize, const T: usize> Carrier<S, T> {
@@ -109,7 +108,7 @@ impl<const S: usize, const T: usize> Carrier<S, T> {
     }
 }
 
-/// The places in `from` that those in `to` are not.
+/// The direct slots of `from`, unless `to` shares them.
 fn left_behind(from: &Path, to: &Path) -> Result<Option<Places>, DatapathError> {
     let (from, to) = (from.join(FLOWS_DIRECT), to.join(FLOWS_DIRECT));
     if !from.exists() {
@@ -256,7 +255,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
         })
     }
 
-    /// Looks at the entries that no pair before has met.
+    /// Collects the entries that no earlier pair has claimed.
     fn meet(&mut self, met: &mut Met) -> Result<(), DatapathError> {
         let others = met.values().filter(|to| **to == self.to.name()).count();
         let (mut keys, mut values) = (Vec::new(), Vec::new());
@@ -270,7 +269,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
         };
         self.from.each(&mut look)?;
         for (key, mut flow) in self.places.iter().flat_map(Places::all) {
-            // In a place nobody needs to be in the queue.
+            // A connection in a direct slot needs no queue entry.
             flow.flags &= !layout::FLOW_QUEUED;
             if key.direction == FLOW_FORWARD && !is_settled(flow.flags) {
                 unqueued.push((flow.last_seen_ns, bytes_of(&key)));
@@ -286,12 +285,12 @@ impl<const S: usize, const T: usize> Pair<S, T> {
         Ok(())
     }
 
-    /// Makes the copy, which is not in use yet, as what was met.
+    /// Writes the collected entries to the copy, which is not in use yet.
     fn copy(&mut self, pass: Pass, met: &Met) -> Result<(), DatapathError> {
         // First, so that there is room.
         self.drop_gone(met)?;
         match pass {
-            // What finds no room beside what went while this looked finds it in the next pass.
+            // Entries that do not fit beside stale ones are copied in the next pass.
             Pass::All => self.to.put_some(&self.keys, &self.values)?,
             Pass::Exact | Pass::Late => self.to.put(&self.keys, &self.values)?,
         }
@@ -300,7 +299,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
         Ok(())
     }
 
-    /// Removes what was copied and is met no more, or goes elsewhere by now.
+    /// Removes copied entries that have vanished or now belong in another map.
     fn drop_gone(&self, met: &Met) -> Result<(), DatapathError> {
         let is_here = |key: &&Key| met.get(*key) == Some(&self.to.name());
         for gone in self.copied.keys().filter(|key| !is_here(key)) {
@@ -309,7 +308,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
         Ok(())
     }
 
-    /// Brings what was met to where programs may have changed it.
+    /// Merges the collected entries into a target that programs may have changed.
     fn bring(&self) -> Result<(), DatapathError> {
         for (key, value) in self.keys.iter().zip(&self.values) {
             let (now, then) = (flags_of(value), self.copied.get(key));

@@ -16,7 +16,7 @@ use crate::{
 /// The value of every entry.
 const MAY_CALL: u32 = 1;
 
-/// The endpoints of this node, by what a link or a grant names.
+/// This node's endpoints, indexed by the names that links and grants use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Residents {
     services: BTreeMap<String, Vec<u32>>,
@@ -31,7 +31,7 @@ impl Residents {
                 let (namespace, _) = service.split_once('/')?;
                 Some((namespace, service))
             });
-            // A pod's own word names no service of another namespace than the one in which it runs.
+            // A pod may claim only a service of its own namespace.
             let instance = named.filter(|(namespace, _)| {
                 pod.namespace.is_empty() || pod.namespace.as_str() == *namespace
             });
@@ -70,7 +70,7 @@ impl Permits for Planner {
 }
 
 impl Planner {
-    /// Lets those call a service that may; tells whether somebody found no room.
+    /// Plans a service's entries in `CALLERS` and reports a shortage.
     pub(super) fn plan_callers(
         &mut self,
         service: &Service,

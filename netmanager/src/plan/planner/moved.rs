@@ -1,4 +1,4 @@
-//! What is seen otherwise than at the last plan, and which services that concerns.
+//! Changes in the network since the last plan, and the services that they affect.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,16 @@ use crate::{
     policy::{self, Follows, Sight},
 };
 
-/// The nodes and backends that are seen otherwise than before.
+/// The nodes and backends whose state changed.
 #[derive(Debug, Default)]
 pub(super) struct Moved {
-    /// They began or ceased to answer.
+    /// Nodes whose reachability changed.
     reach: BTreeSet<u32>,
-    /// They are nearer or farther.
+    /// Nodes whose distance changed.
     distance: BTreeSet<u32>,
-    /// Their power is another.
+    /// Nodes whose carbon intensity changed.
     pub(super) carbon: BTreeSet<u32>,
-    /// Backends that are loaded more or less, and all that have a load when another round began.
+    /// Backends whose load changed; in a new round, all that have a load.
     load: BTreeSet<u128>,
 }
 

@@ -17,7 +17,7 @@ use crate::{
     policy::Candidate,
 };
 
-/// What a service has in `VIPS` and `SLOTS`.
+/// A service's entries in `VIPS` and `SLOTS`.
 #[derive(Default)]
 struct Entries {
     vips: BTreeSet<VipKey>,
@@ -25,7 +25,7 @@ struct Entries {
 }
 
 impl Planner {
-    /// Plans one service anew; tells what found no room.
+    /// Replans one service and reports a shortage.
     pub(super) fn plan_service(
         &mut self,
         service: &Service,
@@ -51,7 +51,7 @@ impl Planner {
                 shortage = shortage.or(short);
             }
             for some in &others {
-                // They follow what the others chose and change nothing of it.
+                // These reuse the others' policy state without changing it.
                 let mut chosen = chosen.clone();
                 for choice in desired::families(vip, &some.candidates, inputs, &mut chosen) {
                     let short =
@@ -253,8 +253,8 @@ impl Planner {
         }
     }
 
-    /// A backend in the state that the services give it that name it: one address is one backend, and ready where one
-    /// of them says so. It stays one with ports of its own once it was: its VIPs may still name other ones.
+    /// Merges a backend's state across services: one address is one backend, ready if any service says so. The flag for
+    /// ports of its own is sticky, because its VIPs may still name other ports.
     fn stated(&self, index: u32, backend: layout::Backend) -> layout::Backend {
         let state = if self.indexes.is_ready(index) {
             layout::BACKEND_LIVE
@@ -267,7 +267,7 @@ impl Planner {
         layout::Backend { flags, ..backend }
     }
 
-    /// A service that said `was_ready` of a backend names it no more.
+    /// Drops a service's reference to a backend that it listed as `was_ready`.
     fn release_backend(&mut self, index: u32, was_ready: bool, now: Duration) {
         self.indexes.say(index, was_ready, false);
         if self.indexes.release(index) {

@@ -63,7 +63,7 @@ fn target(own: &[Port], port: &Port) -> Option<u16> {
 }
 
 impl Planner {
-    /// Notes on which ports a service's backends listen that differ; tells whether one found no room.
+    /// Plans the `TARGETS` entries of backends with different ports and reports a shortage.
     pub(super) fn plan_targets(
         &mut self,
         service: &Service,

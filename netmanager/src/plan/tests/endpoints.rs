@@ -1,4 +1,4 @@
-//! Who may call a service, and on which ports its backends serve.
+//! Tests of callers' permissions and backends' target ports.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
         pod(1),
         pod(2),
         kubernetes(3, "ops", None),
-        // Its annotation says what its namespace does not.
+        // Its annotation claims a service of another namespace.
         kubernetes(4, "guests", Some("default/shop/s1")),
     ];
     let mut called_by = |callers: Option<table::Callers>, pods: &[PodEndpoint]| -> Vec<u32> {

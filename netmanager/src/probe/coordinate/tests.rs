@@ -3,17 +3,17 @@ use super::*;
 /// A mesh whose true round-trip times are known.
 struct World {
     places: Vec<Place>,
-    /// Whom each node asks.
+    /// The peers that each node probes.
     neighbours: Vec<[usize; NEIGHBOURS]>,
     rtt_us: Vec<Vec<u32>>,
     random: u64,
 }
 
-/// How many peers a node asks, however many there are.
+/// Peers probed per node, whatever the mesh's size.
 const NEIGHBOURS: usize = 16;
 
 impl World {
-    /// Nodes in some cities, with a way of their own to the network.
+    /// Nodes in a few cities, each with its own access latency.
     fn new(nodes: usize, seed: u64) -> Self {
         let mut world = Self {
             places: (0..nodes).map(|at| Place::new(seed ^ at as u64)).collect(),
@@ -52,7 +52,7 @@ impl World {
         (self.random % u64::from(most)) as u32
     }
 
-    /// Makes some pairs far longer than any way by others: no map shows that.
+    /// Makes some pairs violate the triangle inequality.
     fn break_triangles(&mut self, percent: u32) {
         for a in 0..self.places.len() {
             for b in 0..a {
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Each node asks its neighbours in turn; answers jitter by up to 5 %. Returns how many told another place.
+    /// Each node probes its neighbours in turn, with up to 5 % jitter. Returns the number of published changes.
     fn run(&mut self, rounds: usize) -> usize {
         let nodes = self.places.len();
         let mut told = 0;

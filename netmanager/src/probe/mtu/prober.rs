@@ -1,12 +1,12 @@
-//! The path probes on the wire: a question that is padded to a size, and its short answer.
+//! Sends and answers path MTU probes: a padded request and a short reply.
 //!
 //! ```text
 //! | 4: "WEFT" | 1: version | 1: 1 question, 2 answer | 2: zero | 8: sequence | zeroes up to the size asked for |
 //! ```
 //!
-//! Over UDP between node endpoints, on a port of its own, so that the programs let a question pass that is larger
-//! than what the path is known to carry. The answer has 16 bytes: only the way of the question is measured, and
-//! nothing is amplified. The socket ignores what the kernel believes of the path (`IPV6_PMTUDISC_PROBE`).
+//! Probes use UDP between node endpoints. They have their own port, so the programs can exempt them from the known path
+//! MTU. A reply has 16 bytes, so only the forward path is measured and nothing is amplified. The socket ignores the
+//! kernel's path MTU (`IPV6_PMTUDISC_PROBE`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,18 +25,18 @@ use crate::probe::{echo::node_of, endpoint};
 
 /// IPv6 and UDP headers around a message.
 const HEADERS: u32 = 48;
-/// Length of an answer, and the least of a question.
+/// Length of a reply, and minimum length of a request.
 const LEN: usize = 16;
 const MAGIC: [u8; 4] = *b"WEFT";
 const VERSION: u8 = 1;
 const ASK: u8 = 1;
 const ANSWER: u8 = 2;
-/// When nothing is due: the loop wakes for a message.
+/// The sleep while nothing is due; a message wakes the loop.
 const FAR: Duration = Duration::from_secs(1 << 32);
 /// The largest packet.
 const MOST: usize = 65_536;
 
-/// Whose paths are measured, up to how many bytes.
+/// The peers to probe, and the maximum size in bytes.
 type Targets = (BTreeSet<u32>, u32);
 
 /// Running path probes.
@@ -47,9 +47,8 @@ pub struct PathProbes {
 }
 
 impl PathProbes {
-    /// Begins to answer and to ask from the endpoint of node `node` of `mesh`, which must be on an interface already;
-    /// ends with `shutdown` or on drop. `narrow` has what is known of paths that carry less than the device, by node
-    /// number, and is told what is found.
+    /// Starts probing and answering from the endpoint address of `node`, which must already be on an interface. Ends
+    /// with `shutdown` or on drop. `narrow` supplies and receives the path MTUs below the device MTU, by node number.
     ///
     /// # Errors
     /// When the socket cannot be bound.
@@ -113,7 +112,6 @@ fn decode(bytes: &[u8]) -> Option<(u8, u64)> {
     }
 }
 
-/// The loop's state.
 struct Prober {
     mesh: Mesh6,
     socket: UdpSocket,
@@ -149,7 +147,7 @@ impl Prober {
                 }
                 received = self.socket.recv_from(&mut self.message) => match received {
                     Ok((len, from)) => self.heard(len, from).await,
-                    // An ICMP error to one of our own questions; its loss is counted anyway.
+                    // An ICMP error for one of our probes, which counts as lost anyway.
                     Err(error) => tracing::trace!(%error, "the path socket reports an error"),
                 },
                 () = sleep_until(wake.into()) => {}
@@ -183,7 +181,7 @@ impl Prober {
         }
     }
 
-    /// Answers a question, notes an answer.
+    /// Answers a request or records a reply.
     async fn heard(&mut self, len: usize, from: SocketAddr) {
         let Some(node) = node_of(self.mesh, from, PATH_PORT) else {
             return;

@@ -160,7 +160,7 @@ fn a_peer_of_unknown_place_is_made_and_waited_for() {
     );
 }
 
-/// What a device does with the changes: the reference model of [`diff`].
+/// Applies changes as a device would: the reference model for [`diff`].
 fn act(have: &mut BTreeMap<PublicKey, PresentPeer>, ops: &[PeerOp]) {
     for op in ops {
         match op {

@@ -100,7 +100,7 @@ fn what_is_new_is_taken_when_it_was_the_same_twice_and_half_of_it_is_not() {
 
     folder.write("tls.crt", &new.0);
     assert!(matches!(held.look(&mut seen), Look::Wait));
-    // The key is not there yet: refused, and said once.
+    // The key is still missing: rejected, and reported once.
     assert!(matches!(
         held.look(&mut seen),
         Look::Refused(IdentityError::Tls(_))
@@ -169,7 +169,7 @@ fn an_authority_that_left_vouches_for_nobody_any_more() {
     folder.trust(&[&old, &new]);
     take();
     assert!(held.vouches_for(&stays, &mut b) && held.vouches_for(&leaves, &mut c));
-    // The own certificate is still of the old one.
+    // This process's certificate is still from the old CA.
     folder.trust(&[&new]);
     let mut early = Seen::default();
     held.look(&mut early);
@@ -208,7 +208,7 @@ fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     for who in ["user/eve", "user/eve/viewer", "lead/a", "lead/b"] {
         refused(who, &[&lead], "only for agents and nodes");
     }
-    // What else may sign does not; neither does what may not, nor one behind another.
+    // Rejected: signers other than leads, signers without the right to sign, and chains of two signers.
     for who in ["agent/fog", "user/ann", "node/fog/n1"] {
         refused("agent/edge", &[&ca.delegate(who)], "may not vouch");
     }
@@ -219,7 +219,7 @@ fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     let two = [chain("agent/edge", &[&lead]), chain("lead/c", &[])].concat();
     let error = held.current().vouch_for(&two).unwrap_err();
     assert!(error.to_string().contains("one may"), "{error}");
-    // What lies beside an authority's own signature changes nothing.
+    // Extra certificates do not affect one that the CA signed directly.
     let own = [chain("user/ann", &[]), chain("agent/x", &[&lead])].concat();
     held.current().vouch_for(&own).unwrap();
 }
