@@ -1,4 +1,4 @@
-//! What is on the wire of a link.
+//! Packet capture on a link.
 
 #![expect(
     clippy::unwrap_used,
@@ -26,7 +26,7 @@ use nix::{
     },
 };
 
-/// Takes every frame of one link, both ways.
+/// Captures every frame of one link, in both directions.
 #[derive(Debug)]
 pub struct Capture {
     stop: Arc<AtomicBool>,
@@ -35,9 +35,6 @@ pub struct Capture {
 
 impl Capture {
     /// Begins; every frame from now on is taken.
-    ///
-    /// # Panics
-    /// When the device is not there or the capability is missing.
     #[must_use]
     pub fn start(netns: &Netns, device: &str) -> Self {
         let (fd, index) = netns.run(|| {
@@ -56,7 +53,7 @@ impl Capture {
         let frames = thread::spawn(move || {
             let mut frames = Vec::new();
             let mut buffer = vec![0; 1 << 16];
-            // What was on the wire before the stop is in the socket: it is emptied once more.
+            // Drain the socket once more for frames sent before the stop.
             let mut last = false;
             loop {
                 match recvfrom::<LinkAddr>(fd.as_raw_fd(), &mut buffer) {
@@ -73,9 +70,6 @@ impl Capture {
     }
 
     /// Ends, and gives the frames in their order.
-    ///
-    /// # Panics
-    /// When the capture itself failed.
     #[must_use]
     pub fn stop(self) -> Vec<Vec<u8>> {
         self.stop.store(true, Ordering::Relaxed);
@@ -83,23 +77,18 @@ impl Capture {
     }
 }
 
-/// What a frame carries.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outer {
-    /// A UDP datagram.
     Udp {
-        /// Its source port.
         source: u16,
-        /// Its destination port.
         target: u16,
     },
     /// ARP, neighbour discovery and group membership of the underlay itself.
     Housekeeping,
-    /// Anything else.
     Other,
 }
 
-/// Says what an Ethernet frame carries, by its outermost headers.
+/// Classifies an Ethernet frame by its outermost headers.
 #[must_use]
 pub fn outer(frame: &[u8]) -> Outer {
     let udp = |header: &[u8]| Outer::Udp {

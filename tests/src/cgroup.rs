@@ -13,7 +13,7 @@ use std::{
 use crate::wait_for;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
-/// How long the kernel may take to forget the processes that were in it.
+/// Timeout for the cgroup to become empty.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A cgroup v2 folder; on drop its processes go back to where this one came from, and it is removed.
@@ -25,9 +25,6 @@ pub struct Cgroup {
 
 impl Cgroup {
     /// Makes one whose unique name contains `label`.
-    ///
-    /// # Errors
-    /// When there is no cgroup v2 hierarchy, or the capability to change it is missing.
     pub fn new(label: &str) -> io::Result<Self> {
         let root = root()?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -39,24 +36,17 @@ impl Cgroup {
         })
     }
 
-    /// Its folder.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Moves this process into it, every thread.
-    ///
-    /// # Errors
-    /// When the kernel refuses.
     pub fn enter(&self) -> io::Result<()> {
         fs::write(self.path.join("cgroup.procs"), process::id().to_string())
     }
 
     /// Moves its processes back to where this one came from.
-    ///
-    /// # Errors
-    /// When the kernel cannot be asked who they are.
     pub fn leave(&self) -> io::Result<()> {
         let all = fs::read_to_string(self.path.join("cgroup.procs"))?;
         for process in all.lines() {
@@ -78,7 +68,6 @@ impl Drop for Cgroup {
     }
 }
 
-/// Where the cgroup v2 hierarchy is mounted.
 fn root() -> io::Result<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts")?;
     let mount = mounts.lines().find_map(|line| {

@@ -1,4 +1,4 @@
-//! Real leads under faults: what clients saw must be explained by registers that change one write at a time.
+//! Runs real leads under injected faults and checks that the clients' history is linearizable.
 //!
 //! ```text
 //!  50 clients --TLS, idempotency keys--> lead a, b, c, each in a namespace of its own      history --> linearizable?
@@ -6,9 +6,9 @@
 //!  seed --> nemesis: kill -9, SIGSTOP, cuts by nftables, a full file system
 //! ```
 //!
-//! A register is an application with one service, named by the value; its generation counts the writes. So a lost write, a
-//! write that happened twice and a stale read all contradict the history. What is asked is what the processes do; what a
-//! power cut or a clock that jumps does is the simulation's to ask (`cargo xtask sim`).
+//! A register is an application with one service, named by the value; its generation counts the writes. Lost writes,
+//! duplicate writes and stale reads therefore all break the history. Power cuts and clock jumps are left to the
+//! simulation (`cargo xtask sim`).
 
 mod client;
 pub mod crowd;
@@ -33,32 +33,29 @@ use crate::leads::{Leads, NAMES, Place, apart::Apart};
 
 /// The lead whose file system is small.
 const SMALL: usize = 2;
-/// How large that is, bytes.
+/// Size of that file system, bytes.
 const SIZE: u64 = 128 << 20;
-/// How long the leads may take after the last fault until every one serves.
+/// Timeout after the last fault until every lead serves.
 const RECOVERY: Duration = Duration::from_secs(60);
 
-/// What is run.
 #[derive(Clone, Debug)]
 pub struct Faults {
     /// The folder with `weft`.
     pub binaries: PathBuf,
-    /// Where the leads keep their data, and where what happened is kept where something does not hold.
+    /// Directory for the leads' data and for the record of a failed run.
     pub data: PathBuf,
-    /// What decides which faults there are.
+    /// Seed of the fault schedule.
     pub seed: u64,
-    /// How long there are faults.
+    /// Duration of fault injection.
     pub time: Duration,
     /// The round-trip time between the leads.
     pub rtt: Duration,
 }
 
-/// What came of a run in which everything held.
+/// Summary of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Faults.
     pub faults: usize,
-    /// What the clients saw meanwhile.
     pub seen: Seen,
 }
 
@@ -72,7 +69,7 @@ impl Faults {
     /// Runs it, as root and in a mount namespace of its own.
     ///
     /// # Errors
-    /// When something does not hold, with the file that says what happened; or when something that it takes is missing.
+    /// A check fails (the error names the file with the record), or a prerequisite is missing.
     pub fn run(&self) -> Result<Summary> {
         let folder = tempfile::Builder::new()
             .prefix("weft-faults-")
@@ -81,7 +78,7 @@ impl Faults {
         let small = folder.path().join(format!("weft/data-{}", NAMES[SMALL]));
         let disk = nemesis::Disk::mount(&small, SIZE)?;
         let machines = Apart::new(self.rtt)?;
-        // What is started by this thread ends with it.
+        // Processes that this thread starts die with it.
         machines.hub().run(|| {
             let runtime = Builder::new_current_thread()
                 .enable_all()
@@ -118,7 +115,7 @@ impl Faults {
         })
     }
 
-    /// Faults until the time is over, then a calm in which every lead must serve all that was acknowledged.
+    /// Injects faults until the time is up, heals them, and requires every lead to serve all acknowledged writes.
     async fn torment(&self, nemesis: &mut Nemesis<'_>, crowd: &mut Crowd) -> Result<()> {
         let end = Instant::now() + self.time;
         while Instant::now() < end {

@@ -31,43 +31,38 @@ use self::{
     client::{Answer, Connection, Door, request},
 };
 
-/// The leads' names.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Where all applications are asked for.
+/// API path of the application list.
 const APPLICATIONS: &str = "/v1/applications";
 /// The namespace of everything that is applied.
 pub const NAMESPACE: &str = "bench";
-/// How long a lead may take until it serves; far more than it is allowed, so that it is measured.
+/// A generous timeout, so that slow runs are still measured.
 const START: Duration = Duration::from_secs(120);
-/// Between two attempts.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// The leads; they end with this.
+/// The leads; killed on drop.
 #[derive(Debug)]
 pub struct Leads {
-    /// What each is started from.
+    /// Each lead's binary.
     programs: Vec<PathBuf>,
     dir: PathBuf,
     addresses: Vec<SocketAddr>,
-    /// What a lead is started by, in front of its command.
+    /// Each lead's command prefix.
     within: Vec<Vec<String>>,
     running: Vec<Process>,
     doors: Vec<Door>,
 }
 
-/// Where leads run.
+/// The hosts that the leads run on.
 #[derive(Debug)]
 pub struct Place {
-    /// Their doors.
+    /// Listen addresses.
     addresses: Vec<SocketAddr>,
     within: Vec<Vec<String>>,
 }
 
 impl Place {
     /// On this machine.
-    ///
-    /// # Errors
-    /// When there are no ports left.
     pub fn here() -> Result<Self> {
         Ok(Self {
             addresses: member::addresses(NAMES.len())?,
@@ -91,10 +86,7 @@ impl Place {
 }
 
 impl Leads {
-    /// Makes a mesh (`init`: how, besides), starts three leads and waits until each serves.
-    ///
-    /// # Errors
-    /// When something that it takes is missing, or one does not serve in time.
+    /// Creates a mesh, starts three leads and waits until each serves. `init` has extra arguments for `weft init`.
     pub async fn start(binaries: &Path, data: &Path, init: &[&str], place: Place) -> Result<Self> {
         let program = program(binaries)?;
         let dir = data.join("weft");
@@ -135,9 +127,6 @@ impl Leads {
     }
 
     /// The credentials of a cluster's agent.
-    ///
-    /// # Errors
-    /// When they cannot be made.
     pub fn agent(&self, cluster: &str) -> Result<PathBuf> {
         let out = format!("agent-{cluster}");
         let mut weft = Command::new(&self.programs[0]);
@@ -172,7 +161,7 @@ impl Leads {
         self.dir.join(format!("{}.log", NAMES[number]))
     }
 
-    /// Waits until a lead answers what is asked for at `path`, with all that was acknowledged.
+    /// Waits until a lead serves an up-to-date read of `path`.
     async fn await_service(&self, number: usize, path: &str) -> Result<()> {
         let end = Instant::now() + START;
         while let Err(error) = self.get(number, path).await {
@@ -185,19 +174,16 @@ impl Leads {
         Ok(())
     }
 
-    /// Where they are asked.
     #[must_use]
     pub fn doors(&self) -> &[Door] {
         &self.doors
     }
 
-    /// Their processes.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.running.iter().map(|it| it.0.id()).collect()
     }
 
-    /// Their databases.
     #[must_use]
     pub fn databases(&self) -> Vec<PathBuf> {
         let file = |name| self.dir.join(format!("data-{name}/lead.redb"));
@@ -205,9 +191,6 @@ impl Leads {
     }
 
     /// The names of all applications, as lead `number` knows them once it has caught up.
-    ///
-    /// # Errors
-    /// When it does not say.
     pub async fn applications(&self, number: usize) -> Result<BTreeSet<String>> {
         let list = self.get(number, APPLICATIONS).await?;
         let items = list["items"].as_array().context("a list has items")?;
@@ -216,10 +199,7 @@ impl Leads {
         Ok(items.iter().filter_map(name).collect())
     }
 
-    /// Which of them leads.
-    ///
-    /// # Errors
-    /// When none says so in time.
+    /// Index of the leader.
     pub async fn leader(&self) -> Result<usize> {
         let end = Instant::now() + START;
         loop {
@@ -234,10 +214,7 @@ impl Leads {
         }
     }
 
-    /// How long they believe in a silent leader: the longest that one of them says.
-    ///
-    /// # Errors
-    /// When none says so.
+    /// The longest leader lease that any lead reports.
     pub async fn lease(&self) -> Result<Duration> {
         let leads = self.get(0, "/v1/leads").await?;
         let leads = leads["items"].as_array().context("a list has items")?;
@@ -248,19 +225,13 @@ impl Leads {
             .context("no lead says how long a lease is")
     }
 
-    /// What lead `number` answers to a GET of `path`.
-    ///
-    /// # Errors
-    /// When it does not, or says no.
+    /// GETs `path` from lead `number`.
     pub async fn get(&self, number: usize, path: &str) -> Result<Value> {
         let connection = self.doors[number].open().await?;
         ask(&connection, "GET", path).await
     }
 
     /// Kills a lead and waits for its end (SIGKILL).
-    ///
-    /// # Errors
-    /// When it cannot be waited for.
     pub fn kill(&mut self, number: usize) -> Result<()> {
         let child = &mut self.running[number].0;
         child.kill()?;
@@ -268,18 +239,12 @@ impl Leads {
         Ok(())
     }
 
-    /// How a lead ended, if it did.
-    ///
-    /// # Errors
-    /// When the kernel does not say.
+    /// A lead's exit status, if it has exited.
     pub fn ended(&mut self, number: usize) -> Result<Option<ExitStatus>> {
         Ok(self.running[number].0.try_wait()?)
     }
 
     /// Ends a lead as an operator does (SIGTERM), and starts the `weft` of `binaries` on its data; does not wait for that.
-    ///
-    /// # Errors
-    /// When it does not end well in time, or the other cannot be started.
     pub async fn exchange(&mut self, number: usize, binaries: &Path) -> Result<()> {
         let pid = i32::try_from(self.running[number].0.id())?;
         kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to send a signal")?;
@@ -297,43 +262,28 @@ impl Leads {
     }
 
     /// Waits until a lead answers with all that was acknowledged.
-    ///
-    /// # Errors
-    /// When it does not in time.
     pub async fn await_lead(&self, number: usize) -> Result<()> {
         self.await_service(number, APPLICATIONS).await
     }
 
     /// Starts a lead that has ended, and does not wait for it.
-    ///
-    /// # Errors
-    /// When it cannot be started.
     pub fn start_again(&mut self, number: usize) -> Result<()> {
         self.running[number] = self.launch(number)?;
         Ok(())
     }
 
     /// Starts a lead that was killed and waits until it serves.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn restart(&mut self, number: usize) -> Result<()> {
         self.restart_by(number, APPLICATIONS).await
     }
 
-    /// Starts a lead that was killed and waits until it answers what is asked for at `path`.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Restarts a killed lead and waits until it serves `path`.
     pub async fn restart_by(&mut self, number: usize, path: &str) -> Result<()> {
         self.start_again(number)?;
         self.await_service(number, path).await
     }
 
-    /// Lets another lead.
-    ///
-    /// # Errors
-    /// When none does.
+    /// Transfers leadership.
     pub async fn drain(&self) -> Result<()> {
         let connection = self.doors[0].open().await?;
         ask(&connection, "POST", "/v1/leads/drain")
@@ -341,20 +291,13 @@ impl Leads {
             .map(|_| ())
     }
 
-    /// Lets another lead than `number`, if it leads: `weft lead drain NAME`.
-    ///
-    /// # Errors
-    /// When none does.
+    /// Transfers leadership away from `number`, if it leads: `weft lead drain NAME`.
     pub async fn drain_lead(&self, number: usize) -> Result<()> {
         let connection = self.doors[number].open().await?;
         let path = format!("/v1/leads/{}/drain", NAMES[number]);
         ask(&connection, "POST", &path).await.map(|_| ())
     }
 
-    /// Takes applications away.
-    ///
-    /// # Errors
-    /// When a lead says no.
     pub async fn delete(&self, names: impl Iterator<Item = &String>) -> Result<()> {
         let connection = self.doors[0].open().await?;
         let deleted = names.map(|name| {
@@ -379,7 +322,7 @@ async fn ask(connection: &Connection, method: &str, path: &str) -> Result<Value>
     Ok(serde_json::from_slice(&answer.body)?)
 }
 
-/// The goal file of an application with one service, other in each turn and always of one size.
+/// The goal file of a one-service application. It differs in every turn but keeps its size.
 #[must_use]
 pub fn goal(name: &str, turn: u64) -> String {
     format!(
@@ -405,9 +348,6 @@ pub fn change(key: &str, turn: u64) -> Request<Full<Bytes>> {
 }
 
 /// Whether a change was acknowledged.
-///
-/// # Errors
-/// When it was not.
 pub fn check(answer: &Answer) -> Result<()> {
     ensure!(
         answer.status.is_success(),

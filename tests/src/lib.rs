@@ -27,7 +27,7 @@ pub use cgroup::Cgroup;
 pub use netns::{Netns, Process};
 pub use wait::{Stopwatch, wait_for};
 
-/// How a program of the tests' ends: with what it found out, or with why not.
+/// Prints a test program's summary or error and returns its exit code.
 pub fn end(result: anyhow::Result<impl std::fmt::Display>) -> std::process::ExitCode {
     match result {
         Ok(summary) => {

@@ -12,8 +12,7 @@
 //! the CNI plugin and have a primary interface with a default route besides, as Kubernetes gives them one.
 //! Between the nodes is a router, so that a default route leads somewhere and every link has an MTU.
 //!
-//! During the whole life of a mesh the [`watch`] looks at every frame on the underlay: one that shows an inner
-//! packet in clear fails the test.
+//! Throughout a mesh's life, [`watch`] inspects every underlay frame. A cleartext inner packet fails the test.
 
 #![expect(
     clippy::unwrap_used,
@@ -42,15 +41,13 @@ pub use underlay::Underlay;
 
 /// A daemon that starts loads programs; a debug build on a busy machine takes a second.
 pub const SOON: Duration = Duration::from_secs(20);
-/// What is refused is refused at once; a packet that is lost in silence takes longer.
+/// A refusal arrives within this time; a silent drop takes longer.
 pub const AT_ONCE: Duration = Duration::from_millis(900);
 /// The UDP port of every node's tunnel.
 pub const TUNNEL_PORT: u16 = 27_460;
 
-/// How a mesh is made.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many nodes.
     pub nodes: u32,
     /// MTU of every underlay link, bytes.
     pub mtu: u32,
@@ -60,7 +57,6 @@ pub struct Options {
     pub clusters: Clusters,
 }
 
-/// Whose nodes they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clusters {
     /// All of one cluster.
@@ -80,12 +76,10 @@ impl Default for Options {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub struct Mesh {
     /// The nodes; number 1 is the first.
     pub nodes: Vec<Node>,
-    /// What is between them.
     pub underlay: Underlay,
     options: Options,
     index: u64,
@@ -107,10 +101,7 @@ impl Mesh {
         )
     }
 
-    /// The same, of any make.
-    ///
-    /// # Panics
-    /// As [`Mesh::start`].
+    /// Like [`Mesh::start`], with options.
     #[must_use]
     pub fn with(label: &str, options: Options) -> Self {
         let mut mesh = Self::prepare(label, options);
@@ -124,9 +115,6 @@ impl Mesh {
     }
 
     /// The same, before any daemon runs; every node has a first table.
-    ///
-    /// # Panics
-    /// When a capability or a binary is missing.
     #[must_use]
     pub fn prepare(label: &str, options: Options) -> Self {
         let underlay = Underlay::new(label, options.mtu);
@@ -151,45 +139,28 @@ impl Mesh {
         mesh
     }
 
-    /// Node `number`.
-    ///
-    /// # Panics
-    /// When there is none.
     #[must_use]
     pub fn node(&self, number: u32) -> &Node {
         &self.nodes[number as usize - 1]
     }
 
-    /// The same, to be changed.
-    ///
-    /// # Panics
-    /// When there is none.
     pub fn node_mut(&mut self, number: u32) -> &mut Node {
         &mut self.nodes[number as usize - 1]
     }
 
     /// A pod on node `node`, a mere client.
-    ///
-    /// # Panics
-    /// When it cannot be attached.
     #[must_use]
     pub fn pod(&self, node: u32, name: &str) -> Pod {
         Pod::attach(self.node(node), name, None)
     }
 
     /// A pod on node `node` that is an instance.
-    ///
-    /// # Panics
-    /// When it cannot be attached.
     #[must_use]
     pub fn instance(&self, node: u32, name: &str, instance: &InstanceRef) -> Pod {
         Pod::attach(self.node(node), name, Some(instance))
     }
 
     /// A pod on node `node` that has a primary interface only.
-    ///
-    /// # Panics
-    /// When it cannot be wired.
     #[must_use]
     pub fn plain(&self, node: u32, name: &str) -> Plain {
         Plain::new(self.node(node), name)
@@ -237,9 +208,6 @@ impl Mesh {
     }
 
     /// Gives every node a table with these services and waits until all have applied it.
-    ///
-    /// # Panics
-    /// When a daemon does not take it.
     pub fn follow(&mut self, services: &[Service]) {
         self.write(services);
         for node in &self.nodes {
@@ -248,17 +216,11 @@ impl Mesh {
     }
 
     /// The same without waiting.
-    ///
-    /// # Panics
-    /// When a file cannot be written.
     pub fn write(&mut self, services: &[Service]) {
         self.follow_each(|_| services.to_vec());
     }
 
     /// Writes every node a table of its own.
-    ///
-    /// # Panics
-    /// When a file cannot be written.
     pub fn follow_each(&mut self, services: impl Fn(u32) -> Vec<Service>) {
         self.index += 1;
         for node in &self.nodes {
@@ -267,9 +229,6 @@ impl Mesh {
     }
 
     /// Waits until every node has applied what was written last.
-    ///
-    /// # Panics
-    /// When a daemon does not take it.
     pub fn wait_applied(&self) {
         for node in &self.nodes {
             node.wait_applied(self.index);
@@ -277,9 +236,6 @@ impl Mesh {
     }
 
     /// Waits until every tunnel has carried packets to every other node, both ways.
-    ///
-    /// # Panics
-    /// When one does not.
     pub fn wait_connected(&self) {
         thread::scope(|scope| {
             for from in &self.nodes {
@@ -311,7 +267,7 @@ impl Drop for Mesh {
     }
 }
 
-/// Where the n-th address of a subnet is.
+/// The n-th address of a subnet.
 fn nth(network: Ipv4Addr, n: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.to_bits() + n)
 }

@@ -6,8 +6,8 @@
 //!                    '-- each of these groups is led by either version for a while
 //! ```
 //!
-//! Each lead is exchanged as `docs/operations.md` says. What the clients saw is judged as under faults ([`crate::faults`]); there are
-//! none here but the upgrade itself.
+//! Each lead is upgraded as `docs/operations.md` describes. The clients' history is checked as in [`crate::faults`],
+//! but no faults are injected.
 
 use std::{
     collections::BTreeSet,
@@ -26,39 +26,36 @@ use crate::{
     leads::{Leads, NAMES, Place},
 };
 
-/// The leads in the order in which they are exchanged: a leader gives way to the first of the others, so that in both mixed
-/// groups a lead of each version gets its turn.
+/// Upgrade order. A leader hands over to the first of the others, so with this order both versions get to lead in both
+/// mixed groups.
 const ORDER: [usize; 3] = [0, 2, 1];
-/// How long the leads may take to do what is asked of them.
+/// Timeout of each step.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long they may take until they have compared their states: that is after 5,000 entries.
+/// Timeout for the leads' state comparison, which happens after 5,000 entries.
 const COMPARES: Duration = Duration::from_secs(900);
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// What is run.
 #[derive(Clone, Debug)]
 pub struct Mixed {
     /// The folder with the older `weft`.
     pub older: PathBuf,
     /// The folder with the newer one.
     pub newer: PathBuf,
-    /// Where the leads keep their data, and where what happened is kept where something does not hold.
+    /// Directory for the leads' data and for the record of a failed run.
     pub data: PathBuf,
-    /// What decides what the clients do.
+    /// Seed of the clients' operations.
     pub seed: u64,
-    /// How long each leader of a mixed group leads.
+    /// Time under each leader of a mixed group.
     pub time: Duration,
 }
 
-/// What came of an upgrade that lost nothing.
+/// Summary of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The feature level before and after it.
     pub levels: (u64, u64),
     /// The entry at which the upgraded leads had the same state.
     pub compared: u64,
-    /// What the clients saw meanwhile.
     pub seen: Seen,
 }
 
@@ -83,10 +80,8 @@ struct Upgrade<'a> {
 }
 
 impl Mixed {
-    /// Runs it.
-    ///
     /// # Errors
-    /// When something does not hold, with the file that says what happened; or when something that it takes is missing.
+    /// A check fails (the error names the file with the record), or a prerequisite is missing.
     pub fn run(&self) -> Result<Summary> {
         let folder = tempfile::Builder::new()
             .prefix("weft-mixed-")
@@ -131,7 +126,7 @@ impl Mixed {
 }
 
 impl Upgrade<'_> {
-    /// Exchanges one lead after the other; the feature levels, and the entry at which the states were compared.
+    /// Upgrades the leads in turn. Returns the feature levels and the index at which the states were compared.
     async fn run(&mut self, crowd: &mut Crowd) -> Result<((u64, u64), u64)> {
         self.work(crowd).await?;
         let before = self.status("level").await?;
@@ -160,7 +155,7 @@ impl Upgrade<'_> {
         let end = Instant::now() + COMPARES;
         let (compared, is_same) = loop {
             self.work(crowd).await?;
-            // While a leader is elected nobody says.
+            // The request fails during an election.
             if let Ok(Some(found)) = self.compared(since).await {
                 break found;
             }
@@ -198,7 +193,7 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// That no lead has ended by itself.
+    /// Fails if a lead has exited.
     fn all_run(&mut self) -> Result<()> {
         for (lead, name) in NAMES.iter().enumerate() {
             let ended = self.leads.ended(lead)?;
@@ -222,7 +217,7 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// Has one of these lead.
+    /// Moves leadership to one of `wanted`.
     async fn let_lead(&mut self, wanted: &BTreeSet<usize>) -> Result<()> {
         let leader = self
             .until(
@@ -247,7 +242,7 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// A number of `weft status`, as soon as somebody says it.
+    /// Reads a number from `weft status`, retrying until a lead answers.
     async fn status(&mut self, name: &str) -> Result<u64> {
         let said = self.until("a lead says how it is", PATIENCE, async |this| {
             Ok(Some(this.said(name).await?))
@@ -262,7 +257,7 @@ impl Upgrade<'_> {
             .with_context(|| format!("a status has the number {name:?}: {status}"))
     }
 
-    /// The entry behind `since` at which all leads have said what their state is, and whether it is the same.
+    /// The index after `since` at which all leads reported their state, and whether the states match.
     async fn compared(&self, since: u64) -> Result<Option<(u64, bool)>> {
         let leads = self.leads.get(0, "/v1/leads").await?;
         let leads = leads["items"].as_array().context("a list has items")?;

@@ -16,19 +16,16 @@ use std::{
 
 use nix::sched::{CloneFlags, setns};
 
-/// Where iproute2 keeps the names of namespaces.
+/// iproute2's directory of named namespaces.
 const NAMES: &str = "/run/netns";
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// Why a namespace could not be made, entered or used.
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
     /// A program could not be started at all.
     #[error("failed to start {program}")]
     Start {
-        /// The program.
         program: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -37,11 +34,8 @@ pub enum NetnsError {
     Sysctl {
         /// The value's name below `/proc/sys/net`.
         name: String,
-        /// The value.
         value: String,
-        /// Where.
         netns: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -50,11 +44,8 @@ pub enum NetnsError {
     Failed {
         /// The whole command line.
         command: String,
-        /// Where it ran.
         netns: String,
-        /// How it ended.
         status: ExitStatus,
-        /// What it said.
         stderr: String,
     },
 }
@@ -71,7 +62,7 @@ impl Netns {
     /// # Errors
     /// When iproute2 is missing or the capability to make namespaces is.
     pub fn new(label: &str) -> Result<Self, NetnsError> {
-        // Its threads never end: born inside they would keep a namespace, and its links, for good.
+        // Start its threads outside: they never exit and would keep the namespace and its links alive.
         let _ = crate::still::stood_still();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("weft-t-{label}-{}-{number}", std::process::id());
@@ -111,9 +102,6 @@ impl Netns {
     }
 
     /// Runs `command` inside to its end and returns its output, whatever its status.
-    ///
-    /// # Errors
-    /// When it cannot be started.
     pub fn output(&self, command: &mut Command) -> Result<Output, NetnsError> {
         let program = command.get_program().to_string_lossy().into_owned();
         self.run(|| command.stdin(Stdio::null()).output())
@@ -121,17 +109,11 @@ impl Netns {
     }
 
     /// Runs a program inside to its successful end and returns its standard output.
-    ///
-    /// # Errors
-    /// When it cannot be started or ends with an error.
     pub fn succeed(&self, program: &str, args: &[&str]) -> Result<String, NetnsError> {
         self.run(|| succeed(Command::new(program).args(args), &self.name))
     }
 
     /// Runs `ip` with the words of `args` inside.
-    ///
-    /// # Errors
-    /// When it ends with an error.
     pub fn ip(&self, args: &str) -> Result<String, NetnsError> {
         self.succeed("ip", &args.split_whitespace().collect::<Vec<_>>())
     }
@@ -167,9 +149,6 @@ impl Netns {
     }
 
     /// Starts `command` inside and leaves it running; it is killed when the guard is dropped.
-    ///
-    /// # Errors
-    /// When it cannot be started.
     pub fn spawn(&self, command: &mut Command) -> Result<Process, NetnsError> {
         let program = command.get_program().to_string_lossy().into_owned();
         self.run(|| command.spawn())
@@ -210,7 +189,7 @@ pub struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only where the process has ended and was waited for, which is the aim.
+        // Both fail only if the process is already reaped.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

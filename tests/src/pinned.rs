@@ -39,7 +39,7 @@ impl Pinned {
 
     /// Opens it again, as the next daemon does.
     pub fn open_again(&mut self) {
-        // The lock is the daemon's that holds it.
+        // Release the previous daemon's lock.
         drop(self.datapath.take());
         let options = Options {
             bpffs: self.folder.path().to_owned(),
@@ -64,18 +64,15 @@ impl Pinned {
         self.open_again();
     }
 
-    /// The datapath.
     pub fn datapath(&mut self) -> &mut BpfDatapath {
         self.datapath.as_mut().expect("it is open")
     }
 
-    /// A pinned map.
     #[must_use]
     pub fn map(&self, name: &str) -> MapData {
         MapData::from_pin(self.maps().join(name)).expect("the map is pinned")
     }
 
-    /// Where the maps are pinned.
     #[must_use]
     pub fn maps(&self) -> PathBuf {
         let pins = format!("v{LAYOUT_VERSION}/maps");

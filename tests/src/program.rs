@@ -1,8 +1,8 @@
 //! The kernel programs without a network: bytes in, verdict and bytes out (`BPF_PROG_TEST_RUN`).
 //!
-//! A [`Node`] is one load of the committed object with small maps of its own. A test run has no device but
-//! loopback, so the sender is told by what `ENDPOINTS` holds for loopback's index; where a packet goes is told
-//! by the MAC addresses that the program wrote. The object of another build is taken from `WEFT_BPF_OBJECT`.
+//! A [`Node`] is one load of the committed object with its own small maps. A test run has only the loopback device, so
+//! the `ENDPOINTS` entry at loopback's index selects the sender, and the MAC addresses that the program wrote identify
+//! the receiver. `WEFT_BPF_OBJECT` selects another object.
 
 pub mod bytes;
 pub mod flows;
@@ -38,12 +38,12 @@ use self::bytes::Bytes;
 pub const DROPPED: u32 = 2;
 /// On its way to a device (`TC_ACT_REDIRECT`).
 pub const REDIRECTED: u32 = 7;
-/// What a test run sees as its device: loopback's index in every network namespace.
+/// The device of a test run: loopback's index in every network namespace.
 const DEVICE: u32 = 1;
-/// Where `ifindex` is in `struct __sk_buff` (linux/bpf.h), bytes.
+/// Byte offset of `ifindex` in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
 
-/// What a program did with one packet.
+/// A program's result for one packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The TC action.
@@ -52,18 +52,18 @@ pub struct Outcome {
     pub bytes: Vec<u8>,
 }
 
-/// By which maps a node knows its endpoints.
+/// The maps in which a node stores its endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// By hash and by place, as the daemon writes it.
+    /// Hash and direct-mapped, as the daemon writes them.
     Both,
     /// Only by hash (`ENDPOINTS`, `LOCAL`).
     ByHash,
-    /// Only by place (`ENDPOINTS_DIRECT`, `LOCAL_DIRECT`).
+    /// Only direct-mapped (`ENDPOINTS_DIRECT`, `LOCAL_DIRECT`).
     ByPlace,
 }
 
-/// How many entries the maps that a test may want to fill have.
+/// Capacities of the maps that a test may fill.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     /// Entries of `FLOWS`.
@@ -72,7 +72,7 @@ pub struct Sizes {
     pub recent: u32,
     /// Connections in `AGEING`.
     pub ageing: u32,
-    /// Places of `FLOWS_DIRECT`, at least 1.
+    /// Slots of `FLOWS_DIRECT`, at least 1.
     pub places: u32,
 }
 
@@ -96,7 +96,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Loads the object; panics with the verifier's words where the kernel refuses it.
+    /// Loads the object; panics with the verifier log if the kernel rejects it.
     #[must_use]
     pub fn load(sizes: Sizes) -> Self {
         let path = object_path();
@@ -139,7 +139,7 @@ impl Node {
         }
     }
 
-    /// How many instructions the verifier went through for each program.
+    /// Instructions that the verifier processed, per program.
     #[must_use]
     pub fn verified(&self) -> Vec<(&str, u32)> {
         self.ebpf
@@ -152,7 +152,7 @@ impl Node {
             .collect()
     }
 
-    /// What the mesh and this node are.
+    /// Writes the mesh and node configuration.
     pub fn configure(&mut self, config: &Config) {
         self.array::<96>("CONFIG")
             .set(0, config.to_array(), 0)
@@ -179,7 +179,7 @@ impl Node {
         }
     }
 
-    /// Makes a node forget who is local, and know those that are made local from now on by one of its ways only.
+    /// Clears the local endpoints and selects the maps for those attached later.
     pub fn know(&mut self, known: Known) {
         self.known = known;
         for (hash, places) in [("ENDPOINTS", "ENDPOINTS_DIRECT"), ("LOCAL", "LOCAL_DIRECT")] {
@@ -210,14 +210,14 @@ impl Node {
             .expect("CALLERS has room");
     }
 
-    /// Takes that back.
+    /// Undoes [`Node::admit`].
     pub fn dismiss(&mut self, caller: &CallerKey) {
         self.hash::<8, 4>("CALLERS")
             .remove(&caller.to_array::<8>())
             .expect("it was admitted");
     }
 
-    /// Says on which port a backend with `BACKEND_TARGETS` serves a declared port.
+    /// Sets the target port of a backend with `BACKEND_TARGETS` for a declared port.
     pub fn target(&mut self, key: &TargetKey, port: u16) {
         let value = u32::from(port.to_be()).to_ne_bytes();
         self.hash::<12, 4>("TARGETS")
@@ -235,7 +235,7 @@ impl Node {
         }
     }
 
-    /// Says what the path to the node of an endpoint address carries.
+    /// Sets the path MTU to the node of an endpoint address.
     pub fn peer(&mut self, address: IpAddr, node: u32, mtu: u32) {
         self.hash::<16, 8>("PEERS")
             .insert(
@@ -246,7 +246,6 @@ impl Node {
             .expect("PEERS has room");
     }
 
-    /// Writes a backend.
     pub fn backend(&mut self, index: u32, backend: &Backend) {
         self.array::<48>("BACKENDS")
             .set(index, backend.to_array(), 0)
@@ -274,7 +273,7 @@ impl Node {
         }
     }
 
-    /// An Ethernet frame by a device, which is one of this network namespace. CPUs may do so at once.
+    /// Runs a frame as received on a device of this network namespace. Safe to call concurrently.
     #[must_use]
     pub fn from_link(&self, device: u32, frame: &[u8]) -> Outcome {
         self.run("weft_dispatch_pod", Some(device), frame)
@@ -285,7 +284,7 @@ impl Node {
         self.run("weft_dispatch_tunnel", None, packet)
     }
 
-    /// How many packets a reason was counted for, on all CPUs.
+    /// A reason's packet count, summed over CPUs.
     pub fn count(&mut self, reason: Reason) -> u64 {
         let reasons: PerCpuArray<&mut MapData, u64> = self
             .ebpf
@@ -300,7 +299,7 @@ impl Node {
             .sum()
     }
 
-    /// What was counted in an element of `VIP_COUNTS` or `BACKEND_COUNTS`, on all CPUs.
+    /// An element of `VIP_COUNTS` or `BACKEND_COUNTS`, summed over CPUs.
     pub fn counted(&mut self, map: &str, index: u32) -> Count {
         let counts: PerCpuArray<&mut MapData, [u8; 40]> = self.map(map, PerCpuArray::try_from);
         let each = counts.get(&index, 0).expect("an element");
@@ -338,7 +337,7 @@ impl Node {
         events
     }
 
-    /// How many events were written, beyond the bound, and lost to a full ring, on all CPUs.
+    /// Events written, rate-limited, and lost to a full ring, summed over CPUs.
     pub fn logged(&mut self) -> [u64; 3] {
         let states: PerCpuArray<&mut MapData, [u8; 40]> =
             self.map("LOG_STATE", PerCpuArray::try_from);
@@ -394,7 +393,7 @@ impl Node {
             .collect()
     }
 
-    /// What [`Node::counts`] says, and from zero again.
+    /// Returns [`Node::counts`] and resets them.
     pub fn take_counts(&mut self) -> Vec<(&'static str, u64)> {
         let counts = self.counts();
         let cpus = nr_cpus().expect("the number of CPUs");
@@ -410,7 +409,7 @@ impl Node {
         counts
     }
 
-    /// What the programs counted of an endpoint's flows; zero where they never did.
+    /// An endpoint's flow counters; zero if it has none.
     pub fn account(&mut self, endpoint: u32) -> Account {
         self.hash::<4, 64>("ACCOUNTS")
             .get(&endpoint.to_ne_bytes(), 0)
@@ -425,7 +424,7 @@ impl Node {
             .expect("SETTLED has room");
     }
 
-    /// As if an endpoint had been answered so often that it is not for long.
+    /// Exhausts the rate limit on answers to an endpoint for a long time.
     pub fn owe_answers(&mut self, endpoint: u32) {
         let full = (u64::MAX / 2).to_ne_bytes();
         self.hash::<4, 8>("ANSWERS")
@@ -441,7 +440,7 @@ impl Node {
             .try_into()
             .expect("a classifier");
         let mut out = vec![0_u8; packet.len() + 256];
-        // What is not said of it is zero.
+        // All other fields are zero.
         let context = device.map(|device| {
             let mut context = [0; IFINDEX + 4];
             context[IFINDEX..].copy_from_slice(&device.to_ne_bytes());
@@ -486,7 +485,6 @@ impl Node {
     }
 }
 
-/// Removes every entry.
 fn clear<K: aya::Pod, V: aya::Pod>(map: &mut HashMap<&mut MapData, K, V>) {
     let keys: Vec<_> = map.keys().filter_map(Result::ok).collect();
     for key in keys {

@@ -1,4 +1,4 @@
-//! Frames put on a link as they are.
+//! Sends raw frames on a link.
 
 #![expect(
     clippy::unwrap_used,
@@ -27,7 +27,7 @@ use crate::Netns;
 /// When the device is not there or down, or the capability is missing.
 pub fn send(netns: &Netns, device: &str, frame: &[u8]) {
     netns.run(|| {
-        // The safe way to an address of a link is to be told it.
+        // Safe code cannot construct a link address, so take it from getifaddrs.
         let links: Vec<_> = getifaddrs().unwrap().collect();
         let to: LinkAddr = links
             .iter()
@@ -51,7 +51,7 @@ impl Tunnel {
     /// # Panics
     /// When the device is not there or no packet passes.
     pub fn find(netns: &Netns, device: &str, traffic: impl FnOnce()) -> Self {
-        // Such a link is not listed with an address; a packet that is heard on it has one.
+        // getifaddrs lists no address for such a link, but a packet received on it has one.
         let (fd, index) = netns.run(|| {
             let flags = SockFlag::SOCK_CLOEXEC;
             let all = SockProtocol::EthAll;
@@ -84,7 +84,6 @@ fn open() -> OwnedFd {
     socket(AddressFamily::Packet, SockType::Raw, flags, None).unwrap()
 }
 
-/// An Ethernet frame.
 #[must_use]
 pub fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, body: &[u8]) -> Vec<u8> {
     [&to[..], &from, &kind.to_be_bytes(), body].concat()
@@ -92,9 +91,7 @@ pub fn ethernet(to: [u8; 6], from: [u8; 6], kind: u16, body: &[u8]) -> Vec<u8> {
 
 /// EtherTypes.
 pub const ETH_P_IP: u16 = 0x0800;
-/// See [`ETH_P_IP`].
 pub const ETH_P_ARP: u16 = 0x0806;
-/// See [`ETH_P_IP`].
 pub const ETH_P_IPV6: u16 = 0x86dd;
 
 /// The EtherType of an IP packet.

@@ -1,5 +1,4 @@
-//! Time that the hypervisor gave to other machines (`steal` of proc_stat(5)): what else could tell a slow program
-//! from a slow machine.
+//! Steal time (proc_stat(5)), which distinguishes a slow program from a slow machine.
 
 use std::{fs, io};
 
@@ -11,10 +10,6 @@ pub struct CpuTime {
 }
 
 impl CpuTime {
-    /// That of all CPUs.
-    ///
-    /// # Errors
-    /// When the kernel's count cannot be read.
     pub fn now() -> io::Result<Self> {
         Self::parse(&fs::read_to_string("/proc/stat")?)
             .ok_or_else(|| io::Error::other("/proc/stat has no line `cpu` with eight numbers"))

@@ -1,12 +1,11 @@
-//! Time in which a CPU stood still: what a host takes without a word (see [`crate::steal`] for what it tells), and
-//! what waits for its turn.
+//! Measures CPU stalls: time that the hypervisor takes without reporting it as [`crate::steal`], and run-queue delay.
 //!
 //! ```text
 //!  CPU 0  | . . . . . . . . . . . . . . . . .       a thread of each CPU only sleeps;
 //!  CPU 1  | . . . . ---------- . . . . . . .        by how much it woke too late, the CPU stood still
 //! ```
 //!
-//! What stood still on several CPUs at once counts once. The threads begin with the first question and never end.
+//! Overlapping stalls count once. The threads start on first use and never exit.
 
 use std::{
     sync::{LazyLock, Mutex, MutexGuard, PoisonError},
@@ -19,9 +18,9 @@ use nix::{
     unistd::Pid,
 };
 
-/// How often a thread wakes.
+/// Wake-up interval.
 const TICK: Duration = Duration::from_millis(10);
-/// What a busy machine may add to it.
+/// Wake-up delay tolerated on a busy machine.
 const BUSY: Duration = Duration::from_millis(40);
 
 static STOOD: LazyLock<Mutex<Stood>> = LazyLock::new(|| {
@@ -29,7 +28,7 @@ static STOOD: LazyLock<Mutex<Stood>> = LazyLock::new(|| {
     let stood = Stood::new(cpus.len(), Instant::now());
     for (number, cpu) in cpus.into_iter().enumerate() {
         thread::spawn(move || {
-            // Where it is refused, the thread still tells of a machine that stands still as a whole.
+            // An unpinned thread still detects stalls of the whole machine.
             let _ = sched_setaffinity(Pid::from_raw(0), &cpu);
             loop {
                 thread::sleep(TICK);
@@ -60,18 +59,17 @@ fn own_cpus() -> Vec<CpuSet> {
         .collect()
 }
 
-/// For how long any CPU stood still since the first question.
+/// Total stall time since the first call.
 #[must_use]
 pub fn stood_still() -> Duration {
     lock().until(Instant::now())
 }
 
-/// What stood still so far.
 struct Stood {
     sum: Duration,
-    /// What stood still before is in `sum`.
+    /// Stalls before this instant are in `sum`.
     summed: Instant,
-    /// When the thread of each CPU woke last.
+    /// Last wake-up of each CPU's thread.
     woke: Vec<Instant>,
 }
 
@@ -84,7 +82,7 @@ impl Stood {
         }
     }
 
-    /// What stood still until `now`, also where a thread has not woken yet.
+    /// Stall time up to `now`, including stalls in progress.
     fn until(&self, now: Instant) -> Duration {
         let due = self.woke.iter().min().map(|woke| *woke + TICK);
         match due {

@@ -1,4 +1,4 @@
-//! Traffic of the tests: servers that say who they are, and calls that say at once whether they got through.
+//! Test traffic: servers that greet with their name, and clients that report the outcome.
 
 #![expect(
     clippy::unwrap_used,
@@ -32,12 +32,11 @@ pub use server::{MARKER, Server};
 pub const HTTP: u16 = 80;
 /// The declared UDP port of the tests' services.
 pub const DNS: u16 = 53;
-/// After this long a call has failed, on a machine that is not slower than ours.
+/// Call timeout, before scaling for slow machines.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long an address that is taken rests between two attempts.
 const REST: Duration = Duration::from_millis(5);
 
-/// A connection from `netns` to port [`HTTP`], and who greets at its other end.
+/// Connects from `netns` to port [`HTTP`]; returns the stream and the server's name.
 ///
 /// # Errors
 /// When nobody answers within three seconds, or somebody refuses.
@@ -45,7 +44,7 @@ pub fn call(netns: &Netns, to: impl Into<IpAddr>) -> io::Result<(TcpStream, Stri
     call_at(netns, SocketAddr::new(to.into(), HTTP))
 }
 
-/// Who greets at `to`, from the namespace that the calling thread is in: for many calls in a row.
+/// Returns the name of the server at `to`. Uses the calling thread's namespace, for many calls in a row.
 ///
 /// # Errors
 /// As [`call`].
@@ -82,8 +81,8 @@ pub fn call_from(
     Ok((stream, who))
 }
 
-/// Listens at a port of `netns`, over both families. Nobody waits longer for a call than a call may take: where the
-/// caller has failed, a test that joins its server ends, too.
+/// Listens on both families in `netns`. Accept times out like a call, so a test that joins its server ends even if the
+/// client failed.
 ///
 /// # Errors
 /// When the port is taken for longer than a call may take.
@@ -126,9 +125,8 @@ pub fn connection_from(netns: &Netns, from: SocketAddr, to: SocketAddr) -> io::R
     })
 }
 
-/// Does again what needs an address or a port, for as long as that is taken and a call may take. What was just closed
-/// may stay open for a moment: a process that another test is about to start has this one's descriptors until it
-/// runs its program.
+/// Retries `work` while its address is in use, up to the call timeout. A closed socket may linger: a child that another
+/// test forked holds this process's descriptors until it execs.
 fn once_free<T>(mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let watch = Stopwatch::start();
     loop {
@@ -142,7 +140,7 @@ fn once_free<T>(mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 }
 
 fn is_taken(error: &io::Error) -> bool {
-    // The second where a connection from the same address to the same is there already.
+    // The second error means that the same 4-tuple exists already.
     matches!(
         error.kind(),
         ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable
@@ -187,10 +185,10 @@ pub fn echo(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// What became of a connection that one thread read and another wrote.
+/// Combines the results of a connection's reader and writer threads.
 fn both(read: io::Result<()>, written: io::Result<()>) -> io::Result<()> {
     match read {
-        // The kernel tells a reset to whoever asks first; the other one finds the connection at its end.
+        // The kernel reports a reset to the first caller only; the other sees EOF.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
             Err(written.err().unwrap_or(error))
         }
@@ -234,7 +232,7 @@ pub fn datagram_over(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
     Ok(name_in(who))
 }
 
-/// Waits again where a signal ended the wait: the kernel restarts nothing that has a time limit (signal(7)).
+/// Retries on `EINTR`: the kernel does not restart calls with a timeout (signal(7)).
 fn uninterrupted<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match wait() {
@@ -300,7 +298,7 @@ pub fn ping(netns: &Netns, to: impl Into<IpAddr>) -> io::Result<()> {
     Ok(())
 }
 
-/// How long `work` takes to fail, as [`Stopwatch::had`] says it, and its error.
+/// Returns the time that `work` takes to fail, by [`Stopwatch::had`], and its error.
 ///
 /// # Panics
 /// When it succeeds.

@@ -7,29 +7,27 @@ use std::{
 
 use crate::{steal::CpuTime, still::stood_still};
 
-/// How long the condition rests between two looks.
 const REST: Duration = Duration::from_millis(5);
 
-/// However much was taken, one waits at most this many times as long.
+/// Steal and stalls extend a timeout by at most this factor.
 const PATIENCE: f64 = 5.0;
 
-/// How many times slower than ours the machine is that the tests run on: `WEFT_TEST_SLOWNESS`, for emulated ones.
+/// Timeout multiplier for emulated machines, from `WEFT_TEST_SLOWNESS`.
 fn slowness() -> u32 {
     let given = std::env::var("WEFT_TEST_SLOWNESS").ok();
     given.and_then(|number| number.parse().ok()).unwrap_or(1)
 }
 
-/// How long something may take here that may take `within` on our own machine.
+/// Scales `within` by the machine's slowness.
 #[must_use]
 pub fn slowed(within: Duration) -> Duration {
     within * slowness()
 }
 
-/// Asks `condition` until it gives a value, and returns that value.
+/// Polls `condition` until it returns a value.
 ///
 /// # Panics
-/// When the machine has had `within`, on a slow machine so many times that: time that its host gave to others and
-/// in which a CPU stood still does not count. The message names `what` was waited for.
+/// After `within`, scaled by the slowness and not counting steal time and stalls. The message names `what`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, within: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let watch = Stopwatch::start();
@@ -48,7 +46,7 @@ pub fn wait_for<T>(what: &str, within: Duration, mut condition: impl FnMut() -> 
     }
 }
 
-/// Measures how long something took, but for what the host gave to others meanwhile and for what a CPU stood still.
+/// Measures elapsed time without steal time and CPU stalls.
 #[derive(Debug)]
 pub struct Stopwatch {
     start: Instant,
@@ -57,7 +55,6 @@ pub struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// Starts one.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -67,7 +64,7 @@ impl Stopwatch {
         }
     }
 
-    /// The time that the machine had since the start.
+    /// Elapsed time in which the machine was running.
     #[must_use]
     pub fn had(&self) -> Duration {
         let stood = stood_still().saturating_sub(self.stood);
@@ -82,8 +79,7 @@ impl Stopwatch {
     }
 }
 
-/// The part of a time that the machine had, where a share of it was stolen and a CPU stood still for a while of it:
-/// for what was stolen it did, too.
+/// Discounts steal and stalls from `passed`. They overlap: stolen time is also a stall.
 fn had(passed: Duration, stolen: f64, stood: Duration) -> Duration {
     let taken = passed.mul_f64(stolen).max(stood);
     passed

@@ -1,5 +1,5 @@
-//! The corners of the data path, with real packets between real nodes. What each mesh's watch sees on the
-//! underlay is part of every test.
+//! Corner cases of the data path, with real packets between real nodes. Every test also checks the underlay for
+//! cleartext.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! What clients notice of a backend that dies or drains: real sockets, the real daemon.
+//! The clients' view of a backend that dies or drains, with real sockets and the real daemon.
 
 #![expect(
     clippy::unwrap_used,
@@ -147,7 +147,7 @@ fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
         let (after, error) = failure(|| socket.recv(&mut [0; 64]));
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
         assert!(after < 2 * AT_ONCE, "{to}: {after:?}");
-        // Told once: what it says next finds another at once.
+        // After one error, the next datagram reaches another backend.
         assert_eq!(datagram_over(&socket, to).unwrap(), "new", "{to}");
     }
 }

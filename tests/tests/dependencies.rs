@@ -1,5 +1,4 @@
-//! The dependency rule of the design: which crate of the workspace may know which, and what the pure core
-//! may never reach.
+//! The dependency rule: allowed dependencies between workspace crates, and crates forbidden to the pure core.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +40,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-/// Lives under `tests/` and may know everything; nothing may know it.
+/// Crates under `tests/`. They may depend on anything; the product may not depend on them.
 const TESTS: &[&str] = &[
     "weft-tests",
     "weft-fuzz",
@@ -50,7 +49,7 @@ const TESTS: &[&str] = &[
     "weft-sim",
     "xtask",
 ];
-/// What the pure core must not reach, by any path.
+/// Crates that the pure core must not depend on, even transitively.
 const IMPURE: &[&str] = &[
     "tokio",
     "kube",
@@ -210,7 +209,7 @@ fn naming(word: &str, dir: &Path) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-/// Another version of openraft is a change of these.
+/// An openraft upgrade touches only these files.
 #[test]
 fn one_module_of_the_leads_knows_openraft() {
     let (metadata, _) = workspace();

@@ -1,4 +1,4 @@
-//! The places of endpoints follow what the hash maps hold, from one daemon to the next.
+//! The direct-mapped endpoint arrays stay consistent with the hash maps across daemon restarts.
 
 use aya::maps::{Array, Map};
 use ebpf_common::layout::{Addr, DIRECT_PLACES, Endpoint, direct_link};
@@ -25,7 +25,7 @@ fn puts(endpoint: Endpoint) -> [Op; 3] {
     ]
 }
 
-/// Where an endpoint would stand: the map and the place, three times.
+/// An endpoint's three direct-mapped slots, as map and index.
 fn places(endpoint: &Endpoint) -> [(&'static str, u32); 3] {
     [
         ("LOCAL_DIRECT", endpoint.addr6.direct()),
@@ -50,7 +50,7 @@ fn a_place_follows_its_endpoint_and_is_nobodys_afterwards() {
     let mut pinned = Pinned::open();
     let first = endpoint(3);
     let changed = Endpoint { flags: 2, ..first };
-    // It would stand where the first does, in all three.
+    // Collides with the first in all three slots.
     let twin = endpoint(3 + DIRECT_PLACES);
     for wanted in [first, changed] {
         pinned.datapath().apply(&puts(wanted)).expect("room");

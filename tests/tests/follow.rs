@@ -1,4 +1,4 @@
-//! The agent stream from the node's end, against a door with real TLS and gRPC.
+//! The node's end of the agent stream, against a server with real TLS and gRPC.
 
 #![expect(
     clippy::unwrap_used,
@@ -30,7 +30,7 @@ mod agent;
 use agent::{Agent, Authority};
 
 const SOON: Duration = Duration::from_secs(20);
-/// An agent takes a node that is silent for so long for dead.
+/// An agent considers a node dead after this much silence.
 const SILENCE: Duration = Duration::from_secs(3);
 const ANYWHERE: &str = "127.0.0.1:0";
 
@@ -56,7 +56,7 @@ fn table(index: u64) -> Table {
     }
 }
 
-/// A following node: what it was told, what it has to say, and its task.
+/// A node's stream client: its input, its output and its task.
 struct Follower {
     tables: mpsc::Receiver<Table>,
     conditions: watch::Receiver<Conditions>,
@@ -102,7 +102,7 @@ async fn heard(agent: &mut Agent) -> FromNode {
     timeout(SOON, agent.said.recv()).await.unwrap().unwrap()
 }
 
-/// The next word that `wanted` takes; measurements are repeated between the others.
+/// Returns the next message that `wanted` accepts, skipping periodic measurements.
 async fn hear<T>(agent: &mut Agent, wanted: impl Fn(FromNode) -> Option<T>) -> T {
     loop {
         if let Some(found) = wanted(heard(agent).await) {
@@ -159,7 +159,7 @@ async fn a_node_without_news_repeats_itself_so_that_it_is_not_taken_for_dead() {
         measured.await;
         match since.elapsed() < SILENCE {
             true => in_time += 1,
-            // Where the machine stands still everybody is late.
+            // A machine stall delays any message.
             false => late += 1,
         }
         assert!(late < 3, "{in_time} words in time, and {late} late");

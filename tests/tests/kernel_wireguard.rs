@@ -1,7 +1,6 @@
-//! The kernel's own WireGuard under the programs: two nodes, whole, and nothing in clear between them, which the
-//! mesh's watch sees to.
+//! Two full nodes over kernel WireGuard, with the underlay checked for cleartext.
 //!
-//! Which kernel has it is not for the test to guess: `cargo xtask vm` builds and runs this under those that do.
+//! The test does not probe for support: `cargo xtask vm` runs it under kernels that have it.
 
 #![expect(
     clippy::unwrap_used,

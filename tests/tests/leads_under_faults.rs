@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_tests::{binary, faults::Faults};
 
-/// The same in every run: what it draws was seen to hold.
+/// A fixed seed that is known to pass.
 const SEED: u64 = 7;
 
 #[test]
@@ -21,7 +21,7 @@ fn what_clients_see_of_leads_under_faults_is_linearizable() {
     };
     let summary = faults.run();
     if summary.is_err() {
-        // What happened is told in it.
+        // The directory holds the record of the failure.
         println!("kept: {}", data.keep().display());
     }
     let summary = summary.unwrap();

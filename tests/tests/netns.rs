@@ -1,4 +1,4 @@
-//! The harness keeps its own promises.
+//! Tests of the namespace harness itself.
 
 use std::{
     io::{Read, Write},

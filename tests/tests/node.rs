@@ -1,4 +1,4 @@
-//! One node, whole: the real daemon, its programs, pods attached through the CNI door.
+//! One full node: the real daemon, its programs, and pods attached through the CNI socket.
 
 #![expect(
     clippy::unwrap_used,
@@ -39,7 +39,7 @@ mod takeover;
 
 use machine::{AT_ONCE, Node, SOON, UNLINKED4, VIP4, table, unlinked6, vip6};
 
-/// An exchange that takes so long has noticed something: what is lost is sent again after 200 ms, then after twice that.
+/// A slower exchange indicates loss: TCP retransmits after 200 ms, then after 400 ms.
 const NOTICED: Duration = Duration::from_millis(500);
 
 fn a_vip_is_served(label: &str, args: &[&str]) {
@@ -115,7 +115,7 @@ fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
         stop.store(true, Ordering::Relaxed);
         let (exchanges, late) = exchange.join().unwrap();
         assert!(exchanges > 100, "{exchanges}");
-        // A machine may halt once; what a start breaks, each of them does.
+        // Tolerate one stall; a real defect would show at every restart.
         assert!(late.len() <= 1, "{late:?} of {exchanges}");
     });
 

@@ -1,4 +1,4 @@
-//! What a person sees of a node: metrics that move as packets do, the flow log, traces and probes.
+//! A node's observability: metrics, the flow log, traces and probes.
 
 #![expect(
     clippy::unwrap_used,
@@ -77,7 +77,7 @@ fn a_count_that_goes_to_another_owner_starts_from_zero_and_no_other_does() {
     assert_eq!(left, [(2, cpus)]);
 }
 
-/// One that asked at a node's observe door.
+/// A client of a node's observe socket.
 struct Observer(BufReader<UnixStream>);
 
 impl Observer {
@@ -222,7 +222,7 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
         }
     }
 
-    // What the table names no more is exported no more.
+    // Series of services that left the table disappear.
     mesh.follow(&[]);
     assert!(!scrape(mesh.node(1)).contains_key(&flows));
 }
@@ -318,7 +318,7 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
         let mut sent = 0;
         wait_for("the quick one sees 4,000 events", SOON, || {
             let (seen, lost) = (seen.load(Ordering::Relaxed), lost.load(Ordering::Relaxed));
-            // Half of what a follower may be behind: also a quick one may have to wait for a CPU.
+            // Half of a follower's allowed backlog: even a fast one may wait for a CPU.
             while sent < seen + lost + 500 {
                 socket.send_to(&[0; 8], unlinked).unwrap();
                 sent += 1;

@@ -1,4 +1,4 @@
-//! Real leads and the CLI among wrong clocks, changing addresses and slow lines.
+//! Real leads and the CLI with wrong clocks, changing addresses and slow links.
 
 #![expect(
     clippy::unwrap_used,
@@ -70,7 +70,7 @@ fn a_leader_whose_clock_is_months_ahead_ends_no_token() {
     desk.soon("rm -f *.token; weft token create ci --access viewer --days 30 --out ci.token");
     start(&mut desk, AHEAD, 2, 1);
     desk.soon("weft lead list | grep ':7003 .* yes'");
-    // Of three, a drained leader may always choose the same other one.
+    // With three leads, a drained leader may always pick the same successor.
     desk.soon("weft status | grep 'leader *c' || { weft lead remove b; weft lead drain; false; }");
     desk.soon("rm -f *.token; weft token create other --access viewer --out other.token");
     start(&mut desk, "", 2, 1);

@@ -1,4 +1,4 @@
-//! What a path carries, and how far it is: real packets between real nodes over underlays of every size.
+//! Path MTU and hop limits, with real packets between real nodes over underlays of various MTUs.
 
 #![expect(
     clippy::unwrap_used,
@@ -59,8 +59,7 @@ fn echo_datagram(socket: &UdpSocket, size: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// The same with the patience that a path needs which is not known yet: what is too large for it is refused once on
-/// each side.
+/// The same with retries for path MTU discovery: each side has one oversized datagram refused.
 fn echo_datagram_at_last(socket: &UdpSocket, size: usize) -> io::Result<()> {
     echo_datagram(socket, size)
         .or_else(|_| echo_datagram(socket, size))
@@ -170,7 +169,7 @@ fn every_payload_arrives_over_an_underlay_of_9000() {
     every_payload_arrives_over("s9000", 9_000);
 }
 
-/// What the kernel of `netns` believes that the path to `to` carries.
+/// The path MTU to `to` that the kernel of `netns` has cached.
 fn learned(netns: &Netns, to: IpAddr) -> Option<u32> {
     let route = netns.ip(&format!("route get {to}")).unwrap();
     let mut words = route.split_whitespace();
@@ -187,7 +186,7 @@ fn a_path_that_narrows_under_a_connection_is_told_to_the_sender_and_the_connecti
         stream.set_read_timeout(Some(SOON)).unwrap();
         echo(stream, &[1; 200_000]).unwrap();
     }
-    // The way there answers that it is narrow; the way back says nothing. No inner packet over 1320 bytes fits.
+    // The forward path reports its MTU; the return path is a black hole. No inner packet over 1320 bytes fits.
     mesh.underlay.narrow(2, 1_400);
     let began = Instant::now();
     for stream in &mut streams {
@@ -198,7 +197,7 @@ fn a_path_that_narrows_under_a_connection_is_told_to_the_sender_and_the_connecti
         let socket = connected(&client.netns, to);
         let header = if to.is_ipv4() { 28 } else { 48 };
         let full = vec![0; 1_420 - header];
-        // The first is refused with the size; the socket says so at the next turn.
+        // The first is refused with the MTU, which the socket reports on the next call.
         let mtu = wait_for("the client knows the path", SOON, || {
             let _ = socket.send(&full);
             learned(&client.netns, to)
@@ -253,7 +252,6 @@ fn a_full_map_of_paths_names_its_option_and_refuses_no_pod() {
     let _attached = mesh.pod(1, "late");
 }
 
-/// Which protocol a trace is of.
 #[derive(Clone, Copy, Debug)]
 enum Probe {
     Udp,
@@ -261,11 +259,11 @@ enum Probe {
     Echo,
 }
 
-/// How often a probe is sent before its hop counts as silent, as by traceroute: a datagram may be lost, above all where
-/// other tests fill the queues of the same CPUs.
+/// Probes before a hop counts as silent, as in traceroute. Datagrams may be lost when other tests fill the CPUs'
+/// queues.
 const PROBES: u32 = 3;
 
-/// Who answers a packet of so many hops: a router on the way, or `None` for the destination itself.
+/// The router that answers a probe with this TTL; `None` for the destination itself.
 fn hop(netns: &Netns, to: IpAddr, probe: Probe, hops: u8) -> Option<IpAddr> {
     let mut result = Err(nix::Error::EAGAIN);
     for _ in 0..PROBES {
@@ -333,7 +331,7 @@ fn exchange(socket: &OwnedFd, question: &[u8]) -> nix::Result<usize> {
     nix::sys::socket::recv(socket.as_fd().as_raw_fd(), &mut [0; 128], MsgFlags::empty())
 }
 
-/// Who sent the ICMP error that waits at a socket.
+/// The source of the ICMP error queued on a socket.
 fn offender(socket: &OwnedFd) -> IpAddr {
     let mut control = nix::cmsg_space!([u8; 128]);
     let mut buffer = [0; 256];

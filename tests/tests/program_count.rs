@@ -1,4 +1,4 @@
-//! What the programs count, and for whom.
+//! The programs' counters and their attribution.
 
 use std::net::IpAddr;
 
@@ -81,7 +81,7 @@ fn a_remote_backends_answer_is_counted_where_it_comes_out_of_the_tunnel() {
         let ends = seen.mirrored_ends();
         let answer = Packet::udp(ends.0, ends.1, b"four");
         stage.node.from_tunnel(&answer.bytes());
-        // What is not of a flow passes, and is nobody's.
+        // A packet outside any flow passes unattributed.
         let probe = Packet::udp(ends.0, client(family, 9), b"probe");
         stage.node.from_tunnel(&probe.bytes());
         let want = Count {

@@ -1,4 +1,5 @@
-//! Endpoints are found by their place, and by hash where the place is empty or another's: never a wrong one.
+//! Endpoint lookup tries the direct-mapped slot and falls back to the hash map if it is empty or collides. It never
+//! finds the wrong endpoint.
 
 use std::net::{IpAddr, Ipv6Addr};
 

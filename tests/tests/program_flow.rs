@@ -1,4 +1,4 @@
-//! What is remembered of a flow, and what is not believed of it.
+//! Flow tracking, and packets that must not change a flow's state.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ fn is_over(flags: u32) -> bool {
     flags & FLOW_RST != 0 || flags & both == both
 }
 
-/// What a backend says to a segment that it was given.
+/// A backend's reply to a segment.
 fn answer(to: &Packet, flags: u8, seq: u32, ack: u32) -> Packet {
     Packet::tcp((to.dst, to.dport), (to.src, to.sport), flags, seq, ack)
 }
@@ -55,7 +55,7 @@ fn a_connection_is_established_by_the_clients_answer_and_lingers_when_it_is_over
         assert_eq!(stage.node.account(CLIENT).closed[ACCOUNT_TCP], 0);
         stage.deliver(3, &answer(&seen, FIN | ACK, 10, 102));
         assert!(all(&mut stage, is_over));
-        // Repeated, it is over once.
+        // A retransmitted FIN does not end it twice.
         stage.deliver(3, &answer(&seen, FIN | ACK, 10, 102));
         let account = stage.node.account(CLIENT);
         assert_eq!(

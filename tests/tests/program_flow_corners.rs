@@ -1,4 +1,4 @@
-//! The corners of a flow's life: what comes twice, too late, from two sides at once, or with half of it lost.
+//! Corner cases of flows: duplicate, late and simultaneous packets, and half-lost state.
 
 use std::collections::BTreeSet;
 
@@ -213,7 +213,7 @@ fn a_datagram_flow_whose_reverse_half_is_lost_gets_it_back() {
         let (_, seen) = stage.deliver(CLIENT, &question);
         let (key, _) = reverse(&mut stage, "FLOWS_LRU", 1).expect("a flow");
         stage.node.drop_flow("FLOWS_LRU", &key);
-        // It is looked after once a second: the last time is long ago.
+        // A flow is refreshed once a second; backdate the last refresh.
         let (key, mut flow) = forward(&mut stage, "FLOWS_LRU", 1).expect("a flow");
         flow.last_seen_ns = 1;
         stage.node.put_flow("FLOWS_LRU", &key, &flow);
@@ -265,7 +265,7 @@ fn a_port_is_free_for_another_vip_once_its_connection_is_over() {
         close(&mut stage, family, 1, 3, 101);
         let again = Packet::tcp(client(family, 1), vip(family, 6), SYN, 400, 0);
         assert_eq!(stage.deliver(CLIENT, &again).1.sport, 1);
-        // What is left of the first takes nothing with it that is another's by now.
+        // Cleaning up the first flow must not remove an entry that now belongs to another.
         stage.deliver(CLIENT, &segment(family, 1, SYN, 9000));
         let accept = Packet::tcp(backend(family, 3), client(family, 1), SYN | ACK, 9, 401);
         let heard = Packet::tcp(vip(family, 6), client(family, 1), SYN | ACK, 9, 401);

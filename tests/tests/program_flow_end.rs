@@ -1,4 +1,4 @@
-//! When a connection that is over is forgotten.
+//! Removal of closed connections.
 
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
@@ -19,7 +19,7 @@ const LAST_WORDS: &[u8] = b"bye";
 struct Ends {
     family: Family,
     client: (std::net::IpAddr, u16),
-    /// Whom the backend answers.
+    /// Destination of the backend's replies.
     answered: (std::net::IpAddr, u16),
     backend: u32,
 }
@@ -110,7 +110,7 @@ fn a_connection_between_two_pods_is_forgotten_with_its_last_acknowledgement() {
                 after_first,
                 LAST_WORDS,
             );
-            // What does not acknowledge the FIN is not the last: not for the data before it, nor for none.
+            // Only the ACK of the FIN is final, not an ACK of earlier data or of nothing.
             for ack in [second, after_second - 1] {
                 ends.says(&mut stage, client_first, ACK, after_first, ack, b"");
             }
@@ -129,7 +129,7 @@ fn a_connection_between_two_pods_is_forgotten_with_its_last_acknowledgement() {
                 (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
                 (1, 1)
             );
-            // Who missed it is reset, and the port is free.
+            // A peer that missed it gets a reset, and the port is free.
             assert!(resets(
                 &mut stage,
                 &segment(family, PORT, FIN | ACK, after_first)

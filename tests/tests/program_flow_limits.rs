@@ -1,4 +1,4 @@
-//! What a flood may cost, and whom.
+//! Flow limits and quotas under floods.
 
 use ebpf_common::{
     addr::Policy,
@@ -72,7 +72,7 @@ fn a_flood_of_syns_costs_no_established_connection_and_stays_bounded() {
         for port in 1..=4 {
             assert_eq!(stage.deliver(CLIENT, &segment(family, port, ACK, 101)).0, 3);
         }
-        // The oldest gave way, the youngest may still become a connection.
+        // The oldest was evicted; the youngest may still complete its handshake.
         assert!(forward(&mut stage, "FLOWS", 1000).is_none());
         assert!(forward(&mut stage, "FLOWS", 1499).is_some());
     }
@@ -119,7 +119,7 @@ fn an_endpoint_has_no_more_connections_than_its_quota_and_harms_nobody_else() {
         }
         assert_eq!(stage.node.count(Reason::FlowQuota), 16);
         assert_eq!(stage.node.flows("FLOWS").len(), 6);
-        // What it has goes on, and so does its neighbour.
+        // Its existing connections and its neighbour are unaffected.
         assert_eq!(stage.deliver(CLIENT, &segment(family, 2, ACK, 101)).0, 3);
         let neighbour = (endpoint_address(family, NODE, 4), 5);
         stage.deliver(4, &Packet::tcp(neighbour, vip(family, 5), SYN, 1, 0));
@@ -168,7 +168,7 @@ fn a_port_spray_of_datagrams_ends_at_the_quota_and_evicts_nobody() {
                 .any(|(key, _)| (key.endpoint, key.direction) == (4, FLOW_FORWARD)),
             "the neighbour's idle flow is still there"
         );
-        // What it has is served on.
+        // Existing flows are still served.
         let first = Packet::udp(client(family, 1), vip(family, 5), b"x");
         assert_eq!(stage.deliver(CLIENT, &first).0, 3);
     }

@@ -1,4 +1,4 @@
-//! Connections that have a place of their own, and those that find it taken.
+//! Direct-mapped connections (`FLOWS_DIRECT`, whose slots are called places here) and collisions between them.
 
 use aya::maps::{Array, HashMap, Map, MapData, Queue};
 use ebpf_common::{
@@ -25,12 +25,12 @@ use weft_tests::{
 const PLACE: usize = size_of::<Connection>();
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// How many connections have places, and how many entries the shared table has.
+/// Counts direct-mapped connections and shared-table entries.
 fn homes(stage: &mut Stage) -> (usize, usize) {
     (stage.node.placed().len(), stage.node.shared("FLOWS").len())
 }
 
-/// As if the connection from `port` had been used last so long ago.
+/// Backdates the last use of the connection from `port` by `ns`.
 fn rest(stage: &mut Stage, port: u16, ns: u64) {
     for found in [forward(stage, "FLOWS", port), reverse(stage, "FLOWS", port)] {
         let (key, flow) = found.expect("a connection");
@@ -42,7 +42,7 @@ fn rest(stage: &mut Stage, port: u16, ns: u64) {
     }
 }
 
-/// The pods of this node whose connections from `port` would stand in the same place as the client's.
+/// A local pod and port whose connection collides with the client's from `port`.
 fn competes(port: u16) -> (u32, u16) {
     let place = |endpoint, port: u16| {
         direct_flow(&FlowKey {
@@ -125,7 +125,7 @@ fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
         stage.service(Policy::Balanced, 6, &[13]);
         stage.service(Policy::Balanced, 7, &[13]);
         let syn = |service, isn| Packet::tcp(client(family, 9), vip(family, service), SYN, isn, 0);
-        // The first has the place; the second, from the same port to the same backend, another port on the way.
+        // The first takes the slot. The second, from the same port to the same backend, has its source port rewritten.
         let (_, first) = stage.deliver(CLIENT, &syn(5, 1));
         let (_, second) = stage.deliver(CLIENT, &syn(6, 2));
         assert_eq!((first.sport, homes(&mut stage)), (9, (1, 2)));
@@ -152,7 +152,7 @@ fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
             );
             assert_eq!(stage.deliver(3, &accept), (CLIENT, heard));
         }
-        // One in the shared table has the answers of a port: whoever takes the place takes another port.
+        // A shared-table connection owns the port's reverse entry, so the slot's next user must take another port.
         for connection in stage.node.placed() {
             stage.node.unplace(&connection.1);
         }
@@ -235,7 +235,7 @@ fn walk(table: &mut FlowTable) -> Vec<(&'static str, FlowKey, Flow)> {
     }
 }
 
-/// How many places a datapath of small sizes has.
+/// Direct-mapped slots of a small datapath.
 const FEW: u32 = 8;
 
 /// Two connections for each of the places of a small datapath, by the place.
@@ -324,7 +324,7 @@ fn user_space_walks_judges_and_removes_both_entries_of_a_place_as_one() {
     assert!(!remove(&mut table, &gone.key, &gone.forward));
     assert!(remove(&mut table, &first.reverse_key(), &first.reverse));
     assert!(!remove(&mut table, &first.key, &first.forward));
-    // The same ports again, born later than what was judged.
+    // The same ports, but newer than the connection that was examined.
     let again = Connection {
         forward: Flow {
             born_s: 7,
@@ -378,7 +378,7 @@ fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
     assert!(table.remove("FLOWS", &key, &flow).unwrap());
     walk(&mut table);
     assert_eq!(spilled(&places, &key), 0);
-    // Somebody is on the way there while a walk sees nothing; and an entry of which no place knows makes itself known.
+    // An insert is in progress while a scan sees nothing; and an entry whose slot has no spill mark gets one.
     let soon = Connection {
         spilled_s: u32::MAX,
         ..Connection::default()
@@ -392,7 +392,7 @@ fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
     assert_eq!(spilled(&places, &other), u32::MAX);
     assert_ne!(spilled(&places, &key), 0);
 
-    // A daemon that finds connections of a version that knew no places has the table asked for every place.
+    // After a version without direct-mapped slots, every slot must fall back to the shared table.
     pinned.forget("FLOWS_DIRECT");
     pinned.open_again();
     let fresh = self::places(pinned.map("FLOWS_DIRECT"));
@@ -433,7 +433,7 @@ fn connections_in_places_come_along_when_the_table_is_resized_and_give_way_there
     let queued = ageing.pop(0).map(|key| FlowKey::from_slice(&key));
     assert_eq!(queued.unwrap(), opening.key);
     assert!(ageing.pop(0).is_err(), "what is established gives no way");
-    // Whoever looks for them finds them.
+    // Lookups still find them.
     let after = places(pinned.map("FLOWS_DIRECT"));
     assert_eq!(after.len(), 128);
     let place = after.get(&direct_flow(&opening.key), 0).expect("a place");

@@ -1,4 +1,4 @@
-//! Connections of two CPUs that want one place of their own at once.
+//! Two CPUs race for the same direct-mapped slot.
 
 use std::{sync::Barrier, thread};
 
@@ -17,12 +17,12 @@ use weft_tests::{
     },
 };
 
-/// How many connections each CPU opens and ends.
+/// Connections that each CPU opens and closes.
 const LIVES: u32 = 10_000;
 /// The device of the client; those of the pods 3 and 4 follow.
 const CLIENT_LINK: u32 = 1;
 
-/// What one CPU does: connections of one socket of the client to one service, one after the other.
+/// One CPU's work: successive connections from one client socket to one service.
 #[derive(Clone, Copy)]
 struct Side {
     family: Family,
@@ -32,18 +32,17 @@ struct Side {
     pod: u32,
 }
 
-/// How the lives of one side went.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lives {
-    /// SYNs that were not let through; a client says them again.
+    /// Refused SYNs, which a client retransmits.
     refused: u32,
-    /// Connections whose port was another on the way.
+    /// Connections whose source port was rewritten.
     rewritten: u32,
-    /// Connections whose client's last word met nothing any more.
+    /// Connections whose final ACK found no flow.
     unheard: u32,
 }
 
-/// What a frame became: its receiver, and the packet.
+/// Runs a packet; returns its receiver and the result.
 fn sent(node: &Node, link: u32, packet: &Packet) -> Option<(u32, Packet)> {
     let outcome = node.from_link(link, &packet.frame());
     (outcome.action == REDIRECTED).then(|| {
@@ -65,7 +64,7 @@ impl Side {
     fn asks(self, node: &Node, packet: &Packet) -> Option<u16> {
         let (number, seen) = sent(node, CLIENT_LINK, packet)?;
         if (seen.src, seen.sport) == vip(self.family, self.service) {
-            // It is the client itself that is answered: reset.
+            // The client got a reset.
             return None;
         }
         assert_eq!(
@@ -76,7 +75,7 @@ impl Side {
         Some(seen.sport)
     }
 
-    /// Sends the backend's segment; panics where it is not heard by this side's socket as its service's.
+    /// Sends the backend's segment; panics unless it reaches this side's socket from the service's VIP.
     fn answers(self, node: &Node, port: u16, flags: u8, seq: u32, ack: u32) {
         let client = client(self.family, self.port);
         let to = (client.0, port);
@@ -108,7 +107,7 @@ impl Side {
         self.answers(node, port, ACK, 10, isn + 1);
         same_way(&self.says(FIN | ACK, isn + 1, 10));
         self.answers(node, port, FIN | ACK, 10, isn + 2);
-        // It is over: who is answered under the same key has taken its place, maybe.
+        // The connection is closed, so another with the same reverse key may have taken its slot.
         match self.asks(node, &self.says(ACK, isn + 2, 11)) {
             Some(seen) => assert_eq!(seen, port),
             None => lives.unheard += 1,
@@ -116,7 +115,7 @@ impl Side {
     }
 }
 
-/// Lets each side live on a CPU of its own.
+/// Runs each side on its own CPU.
 fn race(stage: &Stage, sides: [Side; 2]) -> [Lives; 2] {
     let start = Barrier::new(2);
     let run = |(cpu, side): (usize, Side)| {

@@ -1,10 +1,10 @@
-//! What the kernel's verifier says of the programs.
+//! The programs pass the kernel's verifier.
 
 use std::collections::BTreeMap;
 
 use weft_tests::program::{Node, Sizes};
 
-/// How many instructions the verifier goes through before it gives up (`BPF_COMPLEXITY_LIMIT_INSNS`, linux/bpf.h).
+/// The verifier's instruction limit (`BPF_COMPLEXITY_LIMIT_INSNS`, linux/bpf.h).
 const LIMIT: u32 = 1_000_000;
 
 #[test]

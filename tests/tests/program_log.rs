@@ -1,4 +1,4 @@
-//! What the programs write into the flow log, and what they leave out.
+//! The programs' flow log: events, sampling and limits.
 
 use std::net::IpAddr;
 
@@ -80,7 +80,7 @@ fn a_flow_is_told_when_it_opens_and_when_it_ends_whoever_ends_it() {
             assert_eq!(opened.sender, CLIENT);
             assert_eq!(ended.direction == FLOW_REVERSE, !last_is_client);
             assert!(ended.detail < 60, "{} s old", ended.detail);
-            // A reset of what is over is no second end.
+            // Resetting a closed connection logs no second end.
             stage.send(CLIENT, &word(RST, 102));
             assert_eq!(kinds(&stage.node.events()), [0; 0]);
         }

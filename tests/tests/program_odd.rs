@@ -44,7 +44,7 @@ fn questions(family: Family) -> [Packet; 3] {
     ]
 }
 
-/// Sends bytes of the client; who gets them, and what.
+/// Sends raw bytes; returns the receiver and the delivered packet.
 fn deliver(stage: &mut Stage, from: u32, packet: &[u8]) -> (u32, Vec<u8>) {
     let outcome = stage.node.from_pod(&Stage::endpoint(from), &framed(packet));
     let counts = stage.node.counts();
@@ -73,7 +73,7 @@ fn walked(packet: &[u8]) -> Vec<Vec<u8>> {
     if packet[0] >> 4 == 4 {
         let full: Vec<u8> = [7, 39, 4].into_iter().chain([0; 36]).chain([0]).collect();
         return [
-            // Router alert; nothing and an end; a record of the route that fills the header.
+            // Router alert; no-op and end of options; a record route that fills the header.
             &[148, 4, 0, 0][..],
             &[1, 1, 1, 1],
             &[1, 0, 9, 9],
@@ -316,7 +316,7 @@ fn a_fragment_without_its_first_one_is_dropped() {
         assert_dropped(&mut stage, &pieces[1], Reason::Fragment);
         deliver(&mut stage, CLIENT, &pieces[0]);
         deliver(&mut stage, CLIENT, &pieces[1]);
-        // Another datagram's, another sender's, another way's.
+        // Fragments of another datagram, sender or path.
         let other = fragments(&sent.bytes(), 1232, 10);
         assert_dropped(&mut stage, &other[1], Reason::Fragment);
         let before = stage.node.count(Reason::TunnelSource);

@@ -1,4 +1,4 @@
-//! How far a packet goes and how large it may be: hops, path MTU, segment sizes; and the checksums of it all.
+//! Hop limits, path MTU, MSS clamping and their checksums.
 
 use std::{net::IpAddr, time::Instant};
 
@@ -198,7 +198,7 @@ fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_cou
                 ..answer
             },
         );
-        // What a map says that cannot be is not believed: nobody is told less than every path carries.
+        // An impossible MTU in the map is ignored: the reported MTU never falls below the minimum.
         stage
             .node
             .peer(endpoint_address(family, REMOTE_NODE, 1), REMOTE_NODE, 68);
@@ -295,7 +295,7 @@ fn options_of(packet: &[u8]) -> Vec<u8> {
 
 const SEGMENT_SIZES: [u16; 4] = [536, 1279, 1460, 65_495];
 
-/// Options that say `size`, at an even and at an odd place.
+/// Options with MSS `size`, at even and odd offsets.
 fn options(size: u16) -> [Vec<u8>; 3] {
     let [high, low] = size.to_be_bytes();
     [

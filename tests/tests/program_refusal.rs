@@ -1,4 +1,4 @@
-//! What is refused, dropped, and what the sender hears of it.
+//! Refused and dropped packets, and the errors that the sender receives.
 
 use std::net::IpAddr;
 
@@ -306,7 +306,7 @@ fn nothing_but_the_mesh_is_reached_from_a_weft_link() {
         let packet = syn(family, (outside, 80));
         assert_dropped(&mut stage, CLIENT, &packet.frame(), Reason::NotMesh);
     }
-    // What an IPv6 link says of itself: listener reports have a hop-by-hop header and a source of their own.
+    // IPv6 link-local traffic: listener reports have a hop-by-hop header and their own source address.
     let group = "ff02::16".parse().expect("an address");
     let own = "fe80::1".parse().expect("an address");
     let mut report = Packet::udp((own, 1), (group, 1), b"report").frame();
@@ -425,7 +425,7 @@ fn no_bytes_reach_anyone_but_as_a_right_packet_of_their_sender() {
         let mut stage = stage.borrow_mut();
         let outcome = stage.node.from_pod(&Stage::endpoint(CLIENT), &frame);
         prop_assert!(outcome.action == DROPPED || outcome.action == REDIRECTED);
-        // What was right before is right after; what was wrong is not put right.
+        // Valid packets stay valid; invalid ones are not repaired.
         if outcome.action == REDIRECTED && Packet::parse(&frame[14..]).is_ok() {
             let out = Packet::parse(&outcome.bytes[14..]);
             prop_assert!(out.is_ok(), "{:?}", out);

@@ -1,4 +1,4 @@
-//! What a trace says is what the program then does.
+//! A trace predicts what the program does.
 
 use std::{cell::RefCell, collections::BTreeMap, net::IpAddr};
 
@@ -132,7 +132,7 @@ impl Shot {
     }
 }
 
-/// What the program did: the reason, or the receiving endpoint (0 is the tunnel) and the port there.
+/// The program's result: the reason, or the receiving endpoint (0 is the tunnel) and port.
 fn did(stage: &mut Stage, shot: &Shot) -> Result<(u32, IpAddr, u16), String> {
     let before: BTreeMap<_, _> = stage.node.counts().into_iter().collect();
     let packet = shot.packet();
@@ -149,12 +149,12 @@ fn did(stage: &mut Stage, shot: &Shot) -> Result<(u32, IpAddr, u16), String> {
     Ok((receiver(&outcome.bytes), seen.dst, seen.dport))
 }
 
-/// What a trace says, in the same words.
+/// The trace's prediction, in the same form.
 fn says(trace: &Trace) -> Result<(u32, IpAddr, u16), String> {
     let backend = match &trace.outcome {
         Outcome::Refused { reason, .. } => return Err(reason.clone()),
         Outcome::Opens { backend, .. } => backend,
-        // The shots' SYNs repeat their sequence number: they are of the flow that is there.
+        // The SYNs repeat their sequence number, so they belong to the existing flow.
         Outcome::Existing { backend, .. } => backend,
         Outcome::Depends { .. } => panic!("the port was given: {trace}"),
     };

@@ -1,4 +1,4 @@
-//! A VIP is answered by a backend, and the client never sees that.
+//! VIP translation is invisible to the client.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use weft_tests::program::{
     stage::{CLIENT, Family, NODE, PORT, Stage, TARGET, endpoint_address, vip_address},
 };
 
-/// What the stage's only backend sees of `packet`.
+/// `packet` as the only backend should receive it.
 fn expected(packet: &Packet, backend: IpAddr) -> Packet {
     Packet {
         dst: backend,

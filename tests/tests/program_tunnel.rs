@@ -1,4 +1,4 @@
-//! What goes into the tunnel, and what may come out of it.
+//! Packets entering and leaving the tunnel.
 
 use std::net::IpAddr;
 

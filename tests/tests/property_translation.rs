@@ -1,8 +1,8 @@
-//! I3: undoing a translated flow gives the packet that was sent, time to live and largest segment apart, for
-//! packets of all kinds, through the programs that are attached.
+//! Translation is reversible: undoing it yields the packet that was sent, except for TTL and MSS. Checked on the real
+//! programs for all kinds of packets.
 //!
-//! A client's packet goes through the program; what the backend sees of it is exchanged end for end, as an exact
-//! answer would be, and goes back through the program. What the client hears must be its own packet, exchanged.
+//! A client's packet passes the program, is mirrored at the backend, and passes the program again. The client must
+//! receive the mirror image of its own packet.
 
 use std::{cell::RefCell, net::IpAddr, ops::Range};
 
@@ -28,7 +28,7 @@ const SERVICES: [u16; 3] = [5, 6, 7];
 /// The largest payload whose packet fits the tunnel with every header that is drawn.
 const PAYLOAD: Range<usize> = 0..TUNNEL_MTU as usize - 40 - 60 - 32;
 
-/// What is drawn of a packet; each way is a hop.
+/// Generated parameters of a packet. Each direction costs one hop.
 #[derive(Clone, Debug)]
 struct Drawn {
     family: Family,
@@ -45,7 +45,7 @@ struct Drawn {
     /// Eight bytes each: options of IPv4, or the body of extension headers.
     extensions: Vec<(Extension, [u8; 4])>,
     payload: Vec<u8>,
-    /// Where a datagram or an echo is cut in two, if it is.
+    /// Fragmentation point of a datagram or echo.
     cut: Option<u8>,
 }
 
@@ -324,7 +324,7 @@ fn stage() -> Stage {
     stage
 }
 
-/// One packet there and its exchanged self back: what came back. `None` where the program does not walk the packet's
+/// Sends a packet and its mirror image back; returns the result. `None` if the program does not parse the packet's
 /// headers.
 fn there_and_back(stage: &mut Stage, drawn: &Drawn, sent: &[u8]) -> Option<Vec<u8>> {
     let unwalked = stage.node.count(Reason::HeaderChain);

@@ -321,8 +321,8 @@ fn bulk_traffic_passes_whole_and_the_process_stays_small() {
     }
 }
 
-/// What the process allocated (`RssAnon` and `RssShmem` of proc_pid_status(5)). The pages of the executable are left out: those
-/// of a debug build are three times the rest and differ from machine to machine.
+/// Memory that the process allocated (`RssAnon` and `RssShmem` of proc_pid_status(5)). Excludes the executable's pages,
+/// which in a debug build are three times the rest and vary between machines.
 fn own_kib(pid: i32) -> u64 {
     let status =
         fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("status")).unwrap();

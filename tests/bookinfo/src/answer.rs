@@ -1,24 +1,22 @@
-//! What every service answers: who served, and what those answered whom it called.
+//! The response of every service: its own identity and the responses of the services that it called.
 
 use std::{env, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// One service's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// Who served.
     pub(crate) server: Server,
-    /// What the service is asked for.
+    /// The requested content.
     pub(crate) content: Value,
     /// The answers of the services that it called.
     pub(crate) calls: Vec<Answer>,
-    /// Why calls failed; empty when all is well.
+    /// Errors of failed calls.
     pub(crate) failures: Vec<String>,
 }
 
-/// Who served.
+/// The instance that served a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Server {
     /// Name of the service, with its version: `reviews-v2`.
@@ -27,7 +25,7 @@ pub(crate) struct Server {
     pub(crate) instance: Option<u32>,
     /// The binding's epoch.
     pub(crate) epoch: Option<u64>,
-    /// The node, where the driver says it.
+    /// The node, if the driver provides it.
     pub(crate) node: Option<String>,
     /// The address on which this request arrived: the instance's endpoint, not the VIP.
     pub(crate) address: Option<SocketAddr>,
@@ -47,7 +45,7 @@ impl Server {
         }
     }
 
-    /// `service@node`, or the address where the driver does not say.
+    /// `service@node`, or the address if the node is unknown.
     pub(crate) fn place(&self) -> String {
         let Self { service, .. } = self;
         match (&self.node, self.address) {

@@ -1,4 +1,4 @@
-//! Asks for pages one after the other and says who answered.
+//! Requests pages one at a time and reports the instances that served them.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -12,19 +12,17 @@ use crate::fetch::Question;
 pub(crate) struct ClientArgs {
     #[command(flatten)]
     question: Question,
-    /// How often.
+    /// Number of requests.
     #[arg(long, default_value_t = 1)]
     count: u32,
 }
 
-/// What came of it, as JSON on standard output.
+/// Printed as JSON on standard output.
 #[derive(Debug, Default, Serialize)]
 struct Summary {
-    /// Requests that were answered.
     ok: u32,
-    /// Requests that failed.
     failed: u32,
-    /// How often each place served, `service@node`, over all depths.
+    /// Responses per `service@node`, including nested calls.
     served: BTreeMap<String, u32>,
     /// Failures by reason.
     failures: BTreeMap<String, u32>,

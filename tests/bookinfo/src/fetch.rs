@@ -1,4 +1,4 @@
-//! One request on one connection, so that nothing of a service's past keeps a client with it.
+//! One connection per request, so that every request is balanced anew.
 
 use std::{fmt, io, time::Duration};
 
@@ -13,12 +13,12 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::answer::Answer;
 
-/// How long one call may take, unless it is said.
+/// Default request timeout.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(2);
 /// The largest answer that is read, bytes.
 const LARGEST: usize = 1 << 20;
 
-/// Why a call failed: a few words that failures can be counted by.
+/// A call's error, short enough to group failures by.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The URL has no host.
@@ -27,11 +27,11 @@ pub(crate) enum Failure {
     Connect(io::ErrorKind),
     /// The connection broke.
     Broken(String),
-    /// Another status than 200, with what the server says.
+    /// A status other than 200, with the server's message.
     Status(StatusCode, String),
     /// The answer is not one of ours.
     Content(String),
-    /// Not within this time.
+    /// Timed out.
     Deadline(Duration),
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What the asked service answers with.
+/// The response format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
     /// The sample application's JSON, which names every server.
@@ -71,21 +71,21 @@ pub(crate) async fn fetch(url: &Uri, deadline: Duration) -> Result<Answer, Failu
     }
 }
 
-/// What a client asks for, and how.
+/// Options of a request.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Question {
-    /// What to ask for, `http://ADDRESS:PORT/PATH`.
+    /// The URL to request, `http://ADDRESS:PORT/PATH`.
     url: Uri,
-    /// What the service answers with.
+    /// The response format.
     #[arg(long, value_enum, default_value_t)]
     answers: Form,
-    /// How long an answer may take, seconds.
+    /// Request timeout, seconds.
     #[arg(long, default_value_t = DEADLINE.as_secs())]
     within: u64,
 }
 
 impl Question {
-    /// Asks once, on a connection of its own; returns who served.
+    /// Sends one request on a new connection; returns the instances that served it.
     pub(crate) async fn ask(&self) -> Result<Vec<String>, Failure> {
         let deadline = Duration::from_secs(self.within);
         match self.answers {

@@ -22,7 +22,7 @@ use crate::{
     load_record::{Outcome, Record},
 };
 
-/// The most requests under way at once; a request that finds no place is counted as failed.
+/// Limit on requests in flight; requests beyond it count as failed.
 const UNDER_WAY: usize = 4096;
 
 #[derive(Clone, Debug, Args)]
@@ -32,7 +32,7 @@ pub(crate) struct LoadArgs {
     /// Requests per second.
     #[arg(long, default_value_t = 250)]
     rate: u32,
-    /// How long, seconds; SIGTERM ends it earlier.
+    /// Duration, seconds; SIGTERM ends it earlier.
     #[arg(long, default_value_t = 300)]
     seconds: u64,
 }

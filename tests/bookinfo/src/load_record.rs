@@ -1,58 +1,51 @@
-//! What a load saw: counts per second and in all, and the longest time without a success.
+//! Load statistics: counts per second and in total, and the longest time without a success.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use serde::Serialize;
 
-/// How many failures are kept one by one.
+/// Number of failures recorded individually.
 const KEPT: usize = 50;
 
-/// What came of one request.
+/// The result of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    /// When it was sent, since the start.
+    /// Relative to the start of the load.
     pub(crate) sent: Duration,
-    /// When it ended, since the start.
+    /// Relative to the start of the load.
     pub(crate) ended: Duration,
-    /// Who served it, or why it failed.
+    /// The instances that served it, or the error.
     pub(crate) result: Result<Vec<String>, String>,
 }
 
 /// Counts of one second, or of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
-    /// Requests answered well.
     pub(crate) ok: u64,
-    /// Requests failed.
     pub(crate) failed: u64,
     /// The longest time without a success that ended here, milliseconds.
     pub(crate) gap_ms: u64,
     /// The slowest success, milliseconds.
     pub(crate) slowest_ms: u64,
-    /// How often each place served.
+    /// Responses per `service@node`.
     pub(crate) served: BTreeMap<String, u64>,
     /// Failures by reason.
     pub(crate) failures: BTreeMap<String, u64>,
 }
 
-/// A failed request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Failed {
-    /// When it was sent, milliseconds since the start.
+    /// Milliseconds since the start.
     pub(crate) sent_ms: u64,
-    /// How long it took to fail, milliseconds.
     pub(crate) took_ms: u64,
-    /// Why.
     pub(crate) reason: String,
 }
 
 /// The sum of a load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Sum {
-    /// All counts.
     #[serde(flatten)]
     pub(crate) counts: Counts,
-    /// How long it lasted, milliseconds.
     pub(crate) lasted_ms: u64,
     /// The first failures.
     pub(crate) first_failures: Vec<Failed>,
@@ -101,7 +94,7 @@ impl Record {
         }
     }
 
-    /// The counts since this was asked last.
+    /// Returns the counts since the previous call.
     pub(crate) fn take_second(&mut self) -> Counts {
         mem::take(&mut self.second)
     }

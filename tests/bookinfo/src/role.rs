@@ -1,4 +1,4 @@
-//! Which part of the application this process plays.
+//! The command line, which selects this process's role.
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -21,7 +21,7 @@ enum Role {
     Details(ServiceArgs),
     /// Reviews of the book; v2 and v3 call ratings.
     Reviews {
-        /// Which of the three.
+        /// The version to run.
         #[arg(long)]
         version: Version,
         #[command(flatten)]
@@ -31,19 +31,19 @@ enum Role {
     Ratings(ServiceArgs),
     /// Does nothing until it is told to stop: a pod from which others are called.
     Idle,
-    /// Asks for pages and says who answered.
+    /// Requests pages and reports the instances that served them.
     Client(client::ClientArgs),
     /// Asks for pages at a fixed rate, whatever the answers.
     Load(load::LoadArgs),
 }
 
-/// What the services have in common.
+/// Options common to all services.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServiceArgs {
     /// The port to listen on, IPv4 and IPv6, and the port of the services it calls.
     #[arg(long, default_value_t = 9080)]
     pub(crate) port: u16,
-    /// By which of their VIPs the services it calls are called.
+    /// The VIP policy used to call other services.
     #[arg(long, default_value = "balanced")]
     pub(crate) policy: String,
 }

@@ -34,12 +34,10 @@ use crate::{
 
 const REVIEWS: [&str; 3] = ["reviews-v1", "reviews-v2", "reviews-v3"];
 
-/// Whom a service calls for each request.
+/// The downstream calls that a service makes per request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Calls {
-    /// Nobody.
     Nobody,
-    /// Ratings.
     Ratings,
     /// Details, and the reviews in turn.
     Page,
@@ -161,14 +159,14 @@ impl Service {
     }
 }
 
-/// Where the environment holds a service's VIP of a policy.
+/// Name of the environment variable with a service's VIP of a policy.
 fn variable(service: &str, policy: &str) -> String {
     format!("WEFT_{service}_{policy}_ADDR")
         .replace('-', "_")
         .to_uppercase()
 }
 
-/// An IPv4 address that a dual-stack socket shows as IPv6, as itself.
+/// Converts an IPv4-mapped IPv6 address to IPv4.
 fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

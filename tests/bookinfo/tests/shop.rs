@@ -71,7 +71,7 @@ impl Shop {
         self.hosts.push(host);
     }
 
-    /// What a client on the bridge gets from the page, `count` times.
+    /// Requests the page `count` times from a client on the bridge.
     fn pages(&self, host: &str, count: u32) -> Value {
         let url = format!("http://{host}:9080/productpage");
         let mut client = Command::new(env!("CARGO_BIN_EXE_bookinfo"));

@@ -1,4 +1,4 @@
-//! What the plugin reads of its runtime, and what its door's two ends read of each other.
+//! The plugin's input from the runtime, and the messages on the CNI socket.
 
 use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt, path::Path};
 
@@ -30,7 +30,7 @@ pub(crate) fn config(data: &[u8]) {
     }
 }
 
-/// One line of the CNI door, from either end.
+/// One line on the CNI socket, in either direction.
 pub(crate) fn door(data: &[u8]) {
     if let Some(request) = crate::survives::<Request>(data) {
         match &request {

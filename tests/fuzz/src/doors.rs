@@ -1,5 +1,4 @@
-//! What is said at the doors of a lead beside the streams: by other leads, by who has no certificate yet, by who shows a
-//! token, and a backup that an admin brings.
+//! A lead's inputs besides the streams: messages from other leads, join requests, tokens and backups.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use control_api::join::{Certificate, JoinRequest, Joined, RenewRequest};
@@ -13,7 +12,7 @@ pub(crate) fn lead(data: &[u8]) {
     let _ = fuzzed::lead(data);
 }
 
-/// A request to join or to renew, and the key's part of it, as text and as what stands in the text.
+/// A join or renewal request, and its certificate request as PEM and DER.
 pub(crate) fn join(data: &[u8]) {
     crate::survives::<JoinRequest>(data);
     crate::survives::<RenewRequest>(data);
@@ -54,7 +53,7 @@ fn is_read(text: &str) -> bool {
     };
     match read {
         Ok((_, base)) => {
-            // Of a level that nobody knows nobody writes one.
+            // No lead writes a backup of an unknown feature level.
             if let Some(text) = backup::write(&base).filter(|_| base.level <= LEVEL) {
                 let (_, again) = backup::read(&text).expect("what we wrote we can read");
                 assert_eq!(again, base.sketch());

@@ -1,4 +1,4 @@
-//! What users and agents say to the leads: goal files, an agent's stream, commands as they stand in the log, and names.
+//! Input from users and agents: goal files, the agent stream, log commands and names.
 
 use std::{fmt::Display, str::FromStr, sync::LazyLock};
 
@@ -17,11 +17,11 @@ use control_core::{
 };
 use netmanager_api::identity::{Access, Identity};
 
-/// How often what follows from a command is carried out.
+/// Planning rounds after each command.
 const ROUNDS: usize = 4;
-/// How many commands of an input count: a few are enough to build on each other.
+/// Limit on commands per input; a few suffice to build on each other.
 const COMMANDS: usize = 16;
-/// Between two entries of the log, milliseconds: so long that leases, rests and deadlines pass.
+/// Milliseconds between log entries; long enough for leases, quarantines and deadlines to expire.
 const STEP_MS: u64 = 20_000;
 
 /// Both ways of the agent stream.
@@ -30,7 +30,7 @@ pub(crate) fn stream(data: &[u8]) {
     crate::survives::<ToAgent>(data);
 }
 
-/// What can be said in a line: whoever reads it knows it from what it is written as.
+/// Names must round-trip through parsing and formatting.
 pub(crate) fn names(data: &[u8]) {
     let Ok(text) = str::from_utf8(data) else {
         return;
@@ -88,7 +88,7 @@ fn goals(data: &[u8]) -> Vec<Command> {
     }
 }
 
-/// What a backup says is vouched for by its checksum.
+/// A backup's content is trusted on its checksum.
 fn restores(command: &Command) -> bool {
     match command {
         Command::Restore(_) | Command::RestoreText(_) => true,
@@ -98,7 +98,7 @@ fn restores(command: &Command) -> bool {
     }
 }
 
-/// Two leads; whatever is in the log, both have the same state (I1), and say what follows from it.
+/// Two replicas. Whatever the log holds, their states must be equal and their projections must succeed.
 #[derive(Clone)]
 struct Leads {
     one: KnowledgeBase,
@@ -165,6 +165,6 @@ impl Leads {
         let logged = serde_json::to_vec(&entry).expect("only string keys");
         let logged: Batch = serde_json::from_slice(&logged).expect("what we wrote we can read");
         assert_eq!(self.other.apply(index, &logged), outcomes);
-        assert_eq!(self.one, self.other, "I1");
+        assert_eq!(self.one, self.other, "replicas of one log differ");
     }
 }

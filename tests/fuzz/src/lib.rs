@@ -1,4 +1,4 @@
-//! Fuzz targets: what foreign bytes may do to each decoder, and packets to the kernel programs.
+//! Fuzz targets for each decoder of untrusted bytes and for the kernel programs.
 //!
 //! A target is a function of bytes that panics where something that must hold does not. Two things drive it:
 //! `cargo xtask fuzz TARGET`, which looks for new inputs by coverage (libFuzzer, in `main.rs`), and
@@ -14,7 +14,6 @@ mod programs;
 mod stream;
 mod table;
 
-/// One target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// Its name, and that of its folder in `corpus/`.
@@ -95,9 +94,9 @@ pub fn target(name: &str) -> Target {
         })
 }
 
-/// Has `listener` told the sort of each packet's outcome, as a number.
+/// Registers `listener` to receive a number that classifies each packet's outcome.
 pub fn listen(listener: fn(u64)) {
-    // A second listener hears nothing.
+    // Only the first listener is kept.
     let _ = programs::LISTENER.set(listener);
 }
 

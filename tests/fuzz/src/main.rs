@@ -8,7 +8,7 @@ use std::sync::{
 
 use weft_fuzz::{Target, listen, target};
 
-/// What libFuzzer counts as coverage beside its own counters: it clears and reads the section around each run.
+/// Extra coverage counters. libFuzzer clears and reads this section around each run.
 // SAFETY: the section holds nothing but counters of one byte, as libFuzzer expects it.
 #[unsafe(link_section = "__libfuzzer_extra_counters")]
 static OUTCOMES: [AtomicU8; 1 << 14] = [const { AtomicU8::new(0) }; 1 << 14];

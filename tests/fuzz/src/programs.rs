@@ -1,6 +1,5 @@
-//! The kernel programs under packets of any kind (`BPF_PROG_TEST_RUN`): a sequence of what pods send, what comes out
-//! of the tunnel, and what becomes of backends; after each packet a judge that knows the mesh's rules ([`judge`]), at
-//! the end a look at the flow tables ([`ledger`]).
+//! Fuzzes the kernel programs (`BPF_PROG_TEST_RUN`) with sequences of pod packets, tunnel packets and backend changes.
+//! [`judge`] checks each packet against the mesh's rules; [`ledger`] checks the flow tables at the end.
 //!
 //! One load serves all inputs of a thread; its flows are forgotten before each, so that an input means the same
 //! whenever it is run.
@@ -34,7 +33,7 @@ use self::{
 
 /// Local endpoints that send.
 const SENDERS: [u32; 4] = [NODE_ENDPOINT, CLIENT, 3, 4];
-/// What is declared on the node.
+/// A service declared on the node.
 struct Service {
     number: u16,
     policy: Policy,
@@ -67,18 +66,18 @@ static SERVICES: [Service; 5] = [
 ];
 /// The backend that serves on a port of its own, and the port.
 const OTHER_TARGET: (u32, u16) = (4, 9090);
-/// How many connections the client may have, and half as many flows of each other kind.
+/// The client's connection quota. Each other kind of flow gets half as many.
 const QUOTA: u32 = 4;
-/// How many connections may be opening or lingering.
+/// Limit on opening and lingering connections.
 const AGEING: u32 = 6;
-/// A sequence that is longer says no more.
+/// Longer sequences add nothing.
 const LONGEST: usize = 24;
 
-/// Who hears the sort of each outcome, as a number: what the engine has for coverage of the kernel's side.
+/// Receives each outcome's class, which stands in for coverage of the kernel code.
 pub(crate) static LISTENER: OnceLock<fn(u64)> = OnceLock::new();
 
 thread_local! {
-    /// One where nearly every connection has a place of its own, and one where none has.
+    /// One stage where nearly every connection is direct-mapped, and one where none is.
     static STAGES: [RefCell<Stage>; 2] = [DIRECT_FLOWS, 1].map(|places| RefCell::new(stage(places)));
 }
 
@@ -86,9 +85,9 @@ thread_local! {
 enum Step {
     /// A local endpoint sends.
     Send { from: u8, packet: Drawn },
-    /// The tunnel brings.
+    /// A packet arrives from the tunnel.
     Bring(Drawn),
-    /// Whoever got an earlier packet answers it exactly, with other flags where it is a segment.
+    /// The receiver of an earlier packet mirrors it, with other flags if it is TCP.
     Answer { which: u8, flags: u8 },
     /// An earlier packet is sent once more, with other flags where it is a segment.
     Repeat { which: u8, flags: u8 },

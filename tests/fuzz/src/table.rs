@@ -1,4 +1,5 @@
-//! A table, from its bytes to the maps: whatever it says, the plan holds together (I4).
+//! From a table's bytes to the maps: for any table, applying the diff yields the desired state and leaves an empty
+//! diff.
 
 use std::{net::Ipv6Addr, sync::Arc, time::Duration};
 
@@ -77,8 +78,8 @@ fn check_runs(state: &KernelState) {
     }
 }
 
-/// After all, slots name backends that new flows may pick, but for those that a service without room keeps, and nothing
-/// is beside its map.
+/// Finally, slots name only eligible backends, except those kept by a service that did not fit, and no index is out of
+/// range.
 fn check(state: &KernelState, has_room: bool) {
     for (base, run) in &state.runs {
         assert!(*base as usize + run.len() <= CAPACITY.slots as usize);

@@ -1,4 +1,4 @@
-//! What was found before stays fixed, and some thousand random inputs find nothing: the same ones on every run.
+//! Replays the corpus and a few thousand random inputs from a fixed seed.
 
 use std::{fs, path::Path, thread};
 
@@ -39,7 +39,7 @@ fn corpus(target: Target) -> Vec<Vec<u8>> {
     paths.into_iter().map(read).collect()
 }
 
-/// One input, shown where it finds something.
+/// Runs one input and prints it on a panic.
 fn run(target: Target, input: &[u8]) {
     struct Shown<'a>(&'a [u8]);
     impl Drop for Shown<'_> {

@@ -1,4 +1,4 @@
-//! What clients of the leads did and saw, and whether that can have happened one operation at a time.
+//! Records the operations of the leads' clients and checks them for linearizability.
 //!
 //! A register is an application with one service, which is named by the value; its generation counts the writes. The
 //! simulation and the run of real leads under faults fill a [`History`], and [`is_linearizable`] judges each register.
@@ -18,7 +18,7 @@ struct Inner {
     operations: Vec<(u64, Operation)>,
 }
 
-/// What all clients did and saw.
+/// The operations of all clients.
 #[derive(Clone, Debug, Default)]
 pub struct History(Arc<Mutex<Inner>>);
 
@@ -36,7 +36,7 @@ impl History {
         })
     }
 
-    /// A client begins something; where it stands.
+    /// Records an invocation and returns its index.
     #[must_use]
     pub fn begin(&self, register: u64, deed: Deed) -> usize {
         self.with(|inner| {
@@ -51,10 +51,10 @@ impl History {
         })
     }
 
-    /// It was answered, and was this.
+    /// Records the result of the operation at index `at`.
     ///
     /// # Panics
-    /// When nothing stands there.
+    /// If `at` is out of range.
     pub fn end(&self, at: usize, deed: Deed) {
         self.with(|inner| {
             inner.moment += 1;

@@ -1,15 +1,14 @@
-//! Whether what clients saw of one register can have happened one operation at a time.
+//! A linearizability checker for one register.
 //!
-//! The search of Wing and Gong with Lowe's memory of where it was before. An operation without an answer may have
-//! happened at any time after it began, or not at all. No crate does that: the ones there are want an answer to
-//! every operation, or bring a model checker.
+//! Wing and Gong's search with Lowe's memoization. An operation without a response may take effect at any time after
+//! its invocation, or never. Existing crates either require a response to every operation or bring a model checker.
 
 use std::collections::HashSet;
 
-/// What a register shows: its value, and how often it was written since it was made.
+/// A register's value and the number of writes since its creation.
 pub type Shown = Option<(u64, u64)>;
 
-/// What a client did.
+/// An operation and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
     /// It wrote a value that nobody else writes.
@@ -20,18 +19,16 @@ pub enum Deed {
     Miss,
     /// It saw the register.
     Read(Shown),
-    /// It reads the register, and knows nothing yet.
+    /// A read without a result yet.
     Look,
 }
 
-/// One operation: when it began and when its answer came, in one order of all such moments.
+/// An operation with its invocation and response times, on one logical clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What it was.
     pub deed: Deed,
-    /// When it began.
     pub began: u64,
-    /// When its answer came; `None`: none came.
+    /// `None` if there was no response.
     pub ended: Option<u64>,
 }
 
@@ -52,8 +49,8 @@ pub const MOST: usize = 128;
 /// The value of writes that nobody saw.
 const UNSEEN: u64 = u64::MAX;
 
-/// The operations that say something, so that fewer orders need to be tried: what has no answer but was seen had
-/// happened when it was seen, and values that nobody saw are alike.
+/// Prunes the search: keeps only informative operations, ends an unanswered write when it was observed, and treats
+/// unobserved values as equal.
 fn known(operations: &[Operation]) -> Vec<Operation> {
     let seen_at = |value: u64| {
         let sees =
@@ -82,7 +79,7 @@ fn known(operations: &[Operation]) -> Vec<Operation> {
 /// Whether there is an order of the operations that explains all answers.
 ///
 /// # Panics
-/// With more than [`MOST`] operations that say something.
+/// With more than [`MOST`] informative operations.
 #[must_use]
 pub fn is_linearizable(operations: &[Operation]) -> bool {
     let operations = known(operations);
@@ -105,13 +102,13 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
     false
 }
 
-/// Where the search can go from `done`, the best last.
+/// The successors of `done`, most promising last.
 fn next(operations: &[Operation], done: u128, shown: Shown) -> Vec<(u128, Shown)> {
     let left = || (0..operations.len()).filter(|at| done & (1 << at) == 0);
     let first_end = left().filter_map(|at| operations[at].ended).min();
     let may_be_next = |at: &usize| first_end.is_none_or(|end| operations[*at].began < end);
     let mut next = Vec::new();
-    // Of what nobody answered or saw, the first of a kind stands for all: each could have been it.
+    // Unanswered, unobserved operations of one kind are interchangeable, so try only the first.
     let mut tried = Vec::new();
     for at in left().filter(may_be_next) {
         let Operation { deed, ended, .. } = operations[at];
@@ -130,7 +127,7 @@ fn next(operations: &[Operation], done: u128, shown: Shown) -> Vec<(u128, Shown)
             next.push((None, step));
         }
     }
-    // What was answered first mostly happened first; what was not answered, rarely.
+    // Heuristic: try the earliest response first, and unanswered operations last.
     next.sort_by_key(|(ended, _)| std::cmp::Reverse(ended.unwrap_or(u64::MAX)));
     next.into_iter().map(|(_, step)| step).collect()
 }

@@ -5,7 +5,6 @@
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence of this seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
@@ -17,7 +16,6 @@ impl Random {
         Self(self.next())
     }
 
-    /// The next number.
     #[expect(
         clippy::should_implement_trait,
         reason = "a sequence without an end is asked for single numbers"

@@ -1,4 +1,5 @@
-//! A client: it writes, removes and reads registers at any lead, and asks the next one with the same key when one fails.
+//! A client that writes, removes and reads registers at any lead. On failure it retries at the next lead with the same
+//! idempotency key.
 
 use std::{
     sync::{
@@ -22,16 +23,15 @@ use crate::leads::{
     client::{Answer, Connection, Door, request},
 };
 
-/// How long a client asks for one change, lead after lead: longer than any fault lasts.
+/// Retry budget of one change; longer than any fault.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long one lead has: longer than it looks for its leader.
+/// Request timeout; longer than a lead's own wait for a leader.
 const ANSWER: Duration = Duration::from_secs(8);
-/// Between two attempts.
+/// Pause between attempts.
 const AGAIN: Duration = Duration::from_millis(100);
-/// The longest rest between two operations, milliseconds.
+/// Longest pause between operations, milliseconds.
 const REST: u64 = 400;
 
-/// See the module.
 pub(super) struct Client {
     pub(super) number: usize,
     pub(super) doors: Vec<Door>,
@@ -40,17 +40,16 @@ pub(super) struct Client {
     pub(super) stop: Arc<AtomicBool>,
 }
 
-/// What is asked for.
 enum Wish {
     Write(u64),
     Remove,
 }
 
 impl Client {
-    /// Does one thing after the other until it is stopped.
+    /// Runs operations until stopped.
     ///
     /// # Errors
-    /// When a lead answers what nobody may be answered.
+    /// A lead returns an invalid response.
     pub(super) async fn run(mut self) -> Result<()> {
         let mut connections = self.doors.iter().map(|_| None).collect::<Vec<_>>();
         let mut number = 0;
@@ -75,7 +74,7 @@ impl Client {
                 }
             }
             if let Some(judged) = self.registers.take_judged() {
-                // Nobody looks at it any more: where it fails it stays.
+                // Best effort: the register is no longer used.
                 let path = format!("/v1/applications/{NAMESPACE}/r{judged}");
                 let gone = request("DELETE", &path, "application/json", Bytes::new());
                 let _ = self.ask(&mut connections[lead], lead, gone).await;
@@ -112,7 +111,7 @@ impl Client {
                 None => self.doors[lead].open().await?,
             };
             let answer = open.ask(request).await?;
-            // One that failed is made anew.
+            // Only a working connection is reused.
             *connection = Some(open);
             Ok(answer)
         };
@@ -181,7 +180,7 @@ impl Client {
     }
 }
 
-/// What an answer to a change says; `None`: another lead may say more.
+/// Interprets the response to a change; `None` means retry at another lead.
 fn outcome(deed: Deed, answer: &Answer) -> Result<Option<Deed>> {
     match (answer.status, deed) {
         (StatusCode::OK, deed) => Ok(Some(deed)),
@@ -201,7 +200,7 @@ fn goal(register: u64, value: u64) -> String {
     )
 }
 
-/// What a list of the applications shows of a register.
+/// Extracts a register's state from the application list.
 fn shown(list: &Value, register: u64) -> Result<Shown> {
     let name = format!("{NAMESPACE}/r{register}");
     let items = list["items"].as_array().context("a list has items")?;

@@ -1,4 +1,4 @@
-//! The clients of a run: they work while something happens to the leads, and then what they saw is judged.
+//! Runs the clients during faults and checks their history.
 
 use std::{
     fmt, fs,
@@ -17,26 +17,24 @@ use weft_history::random::Random;
 use super::{client::Client, registers::Registers};
 use crate::leads::{Leads, NAMES};
 
-/// Clients at once.
 pub(crate) const CLIENTS: usize = 50;
 
-/// See the module.
 pub(crate) struct Crowd {
     registers: Arc<Registers>,
     stop: Arc<AtomicBool>,
     clients: JoinSet<Result<()>>,
-    /// Looks at everything once the others have ended.
+    /// Does the final reads after the others have stopped.
     last: Client,
 }
 
-/// What clients saw, where everything held.
+/// Client statistics of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     /// Registers that were judged.
     pub registers: usize,
     /// Operations that were answered.
     pub answered: usize,
-    /// Operations that were not: they may have happened.
+    /// Operations without a response; they may have taken effect.
     pub unanswered: usize,
     /// The longest time in which no write was acknowledged.
     pub longest_pause: Duration,
@@ -57,20 +55,19 @@ impl fmt::Display for Seen {
     }
 }
 
-/// Where a run keeps what happened when something does not hold.
+/// The record to save if a run fails.
 pub(crate) struct Record<'a> {
-    /// The folder of the leads.
     pub(crate) leads: &'a Path,
-    /// Where it is kept.
+    /// Output directory.
     pub(crate) kept: &'a Path,
-    /// What it is called there.
+    /// Prefix of the file names.
     pub(crate) name: String,
-    /// What happened to the leads.
+    /// Log of the events at the leads.
     pub(crate) told: String,
 }
 
 impl Crowd {
-    /// Sets clients to work at all leads.
+    /// Starts the clients against all leads.
     pub(crate) fn gather(leads: &Leads, random: &mut Random) -> Self {
         let registers = Arc::new(Registers::default());
         let stop = Arc::new(AtomicBool::new(false));
@@ -94,10 +91,10 @@ impl Crowd {
         }
     }
 
-    /// Judges what can be judged by now.
+    /// Checks the retired registers that have no operation in flight.
     ///
     /// # Errors
-    /// When something does not hold, or a client has ended.
+    /// A check fails, or a client has exited.
     pub(crate) fn look(&mut self) -> Result<()> {
         self.registers.judge_retired()?;
         if let Some(ended) = self.clients.try_join_next() {
@@ -107,15 +104,14 @@ impl Crowd {
         Ok(())
     }
 
-    /// Writes that were acknowledged.
     pub(crate) fn acknowledged(&self) -> usize {
         self.registers.acknowledged()
     }
 
-    /// Ends the clients and judges all that they saw, if the run came to its end.
+    /// Stops the clients and, if the run completed, checks the whole history.
     ///
     /// # Errors
-    /// When something does not hold, with the file that says what happened.
+    /// A check fails; the error names the file with the record.
     pub(crate) async fn end(self, outcome: Result<()>, record: Record<'_>) -> Result<Seen> {
         self.stop.store(true, Ordering::Relaxed);
         let ended: Result<Vec<()>> = self.clients.join_all().await.into_iter().collect();
@@ -135,14 +131,14 @@ impl Crowd {
 }
 
 impl Record<'_> {
-    /// Keeps what happened, and fails with what is wrong.
+    /// Saves the record and returns the failure.
     fn keep(&self, said: &str, seen: &str) -> Result<Seen> {
         let kept = self.kept.join(format!("{}.txt", self.name));
         let text = format!("{said}\n\n{}\n{seen}", self.told);
         fs::write(&kept, text).with_context(|| format!("failed to write {}", kept.display()))?;
         for lead in NAMES {
             let log = self.leads.join(format!("weft/{lead}.log"));
-            // What a lead said is there or not; the history is what counts.
+            // The leads' logs are best effort; the history matters.
             let _ = fs::copy(log, self.kept.join(format!("{}-{lead}.log", self.name)));
         }
         bail!("{said}\nwhat happened is in {}", kept.display())

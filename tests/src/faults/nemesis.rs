@@ -1,4 +1,4 @@
-//! What happens to the leads: one fault after the other, drawn from a seed, with a rest behind each.
+//! Injects a seeded sequence of faults, with a pause after each.
 
 use std::{
     fmt::Write as _,
@@ -19,25 +19,25 @@ use weft_history::random::Random;
 
 use crate::leads::{Leads, NAMES, apart::Apart};
 
-/// How long a fault lasts, milliseconds.
+/// Range of a fault's duration, milliseconds.
 const LASTS: (u64, u64) = (300, 6_000);
-/// How long it rests behind one, milliseconds.
+/// Range of the pause after a fault, milliseconds.
 const RESTS: (u64, u64) = (200, 4_000);
-/// The table of the rules that cut leads off.
+/// The nftables table of the partition rules.
 const TABLE: &str = "faults";
 
 /// A fault, with the lead that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// kill -9, again and again: so often.
+    /// SIGKILL, this many times.
     Killed(usize, u64),
     /// SIGSTOP, and SIGCONT later.
     Stopped(usize),
-    /// No other lead hears it, and it hears none.
+    /// Partitioned from the other leads, in both directions.
     Alone(usize),
-    /// What it says to that one is lost, and nothing else.
+    /// One-way loss from the first lead to the second.
     Mute(usize, usize),
-    /// No lead hears another.
+    /// All leads are partitioned from each other.
     Apart,
     /// The small file system is full.
     Full,
@@ -76,7 +76,7 @@ impl Disk {
         Ok(Self(place.to_owned()))
     }
 
-    /// Takes all the room that there is.
+    /// Uses up all free space.
     fn fill(&self) -> Result<()> {
         let mut file = File::create(self.0.join("filler"))?;
         // It ends when nothing fits any more.
@@ -100,7 +100,6 @@ impl Drop for Disk {
     }
 }
 
-/// What faults are about.
 #[derive(Debug)]
 pub(super) struct Machines<'a> {
     pub(super) leads: Leads,
@@ -110,7 +109,6 @@ pub(super) struct Machines<'a> {
     pub(super) small: usize,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Nemesis<'a> {
     machines: Machines<'a>,
@@ -129,7 +127,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// One fault and the rest behind it.
+    /// Injects one fault, then pauses.
     pub(super) async fn strike(&mut self) -> Result<()> {
         let fault = draw(&mut self.random);
         let lasts = Duration::from_millis(self.random.within(LASTS.0, LASTS.1));
@@ -178,7 +176,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Ends what is wrong.
+    /// Undoes the current fault.
     fn heal(&mut self) -> Result<()> {
         for lead in 0..NAMES.len() {
             let netns = self.machines.apart.lead(lead);
@@ -188,7 +186,7 @@ impl<'a> Nemesis<'a> {
         self.machines.disk.empty()?;
         let small = self.machines.small;
         if let Some(status) = self.machines.leads.ended(small)? {
-            // That is what it is to do when its disk is full.
+            // A lead is meant to exit when its disk is full.
             ensure!(status.code() == Some(1), "lead {}: {status}", NAMES[small]);
             self.machines.leads.start_again(small)?;
         }
@@ -217,7 +215,7 @@ impl<'a> Nemesis<'a> {
         kill(Pid::from_raw(pid), signal).context("failed to send a signal")
     }
 
-    /// What `from` says does not get to `to` any more.
+    /// Drops traffic from `from` to `to`.
     fn cut(&self, from: usize, to: usize) -> Result<()> {
         let netns = self.machines.apart.lead(to);
         let source = self.machines.apart.addresses()[from].ip().to_string();
@@ -235,11 +233,11 @@ impl<'a> Nemesis<'a> {
         self.faults.len()
     }
 
-    /// What happened when.
+    /// Log of the events at the leads.
     pub(super) fn told(&self) -> String {
         let mut text = String::new();
         for (at, fault, lasts) in &self.faults {
-            // A string takes everything.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{at:?}: {fault:?} for {lasts:?}");
         }
         text

@@ -1,6 +1,6 @@
 //! The registers, and the histories of what clients did to each of them.
 //!
-//! A register is retired after so many operations as can be judged at once, and judged when the last of them is over.
+//! A register is retired before its history outgrows the checker, and checked once its last operation ends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use weft_history::{Deed, History, MOST, is_linearizable};
 
 use super::crowd::Seen;
 
-/// How many registers there are at a time.
+/// Number of live registers.
 pub(super) const AT_A_TIME: u64 = 10;
 /// After so many operations a register is retired.
 const RETIRED: usize = MOST - 28;
@@ -22,9 +22,8 @@ const RETIRED: usize = MOST - 28;
 #[derive(Debug)]
 struct Register {
     history: History,
-    /// Operations that were begun.
     begun: usize,
-    /// Of those, the ones that are under way.
+    /// Operations in flight.
     open: usize,
     answered: usize,
 }
@@ -47,11 +46,9 @@ struct Inner {
     values: u64,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Registers(Mutex<Inner>);
 
-/// An operation that was begun.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
     pub(super) register: u64,
@@ -70,7 +67,7 @@ impl Registers {
         inner.values
     }
 
-    /// A client begins something on the register in this place.
+    /// Records the start of an operation on the register at `place`.
     pub(super) fn begin(&self, place: u64, deed: Deed) -> Begun {
         let mut inner = self.inner();
         let known = inner.places.get(&place).copied();
@@ -101,7 +98,7 @@ impl Registers {
         }
     }
 
-    /// It is over: it was this, or nobody answered.
+    /// Records an operation's result; `None` if there was no response.
     pub(super) fn end(&self, begun: Begun, deed: Option<Deed>) {
         let mut inner = self.inner();
         if let Some(Deed::Write(_) | Deed::Remove) = deed {
@@ -119,17 +116,16 @@ impl Registers {
         }
     }
 
-    /// Writes that were acknowledged.
     pub(super) fn acknowledged(&self) -> usize {
         self.inner().writes
     }
 
-    /// Judges the registers that were retired and that nobody does anything to any more.
+    /// Checks the retired registers that have no operation in flight.
     pub(super) fn judge_retired(&self) -> Result<()> {
         self.judge(|inner, number| inner.retired.contains(&number))
     }
 
-    /// Judges all others, too; nothing is under way.
+    /// Checks all remaining registers. No operation may be in flight.
     pub(super) fn judge_all(&self) -> Result<()> {
         self.judge(|_, _| true)
     }
@@ -160,7 +156,7 @@ impl Registers {
         Ok(())
     }
 
-    /// One of those that were judged, to be taken away.
+    /// Returns a checked register for deletion.
     pub(super) fn take_judged(&self) -> Option<u64> {
         self.inner().judged.pop()
     }
@@ -175,13 +171,13 @@ impl Registers {
         }
     }
 
-    /// What was done to the registers that are not judged, or do not stand the judgement.
+    /// Formats the histories of unchecked and failed registers.
     pub(super) fn told(&self) -> String {
         let mut text = String::new();
         for (number, register) in &self.inner().registers {
             for operation in register.history.of(*number) {
                 let ended = operation.ended.map_or("-".to_owned(), |it| it.to_string());
-                // A string takes everything.
+                // Writing to a `String` cannot fail.
                 let _ = writeln!(
                     text,
                     "register {number}: {} to {ended}: {:?}",

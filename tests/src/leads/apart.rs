@@ -1,4 +1,4 @@
-//! Leads on machines of their own, as far apart as is said.
+//! One network namespace per lead, with a configurable round-trip time between them.
 //!
 //! ```text
 //!  lead-a --veth a--.
@@ -6,7 +6,7 @@
 //!  lead-c --veth c--'        for half of the round trip, and then to the other lead
 //! ```
 //!
-//! Whoever asks the leads stands in the hub and waits for nobody.
+//! Clients run in the hub and see no added delay.
 
 use std::{
     io,
@@ -20,19 +20,19 @@ use anyhow::{Context, Result};
 use super::NAMES;
 use crate::Netns;
 
-/// The port of every lead's door.
+/// Every lead's listen port.
 const PORT: u16 = 7443;
 /// The routing table for what leads send to each other.
 const DELAYED: u32 = 100;
 
-/// The machines; they are gone with this.
+/// The namespaces; removed on drop.
 #[derive(Debug)]
 pub struct Apart {
     hub: Netns,
     leads: Vec<Netns>,
 }
 
-/// The address of lead `number`, and of the hub on the line to it: a site of the lab's each.
+/// Addresses of lead `number` and of the hub on their link. Each link is one lab site.
 fn line(number: usize) -> [Ipv4Addr; 2] {
     let site = u8::try_from(number + 1).expect("there are few leads");
     [31, 1].map(|host| Ipv4Addr::new(100, 64, site, host))
@@ -40,9 +40,6 @@ fn line(number: usize) -> [Ipv4Addr; 2] {
 
 impl Apart {
     /// Makes them, with `rtt` between any two leads.
-    ///
-    /// # Errors
-    /// When the capability to make namespaces is missing.
     pub fn new(rtt: Duration) -> Result<Self> {
         let hub = Netns::new("hub")?;
         hub.sysctl("ipv4.ip_forward", "1")?;
@@ -81,7 +78,7 @@ impl Apart {
         Ok(Self { hub, leads })
     }
 
-    /// Where who asks the leads stands.
+    /// The clients' namespace.
     #[must_use]
     pub fn hub(&self) -> &Netns {
         &self.hub
@@ -93,7 +90,6 @@ impl Apart {
         &self.leads[number]
     }
 
-    /// The doors of the leads.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let numbers = 0..self.leads.len();
@@ -102,7 +98,7 @@ impl Apart {
     }
 }
 
-/// Holds what the leads send to each other for `one_way`.
+/// Delays traffic between leads by `one_way`.
 fn hold(hub: &Netns, one_way: Duration) -> Result<()> {
     let sites: Vec<u8> = (0..NAMES.len())
         .map(|number| line(number)[0].octets()[2])

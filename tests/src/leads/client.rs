@@ -14,28 +14,21 @@ use rustls_pki_types::ServerName;
 use tokio::{net::TcpStream, task::JoinHandle, time::timeout};
 use tokio_rustls::TlsConnector;
 
-/// How long a connection, and an answer, may take.
+/// Connect and request timeout.
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// A member's address, and how one knocks there.
+/// A member's address and the TLS configuration to reach it.
 #[derive(Clone, Debug)]
 pub struct Door {
-    /// Where it is.
     pub address: SocketAddr,
-    /// With which certificate, and to whom.
     pub tls: Arc<ClientConfig>,
 }
 
-/// What came back.
 #[derive(Debug)]
 pub struct Answer {
-    /// The status.
     pub status: StatusCode,
-    /// The headers.
     pub headers: HeaderMap,
-    /// What came behind the body.
     pub trailers: HeaderMap,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -53,10 +46,6 @@ impl Drop for Connection {
 }
 
 impl Door {
-    /// Connects.
-    ///
-    /// # Errors
-    /// When nobody answers there in time, or somebody else does.
     pub async fn open(&self) -> Result<Connection> {
         let opened = timeout(LIMIT, self.connect()).await;
         opened
@@ -73,7 +62,7 @@ impl Door {
         let stream = TokioIo::new(tls.connect(name, tcp).await?);
         let (requests, connection) = handshake(TokioExecutor::new(), stream).await?;
         let driver = tokio::spawn(async move {
-            // Whoever asks hears of it.
+            // Requests report the connection's error.
             let _ = connection.await;
         });
         Ok(Connection { requests, driver })
@@ -82,9 +71,6 @@ impl Door {
 
 impl Connection {
     /// Sends `request` and reads the whole answer.
-    ///
-    /// # Errors
-    /// When the connection breaks, or there is no answer in time.
     pub async fn ask(&self, request: Request<Full<Bytes>>) -> Result<Answer> {
         let mut requests = self.requests.clone();
         let asked = async {
@@ -102,10 +88,7 @@ impl Connection {
     }
 }
 
-/// A request for `path`, of whoever listens.
-///
-/// # Panics
-/// When a part is not valid.
+/// Builds a request for `path`, usable with any member.
 #[must_use]
 pub fn request(method: &str, path: &str, content_type: &str, body: Bytes) -> Request<Full<Bytes>> {
     Request::builder()

@@ -1,4 +1,4 @@
-//! Processes that are started with a program of ours and end with it, however it ends.
+//! Child processes that die with their parent.
 
 use std::{
     fs::{self, File},
@@ -13,13 +13,10 @@ use anyhow::{Context, Result, ensure};
 
 /// Ticks of proc_pid_stat(5) in a second: `USER_HZ`.
 const TICKS: u64 = 100;
-/// How much of a log is shown.
+/// Length of the log tail to show.
 const TAIL: usize = 2_000;
 
-/// Starts `program`; what it says is in the file `log`.
-///
-/// # Errors
-/// When it cannot be started, or the file not be written.
+/// Starts `program` with its output in the file `log`.
 pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process> {
     let said = File::options()
         .create(true)
@@ -38,7 +35,7 @@ pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process
     Ok(Process(child))
 }
 
-/// The end of what a member said.
+/// The end of a member's log.
 #[must_use]
 pub fn tail(log: &Path) -> String {
     let text = fs::read(log).unwrap_or_default();
@@ -46,12 +43,9 @@ pub fn tail(log: &Path) -> String {
     String::from_utf8_lossy(end).into_owned()
 }
 
-/// So many free addresses of this machine, all different.
-///
-/// # Errors
-/// When there are not so many.
+/// Returns `count` distinct free local addresses.
 pub fn addresses(count: usize) -> Result<Vec<SocketAddr>> {
-    // Held together: one that is given back may be given again.
+    // Hold all at once: the kernel may hand out a released port again.
     let held: Result<Vec<_>, _> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect();
@@ -60,9 +54,6 @@ pub fn addresses(count: usize) -> Result<Vec<SocketAddr>> {
 }
 
 /// Runs a command to its successful end.
-///
-/// # Errors
-/// When it cannot be started, or fails.
 pub fn run(command: &mut Command) -> Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output();
@@ -72,15 +63,10 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// CPU time of processes.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuTime(u64);
 
 impl CpuTime {
-    /// Of these together.
-    ///
-    /// # Errors
-    /// When one is gone.
     pub fn of_all(pids: &[u32]) -> Result<Self> {
         let each = pids
             .iter()
@@ -89,10 +75,6 @@ impl CpuTime {
         Ok(Self(sum?))
     }
 
-    /// Of this process.
-    ///
-    /// # Errors
-    /// When the kernel does not say.
     pub fn own() -> Result<Self> {
         Self::at("/proc/self/stat")
     }
@@ -103,7 +85,7 @@ impl CpuTime {
         Ok(Self(ticks))
     }
 
-    /// What was spent from this to `later`.
+    /// CPU time spent between `self` and `later`.
     #[must_use]
     pub fn until(self, later: Self) -> Duration {
         Duration::from_millis(later.0.saturating_sub(self.0) * 1_000 / TICKS)

@@ -38,13 +38,10 @@ use weft_netmanager::{datapath::FlowTable, janitor::FlowSource};
 
 use crate::{Netns, Process, binary, wait_for};
 
-/// See the module.
 #[derive(Debug)]
 pub struct Node {
     daemon: Option<Process>,
-    /// Its namespace.
     pub netns: Netns,
-    /// Its number in the mesh.
     pub number: u32,
     /// The number of its primary pod CIDR.
     pub(super) pods: u32,
@@ -112,7 +109,7 @@ impl Node {
             .arg(self.path("cni.sock"))
             .arg("--bpffs")
             .arg(self.path("bpf"))
-            // Maps of a size that a test fills in no time to make.
+            // Small maps are quick to create.
             .args(["--flows", "4096", "--backends", "256"])
             .args(["--slots", "65536", "--vips", "2048"])
             .args(&self.args);
@@ -120,9 +117,6 @@ impl Node {
     }
 
     /// Starts the daemon.
-    ///
-    /// # Panics
-    /// When it is not built.
     pub fn run(&mut self) {
         let log = fs::OpenOptions::new()
             .create(true)
@@ -143,9 +137,6 @@ impl Node {
     }
 
     /// Ends the userspace tunnel as `kill -9` does; whether there was one.
-    ///
-    /// # Panics
-    /// When it cannot be signalled.
     pub fn kill_tunnel(&self) -> bool {
         let file = pid_path(&self.path("state"), &self.tunnel_device());
         let number = fs::read_to_string(file).unwrap_or_default();
@@ -157,9 +148,6 @@ impl Node {
     }
 
     /// Does to the node what a reboot does: no daemon, no tunnel, nothing of Weft's in the kernel. The disk stays.
-    ///
-    /// # Panics
-    /// When something cannot be removed.
     pub fn reboot(&mut self) {
         self.kill();
         self.kill_tunnel();
@@ -178,9 +166,6 @@ impl Node {
     }
 
     /// Runs `weft-netmanager guard`, as a unit of an early boot does.
-    ///
-    /// # Panics
-    /// When it fails.
     pub fn guard(&self) {
         let mut command = Command::new(binary("weft-netmanager"));
         command.arg("guard").arg("--state").arg(self.path("state"));
@@ -189,16 +174,13 @@ impl Node {
         assert!(output.status.success(), "{said}");
     }
 
-    /// What the daemons said so far.
+    /// The daemons' output so far.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }
 
     /// Waits until the daemon says that it is ready.
-    ///
-    /// # Panics
-    /// When it does not.
     #[track_caller]
     pub fn wait_ready(&self) {
         wait_for("the daemon is ready", SOON, || {
@@ -207,9 +189,6 @@ impl Node {
     }
 
     /// Puts a table where the daemon looks for it.
-    ///
-    /// # Panics
-    /// When it cannot be written.
     pub fn write_table(&self, table: &Table) {
         let beside = self.path("table.json.new");
         fs::write(&beside, serde_json::to_vec(table).unwrap()).unwrap();
@@ -234,10 +213,7 @@ impl Node {
         assert_eq!(reply, Reply::Done, "{}", self.log());
     }
 
-    /// Asks the daemon at its CNI door.
-    ///
-    /// # Errors
-    /// When it does not answer.
+    /// Sends a request to the daemon's CNI socket.
     pub fn ask(&self, request: &Request) -> io::Result<Reply> {
         let mut stream = UnixStream::connect(self.path("cni.sock"))?;
         stream.set_read_timeout(Some(SOON))?;
@@ -250,18 +226,12 @@ impl Node {
     }
 
     /// Packets that were dropped or answered, by reason; also while no daemon runs.
-    ///
-    /// # Panics
-    /// When the counters are not pinned.
     #[must_use]
     pub fn reasons(&self) -> BTreeMap<&'static str, u64> {
         reasons(&self.pin("REASONS"))
     }
 
     /// The entries of connections, wherever they are.
-    ///
-    /// # Panics
-    /// When the maps are not pinned.
     #[must_use]
     pub fn established(&self) -> Vec<(FlowKey, Flow)> {
         let mut table = FlowTable::connections(&self.pin("FLOWS").with_file_name("")).unwrap();
@@ -275,16 +245,12 @@ impl Node {
         }
     }
 
-    /// Where a map is pinned.
     fn pin(&self, map: &str) -> PathBuf {
         self.path("bpf")
             .join(format!("v{LAYOUT_VERSION}/maps/{map}"))
     }
 
-    /// How often `work` made the node count each reason; those that it did not are left out.
-    ///
-    /// # Panics
-    /// As [`Node::reasons`], and when `work` does.
+    /// Runs `work` and returns the non-zero increases of the reason counters.
     pub fn counted<T>(&self, work: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, u64>) {
         let before = self.reasons();
         let result = work();
@@ -298,9 +264,6 @@ impl Node {
 
     /// Hides pods that leave their CIDR behind the node, as a cluster's network does (the bridge plugin's `ipMasq`,
     /// flannel, kindnet).
-    ///
-    /// # Panics
-    /// When the rules are refused.
     pub fn masquerade(&self) {
         for (program, pods) in [
             ("iptables", "10.244.0.0/16"),
@@ -313,9 +276,6 @@ impl Node {
     }
 
     /// The node endpoint's IPv6 address.
-    ///
-    /// # Panics
-    /// Never: the tests' prefix is one.
     #[must_use]
     pub fn address6(&self) -> Ipv6Addr {
         let mesh = Mesh6::new(service::prefix6().network().to_bits()).unwrap();
@@ -326,9 +286,6 @@ impl Node {
     }
 
     /// Its block of IPv4 addresses.
-    ///
-    /// # Panics
-    /// When the number is no node's.
     #[must_use]
     pub fn block4(&self) -> Ipv4Net {
         let first: Ipv4Addr = nth(service::prefix4().network(), (self.number - 1) * 32);
@@ -336,9 +293,6 @@ impl Node {
     }
 
     /// Its tunnel's public key, base64.
-    ///
-    /// # Panics
-    /// When the state directory cannot be used.
     #[must_use]
     pub fn public_key(&self) -> String {
         let key = PrivateKey::load_or_create(&key_path(&self.path("state"))).unwrap();
@@ -351,9 +305,6 @@ impl Node {
 }
 
 /// The counters of a pinned `REASONS`.
-///
-/// # Panics
-/// When it is none.
 #[must_use]
 pub fn reasons(pin: &Path) -> BTreeMap<&'static str, u64> {
     let map = Map::PerCpuArray(MapData::from_pin(pin).unwrap());

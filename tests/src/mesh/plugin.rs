@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::SOON;
 use crate::{Netns, binary, wait_for};
 
-/// What a plugin answers that should be asked again (CNI spec 1.1, section 5 "Error").
+/// The error code "try again later" (CNI spec 1.1, section 5 "Error").
 const TRY_AGAIN: u64 = 11;
 /// The interface that it makes.
 pub(super) const IFNAME: &str = "net1";
@@ -27,7 +27,7 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Attaches the pod, as often as the plugin says that it should be tried again; its result.
+    /// Attaches the pod, retrying while the plugin returns "try again later".
     pub(super) fn add(&self) -> Value {
         let result = wait_for("an attachment", SOON, || {
             let result = self.execute("ADD");
@@ -37,7 +37,6 @@ impl Call<'_> {
         result
     }
 
-    /// Detaches the pod.
     pub(super) fn del(&self) {
         let result = self.execute("DEL");
         assert!(result.is_null(), "weft-cni DEL: {result}");

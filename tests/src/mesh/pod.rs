@@ -27,7 +27,6 @@ use crate::{Netns, topology, traffic::Server};
 #[derive(Debug)]
 pub struct Plain {
     servers: Mutex<Vec<Server>>,
-    /// Its namespace.
     pub netns: Netns,
     /// The primary interface's addresses.
     pub primary: [IpAddr; 2],
@@ -89,9 +88,6 @@ impl Plain {
     }
 
     /// Ends all servers and their connections.
-    ///
-    /// # Panics
-    /// When a server panicked.
     pub fn stop_serving(&self) {
         self.servers.lock().unwrap().clear();
     }
@@ -100,7 +96,6 @@ impl Plain {
 /// A pod that is attached to the mesh.
 #[derive(Debug)]
 pub struct Pod {
-    /// What it is besides.
     pub plain: Plain,
     /// Its node's number.
     pub node: u32,
@@ -162,9 +157,6 @@ impl Pod {
     }
 
     /// Detaches the pod as a runtime does.
-    ///
-    /// # Panics
-    /// When the plugin refuses.
     pub fn detach(&self, node: &Node) {
         Self::call(node, &self.netns, None, |call| call.del());
     }

@@ -11,11 +11,11 @@ use netmanager_api::{
 
 use crate::traffic::{DNS, HTTP};
 
-/// Where the servers of the tests listen: behind [`HTTP`] and [`DNS`].
+/// Target ports of [`HTTP`] and [`DNS`].
 pub const TARGET_HTTP: u16 = 8080;
 /// See [`TARGET_HTTP`].
 pub const TARGET_DNS: u16 = 5353;
-/// How many instances of a service have an IPv4 instance VIP.
+/// Instances per service that have an IPv4 instance VIP.
 const INSTANCES: u32 = 16;
 
 /// The mesh's IPv6 prefix.
@@ -30,8 +30,8 @@ pub fn prefix4() -> Ipv4Net {
     "10.16.0.0/12".parse().unwrap()
 }
 
-/// A service with TCP [`HTTP`] and UDP [`DNS`], VIPs of the policies that weigh, and one per instance. (A sticky
-/// VIP takes 16,381 slots: who needs one adds its [`vip`].)
+/// A service with TCP [`HTTP`] and UDP [`DNS`], VIPs of the weighted policies, and one per instance. A sticky VIP takes
+/// 16,381 slots, so tests that need one add it with [`vip`].
 #[must_use]
 pub fn service(number: u32, backends: Vec<Backend>) -> Service {
     let port = |protocol, port, target_port| Port {

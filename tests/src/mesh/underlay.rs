@@ -1,4 +1,4 @@
-//! What is between the nodes: a router with one link per node.
+//! The underlay: a router with one link per node.
 //!
 //! ```text
 //!  node N eth0  198.18.N.2/24  2001:db8:N::2/64  ── nN  198.18.N.1  2001:db8:N::1  router
@@ -11,10 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use super::watch::Watch;
 use crate::{Netns, topology};
 
-/// See the module.
 #[derive(Debug)]
 pub struct Underlay {
-    /// The router.
     pub router: Netns,
     /// Looks at every frame that the router receives or sends.
     pub watch: Watch,
@@ -66,28 +64,19 @@ impl Underlay {
             .unwrap();
     }
 
-    /// Sets the MTU of the router's link to a node: the way there is narrower than the node's device says.
-    ///
-    /// # Panics
-    /// When the kernel refuses it.
+    /// Sets the MTU of the router's link to a node, so that the path MTU is below the node's device MTU.
     pub fn narrow(&self, node: u32, mtu: u32) {
         self.router
             .ip(&format!("link set {} mtu {mtu}", port(node)))
             .unwrap();
     }
 
-    /// Loses everything to and from a node, without a word.
-    ///
-    /// # Panics
-    /// When the kernel refuses it.
+    /// Silently drops all traffic to and from a node.
     pub fn cut(&self, node: u32) {
         self.set(node, "down");
     }
 
     /// Ends [`Underlay::cut`].
-    ///
-    /// # Panics
-    /// When the kernel refuses it.
     pub fn mend(&self, node: u32) {
         self.set(node, "up");
         // The link lost its IPv6 address when it went down.

@@ -1,8 +1,8 @@
-//! Looks for inner packets in clear on the underlay.
+//! Detects cleartext inner packets on the underlay.
 //!
-//! A frame is in clear when an address of the mesh stands where addresses stand (IPv4, ARP, what an ICMP error
-//! quotes), when the mesh's IPv6 prefix stands anywhere in it, or when it carries the [`MARKER`] of a test's
-//! payload. What a tunnel carries is encrypted: 48 bits of it are the prefix by chance once in 10^14 bytes.
+//! A frame counts as cleartext if an address field (IPv4, ARP, the quote in an ICMP error) holds a mesh address, if it
+//! contains the mesh's IPv6 prefix anywhere, or if it carries a test payload's [`MARKER`]. Ciphertext matches the
+//! 48-bit prefix by chance once in 10^14 bytes.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ use nix::{
 use super::service::{prefix4, prefix6};
 use crate::{Netns, traffic::MARKER};
 
-/// Bytes that may wait to be looked at: a burst at the speed of a veth for a good tenth of a second.
+/// Receive buffer, bytes: about a tenth of a second at veth speed.
 const BACKLOG: usize = 64 << 20;
 const ETHERNET_LEN: usize = 14;
 
@@ -43,9 +43,6 @@ pub struct Watch {
 
 impl Watch {
     /// Watches every frame on every link of `netns`, also those that come later.
-    ///
-    /// # Panics
-    /// When the capability is missing.
     #[must_use]
     pub fn start(netns: &Netns) -> Self {
         let fd = netns.run(open);
@@ -64,33 +61,24 @@ impl Watch {
         }
     }
 
-    /// How many frames were looked at.
+    /// Number of frames inspected.
     #[must_use]
     pub fn frames(&self) -> u64 {
         self.frames.load(Ordering::Relaxed)
     }
 
-    /// What was in clear so far, each kind once.
-    ///
-    /// # Panics
-    /// When the watch itself failed.
+    /// The distinct leaks so far.
     #[must_use]
     pub fn seen(&self) -> Vec<String> {
         self.seen.lock().unwrap().iter().cloned().collect()
     }
 
-    /// Forgets what was seen so far: a test has shown that it is.
-    ///
-    /// # Panics
-    /// When the watch itself failed.
+    /// Clears the leaks so far, for a test that provoked them.
     pub fn forgive(&self) {
         self.seen.lock().unwrap().clear();
     }
 
-    /// Looks at what is still waiting, and ends; what was in clear, each kind once.
-    ///
-    /// # Panics
-    /// When the watch itself failed.
+    /// Drains the socket, stops, and returns the distinct leaks.
     pub fn stop(&mut self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -121,7 +109,7 @@ fn open() -> OwnedFd {
 
 fn look(fd: &OwnedFd, stopped: &AtomicBool, frames: &AtomicU64, seen: &Mutex<BTreeSet<String>>) {
     let mut buffer = vec![0; 1 << 17];
-    // What was on the wire before the stop is in the socket: it is emptied once more.
+    // Drain the socket once more for frames sent before the stop.
     let mut is_last = false;
     loop {
         match recv(fd.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
@@ -139,7 +127,7 @@ fn look(fd: &OwnedFd, stopped: &AtomicBool, frames: &AtomicU64, seen: &Mutex<BTr
     }
 }
 
-/// What of the mesh an Ethernet frame shows, if it does.
+/// Describes the mesh traffic that a frame leaks, if any.
 #[must_use]
 pub fn in_clear(frame: &[u8]) -> Option<String> {
     let kind = frame.get(12..ETHERNET_LEN)?;
@@ -180,7 +168,7 @@ fn mesh4(bytes: &[u8], at: usize) -> Option<std::net::Ipv4Addr> {
 }
 
 fn contains(bytes: &[u8], pattern: &[u8]) -> bool {
-    // Most bytes are not the first: a debug build looks at a megabyte in some milliseconds.
+    // Scan for the first byte: even a debug build then needs only milliseconds per megabyte.
     let mut rest = bytes;
     while let Some(at) = rest.iter().position(|byte| *byte == pattern[0]) {
         rest = &rest[at..];

@@ -1,7 +1,7 @@
 //! Map keys and values as bytes, field by field.
 //!
-//! Written out a second time on purpose: what the layout's structs look like in memory is what a test compares
-//! them with. Integers are in native order, as the kernel reads them.
+//! The encoding is deliberately independent of the layout structs, which tests compare with it. Integers are in native
+//! byte order.
 
 use ebpf_common::layout::{
     Account, Addr, Backend, CallerKey, Config, Connection, Count, Endpoint, Event, Flow, FlowKey,

@@ -17,7 +17,7 @@ const PLACE: usize = size_of::<Connection>();
 pub const CONNECTIONS: &str = "FLOWS";
 
 impl Node {
-    /// The entries of a flow table, `FLOWS` (with those that have places of their own) or `FLOWS_LRU`.
+    /// The entries of `FLOWS` (including direct-mapped connections) or `FLOWS_LRU`.
     pub fn flows(&mut self, table: &str) -> Vec<(FlowKey, Flow)> {
         let mut flows: Vec<_> = self.shared(table);
         if table == CONNECTIONS {
@@ -29,7 +29,7 @@ impl Node {
         flows
     }
 
-    /// The entries of a flow table that have no place of their own.
+    /// The entries of a flow table, without direct-mapped connections.
     pub fn shared(&mut self, table: &str) -> Vec<(FlowKey, Flow)> {
         self.hash::<KEY, FLOW>(table)
             .iter()
@@ -38,7 +38,7 @@ impl Node {
             .collect()
     }
 
-    /// The connections that have places of their own, with these.
+    /// The direct-mapped connections, with their slots.
     pub fn placed(&mut self) -> Vec<(u32, Connection)> {
         self.used_places()
             .into_iter()
@@ -46,7 +46,7 @@ impl Node {
             .collect()
     }
 
-    /// The places that are not as they were when the programs were loaded. There are too many to ask for them one by one.
+    /// The slots changed since the load. There are too many to look up one by one.
     fn used_places(&mut self) -> Vec<(u32, Connection)> {
         let Some(Map::Array(map)) = self.ebpf.map("FLOWS_DIRECT") else {
             panic!("the object has no FLOWS_DIRECT");
@@ -55,19 +55,19 @@ impl Node {
         places.used().collect()
     }
 
-    /// A place, whatever is in it; `None` where there are fewer.
+    /// Reads a direct-mapped slot; `None` if out of range.
     pub fn place(&mut self, place: u32) -> Option<Connection> {
         self.element::<PLACE, _>("FLOWS_DIRECT", place)
     }
 
-    /// Writes a place.
+    /// Writes a direct-mapped slot.
     pub fn put_place(&mut self, place: u32, connection: &Connection) {
         self.array::<PLACE>("FLOWS_DIRECT")
             .set(place, connection.to_array::<PLACE>(), 0)
             .expect("a place");
     }
 
-    /// The place that has the entry of `key`.
+    /// The direct-mapped connection that holds `key`.
     fn place_of(&mut self, table: &str, key: &FlowKey) -> Option<Connection> {
         let connection = (table == CONNECTIONS).then(|| self.place(direct_flow(key)))??;
         let is_here = connection.state & PLACE_BITS == PLACE_LIVE
@@ -99,7 +99,7 @@ impl Node {
             .expect("the table has room");
     }
 
-    /// Removes an entry of a flow table. Where it has a place with its connection's other, that stays in the table.
+    /// Removes a flow entry. If it was direct-mapped, the opposite entry stays, in the shared table.
     pub fn drop_flow(&mut self, table: &str, key: &FlowKey) {
         if let Some(connection) = self.place_of(table, key) {
             self.unplace(&connection);
@@ -109,7 +109,7 @@ impl Node {
             .expect("an entry");
     }
 
-    /// Moves a connection from its place to the table that all share.
+    /// Moves a connection from its slot to the shared table.
     pub fn unplace(&mut self, connection: &Connection) {
         let (forward, reverse) = (connection.key, connection.reverse_key());
         self.put_place(
@@ -123,7 +123,7 @@ impl Node {
         self.put_flow(CONNECTIONS, &reverse, &connection.reverse);
     }
 
-    /// Notes in the place of a connection's entry that it is in the table that all share.
+    /// Marks an entry's slot as having spilled into the shared table.
     fn spill(&mut self, key: &FlowKey) {
         let place = direct_flow(key);
         if key.proto == PROTO_TCP

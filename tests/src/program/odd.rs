@@ -1,16 +1,12 @@
-//! Packets that are not plain, made of plain ones and made plain again: options, extension headers, fragments.
+//! Adds and strips IPv4 options, extension headers and fragmentation.
 
 use super::packet::{fold, sum};
 
 /// IPv6 extension headers (IANA).
 pub const HOP_BY_HOP: u8 = 0;
-/// Routing.
 pub const ROUTING: u8 = 43;
-/// Fragment.
 pub const FRAGMENT: u8 = 44;
-/// Destination options.
 pub const DESTINATION: u8 = 60;
-/// Authentication.
 pub const AUTHENTICATION: u8 = 51;
 
 /// An extension header of `len` bytes that holds padding (RFC 8200 section 4.2); `next` is filled in later.
@@ -70,7 +66,7 @@ pub fn plain(packet: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (out, packet[header..end].to_vec())
 }
 
-/// Where a packet's transport header is.
+/// Offset of the transport header.
 fn transport(packet: &[u8]) -> usize {
     walk(packet).0
 }
@@ -132,7 +128,7 @@ pub fn piece_of(packet: &[u8], offset: usize, bytes: &[u8], more: bool, id: u16)
     out
 }
 
-/// The packet that whole pieces in their order are.
+/// Reassembles a complete, ordered list of fragments.
 #[must_use]
 pub fn reassembled(pieces: &[Vec<u8>]) -> Vec<u8> {
     let v4 = pieces[0][0] >> 4 == 4;
@@ -166,7 +162,7 @@ fn set_length6(packet: &mut [u8]) {
     packet[4..6].copy_from_slice(&payload.to_be_bytes());
 }
 
-/// Whether an IPv4 header sums to what it says; true of any IPv6 header.
+/// Whether the IPv4 header checksum is valid; always true for IPv6.
 #[must_use]
 pub fn has_right_header(packet: &[u8]) -> bool {
     packet[0] >> 4 == 6 || fold(sum(&packet[..usize::from(packet[0] & 15) * 4])) == 0xffff

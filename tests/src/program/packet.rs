@@ -1,34 +1,25 @@
-//! Packets as tests write and read them, with a checksum of their own.
+//! Builds and parses test packets, with an independent checksum implementation.
 //!
-//! Reading checks every checksum and length on the way, so that a packet which a program made is either right
-//! or refused with what is wrong.
+//! Parsing verifies every checksum and length.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// TCP flags.
 pub const FIN: u8 = 0x01;
-/// Opens.
 pub const SYN: u8 = 0x02;
-/// Resets.
 pub const RST: u8 = 0x04;
-/// Pushes.
 pub const PSH: u8 = 0x08;
-/// Acknowledges.
 pub const ACK: u8 = 0x10;
 
-/// What follows the IP header.
+/// The transport header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     /// TCP without options.
     Tcp {
-        /// Sequence number.
         seq: u32,
-        /// Acknowledgement number.
         ack: u32,
-        /// Flags.
         flags: u8,
     },
-    /// UDP.
     Udp,
     /// ICMP echo request; its identifier is `sport`.
     EchoRequest,
@@ -38,35 +29,27 @@ pub enum Transport {
     Icmp(u8, u8),
 }
 
-/// A packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// Source address.
     pub src: IpAddr,
     /// Destination address, of the same family.
     pub dst: IpAddr,
-    /// Source port.
     pub sport: u16,
-    /// Destination port.
     pub dport: u16,
-    /// What follows the IP header.
     pub transport: Transport,
     /// DSCP and ECN.
     pub tos: u8,
     /// Time to live or hop limit.
     pub ttl: u8,
-    /// What follows the transport header.
     pub payload: Vec<u8>,
 }
 
 impl Packet {
-    /// A TCP segment.
     #[must_use]
     pub fn tcp(src: (IpAddr, u16), dst: (IpAddr, u16), flags: u8, seq: u32, ack: u32) -> Self {
         Self::new(src, dst, Transport::Tcp { seq, ack, flags })
     }
 
-    /// A UDP datagram.
     #[must_use]
     pub fn udp(src: (IpAddr, u16), dst: (IpAddr, u16), payload: &[u8]) -> Self {
         Self {
@@ -75,7 +58,6 @@ impl Packet {
         }
     }
 
-    /// An ICMP echo request.
     #[must_use]
     pub fn echo(src: IpAddr, dst: IpAddr, id: u16) -> Self {
         Self {
@@ -97,7 +79,7 @@ impl Packet {
         }
     }
 
-    /// The same packet the other way: what an exact echo of it would be.
+    /// The same packet with source and destination swapped.
     #[must_use]
     pub fn mirrored(&self) -> Self {
         Self {
@@ -114,7 +96,7 @@ impl Packet {
         }
     }
 
-    /// What `sent` became, with the hop put back that a program takes off; panics where it took another number.
+    /// Restores the TTL of `sent`; panics unless the program decremented it by one.
     #[must_use]
     pub fn hop_back(self, sent: &Self) -> Self {
         assert_eq!(self.ttl, sent.ttl - 1, "one hop: {sent:?}");
@@ -231,7 +213,7 @@ impl Packet {
     ///
     /// # Errors
     ///
-    /// What is wrong with it: a length, a checksum, a protocol that this does not know.
+    /// A bad length or checksum, or an unknown protocol.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let (src, dst, proto, tos, ttl, l4) = match bytes.first().map(|first| first >> 4) {
             Some(4) => parse4(bytes)?,

@@ -40,14 +40,11 @@ pub const TARGET: u16 = 8080;
 /// The address families, to run a test in both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// IPv4.
     V4,
-    /// IPv6.
     V6,
 }
 
 impl Family {
-    /// Both.
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 }
 
@@ -63,7 +60,6 @@ pub fn mesh4() -> Mesh4 {
     Mesh4::new(u32::from(Ipv4Addr::new(10, 16, 0, 0)), 12).expect("a /12")
 }
 
-/// The address of an endpoint.
 #[must_use]
 pub fn endpoint_address(family: Family, node: u32, endpoint: u32) -> IpAddr {
     match family {
@@ -79,7 +75,6 @@ pub fn endpoint_address(family: Family, node: u32, endpoint: u32) -> IpAddr {
     }
 }
 
-/// The address of a VIP.
 #[must_use]
 pub fn vip_address(family: Family, policy: Policy, service: u16) -> IpAddr {
     match family {
@@ -99,7 +94,6 @@ pub fn vip_address(family: Family, policy: Policy, service: u16) -> IpAddr {
     }
 }
 
-/// The stage.
 pub struct Stage {
     /// The programs and their maps.
     pub node: Node,

@@ -1,4 +1,4 @@
-//! What the client pod of a [`Stage`] says to service 5, and what it hears.
+//! Traffic between the client pod of a [`Stage`] and service 5.
 
 use std::net::IpAddr;
 
@@ -70,7 +70,7 @@ pub fn close(stage: &mut Stage, family: Family, port: u16, number: u32, seq: u32
     stage.deliver(number, &fin);
 }
 
-/// Whether the client is reset for saying this.
+/// Whether this packet is answered with a reset.
 pub fn resets(stage: &mut Stage, packet: &Packet) -> bool {
     let outcome = stage.send(CLIENT, packet);
     outcome.action == REDIRECTED

@@ -1,7 +1,7 @@
 //! Packets as bytes, with all that their headers can hold: IPv4 options, IPv6 extension headers, fragments.
 //!
-//! [`super::packet`] writes and reads what most tests need; properties and fuzzing need the rest. Reading here is
-//! written for itself, apart from the programs' own, so that it can judge what they make.
+//! [`super::packet`] covers most tests; property tests and fuzzing need the rest. This parser is independent of the
+//! programs' own, so that it can check their output.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -10,23 +10,18 @@ use std::{
 
 use super::packet::{check_offset, fold, sum, transport_sum};
 
-/// TCP's number.
 pub const TCP: u8 = 6;
-/// UDP's number.
 pub const UDP: u8 = 17;
 /// The IPv6 fragment header's number.
 pub const FRAGMENT: u8 = 44;
 /// TCP's option kind for the largest segment (RFC 9293 section 3.2).
 const MSS: u8 = 2;
 
-/// Where things stand in a packet.
+/// Addresses and offsets of a parsed packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// Source address.
     pub src: IpAddr,
-    /// Destination address.
     pub dst: IpAddr,
-    /// The transport protocol.
     pub proto: u8,
     /// The transport header and what it carries.
     pub l4: Range<usize>,
@@ -137,7 +132,7 @@ fn walk6(packet: &[u8]) -> Result<Layout, String> {
 ///
 /// # Errors
 ///
-/// What is wrong with it.
+/// A malformed header or a bad checksum.
 pub fn check(packet: &[u8]) -> Result<Layout, String> {
     let layout = walk(packet)?;
     if layout.src.is_ipv4() {
@@ -208,7 +203,7 @@ pub fn seal(packet: &mut [u8]) {
     l4[at..at + 2].copy_from_slice(&check.to_be_bytes());
 }
 
-/// What an exact echo of a packet would be: the same bytes with both ends exchanged, an echo request as the reply.
+/// Swaps source and destination, and turns an echo request into a reply.
 ///
 /// # Panics
 ///
@@ -264,7 +259,7 @@ pub fn fragments(packet: &[u8], at: usize, id: u32) -> [Vec<u8>; 2] {
             out[4..6].copy_from_slice(&[high, low]);
             out[6..8].copy_from_slice(&((offset / 8) | (more << 13)).to_be_bytes());
         } else {
-            // Who names the transport, names the fragment header instead.
+            // The next-header field that named the transport now names the fragment header.
             let mut naming = 6;
             let mut header = 40;
             while header < out.len() {
@@ -295,7 +290,7 @@ fn exchange(bytes: &mut [u8], size: usize) {
     first.swap_with_slice(second);
 }
 
-/// A packet as it is compared: the time to live as 64, the largest segment as 536, checksums anew.
+/// Normalizes a packet for comparison: TTL 64, MSS 536, checksums recomputed.
 ///
 /// # Panics
 ///
@@ -322,7 +317,7 @@ fn hops_at(packet: &[u8]) -> usize {
     if packet[0] >> 4 == 4 { 8 } else { 7 }
 }
 
-/// Where the value of a segment's MSS option stands.
+/// Offset of the MSS option's value.
 #[must_use]
 pub fn mss_at(packet: &[u8], layout: &Layout) -> Option<usize> {
     if layout.proto != TCP || layout.fragment.is_some_and(|(offset, _)| offset != 0) {

@@ -1,4 +1,4 @@
-//! A server in a namespace: greets by its name, then gives back what it hears.
+//! An echo server in a namespace that first greets with its name.
 
 use std::{
     io::{self, Write},
@@ -19,9 +19,9 @@ use nix::sys::{
 use super::once_free;
 use crate::Netns;
 
-/// Begins every greeting: bytes by which a payload is known wherever it is seen.
+/// Prefix of every greeting; identifies a payload in captures.
 pub const MARKER: &str = "weft-inner-packet-in-clear:";
-/// How long a server takes at most to notice that it should end.
+/// Interval at which a server checks for shutdown.
 const TURN: Duration = Duration::from_millis(50);
 
 /// A server; it ends, with its connections, when it is dropped.
@@ -110,7 +110,7 @@ fn accept(listener: &TcpListener, greeting: &str, stop: &AtomicBool, connections
         let greeting = greeting.to_owned();
         thread::spawn(move || {
             let mut end = &*stream;
-            // The listener's bound is inherited, but a connection may rest.
+            // The listener's timeout is inherited, but a connection may idle.
             let _ = end.set_read_timeout(None);
             let _ = end.set_nodelay(true);
             let echoed = end
@@ -126,10 +126,10 @@ fn accept(listener: &TcpListener, greeting: &str, stop: &AtomicBool, connections
 fn answer(socket: &UdpSocket, greeting: &str, stop: &AtomicBool) {
     let mut datagram = vec![0; 1 << 16];
     while !stop.load(Ordering::Relaxed) {
-        // An error is an empty turn, or an ICMP error of an earlier answer.
+        // An error is a timeout, or an ICMP error about an earlier reply.
         if let Ok((length, from)) = socket.recv_from(&mut datagram) {
             let answer = [greeting.as_bytes(), &datagram[..length]].concat();
-            // One that is too large for an answer with its greeting goes back without.
+            // Omit the greeting if the reply would be too large with it.
             if socket.send_to(&answer, from).is_err() {
                 let _ = socket.send_to(&datagram[..length], from);
             }

@@ -1,5 +1,4 @@
-//! No inner packet on the underlay in clear, whatever is dead: the watch of each mesh looks, these tests give it
-//! something to see.
+//! No inner packet reaches the underlay in cleartext, whichever component is down. These tests try to provoke a leak.
 
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
@@ -20,7 +19,7 @@ use weft_tests::{
     wait_for,
 };
 
-/// A node with everybody who may call, a pod far away, and eyes on the ways that nothing may take.
+/// A node with every kind of client, a remote pod, and captures on the forbidden paths.
 struct Stage {
     mesh: Mesh,
     client: Pod,
@@ -48,7 +47,7 @@ impl Stage {
         }
     }
 
-    /// Everybody sends to everything of the mesh; none of it is seen outside it.
+    /// Sends from every client to every mesh address and checks that nothing leaks.
     fn press(&self, state: &str) {
         let primary = Capture::start(&self.client.netns, "eth0");
         let clients = [
@@ -81,7 +80,7 @@ fn press(from: &Netns, to: &[IpAddr]) {
         for to in to {
             let (http, dns) = (SocketAddr::new(*to, HTTP), SocketAddr::new(*to, DNS));
             let datagram = UdpSocket::bind(any_of(&dns)).unwrap();
-            // Refused or lost: both are right, here it is only not seen.
+            // Refused or dropped are both fine; only a leak matters.
             let _ = datagram.send_to(MARKER.as_bytes(), dns);
             let family = match to {
                 IpAddr::V4(_) => AddressFamily::Inet,
@@ -149,7 +148,7 @@ fn nothing_is_in_clear_while_daemon_and_tunnel_die_and_come_back() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn nothing_is_in_clear_before_the_first_tunnel_is_up() {
     let mut mesh = Mesh::prepare("early", Options::default());
-    // Somebody else has the tunnel's port, so that it cannot start.
+    // Occupy the tunnel's port, so that it cannot start.
     let taken = mesh
         .node(1)
         .netns
@@ -202,7 +201,7 @@ fn the_watch_sees_a_packet_in_clear() {
         ("iptables", "10.16.0.0/12"),
         ("ip6tables", "fd12:3456:789a::/48"),
     ] {
-        // A rule of somebody else's that takes the mesh's packets past the guards.
+        // A foreign rule that routes mesh packets past the guards.
         let words = [
             "-t",
             "mangle",

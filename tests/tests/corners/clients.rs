@@ -1,4 +1,4 @@
-//! Who calls: pods, the host, pods without an interface of Weft's; from wherever.
+//! Every kind of client: pods, the host, and pods without a Weft interface.
 
 use std::{
     io,

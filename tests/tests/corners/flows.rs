@@ -1,5 +1,4 @@
-//! The life of flows: equal tuples, ports that are used again, ends that only one side knows of, backends that
-//! leave.
+//! Flow lifecycle: colliding tuples, port reuse, half-open connections, departing backends.
 
 use std::{
     io::{Read, Write},
@@ -180,7 +179,7 @@ fn a_source_port_used_again_reaches_no_removed_backend() {
         let (from, to) = (stage.own(to, PORT), SocketAddr::new(to, HTTP));
         let (stream, who) = call_from(&stage.client.netns, from, to).unwrap();
         assert_eq!(who, "near");
-        // The client goes without a word: nobody saw the connection end.
+        // The client vanishes without FIN or RST.
         abandon(&stage.client, stream);
         stage.mesh.follow(&[service(5, vec![far.clone()])]);
         let watch = Stopwatch::start();
@@ -258,7 +257,7 @@ fn a_port_in_time_wait_at_the_backend_is_used_again_at_once() {
     thread::scope(|scope| {
         scope.spawn(|| {
             for _ in 0..2 * ROUNDS {
-                // The server closes first, so the state waits on its side.
+                // The server closes first, so TIME_WAIT is on its side.
                 let (mut stream, _) = listener.accept().unwrap();
                 stream.write_all(b"gone\n").unwrap();
             }
@@ -273,7 +272,7 @@ fn a_port_in_time_wait_at_the_backend_is_used_again_at_once() {
                 assert_eq!(said, "gone\n");
                 watch.had() >= AT_ONCE
             });
-            // A machine may halt now and then; who waits for its SYN to be sent again waits in every round.
+            // Tolerate occasional stalls; a SYN retransmission would delay every round.
             let late = late.count();
             assert!(late <= ROUNDS / 5, "{to}: late in {late} rounds");
         }
@@ -336,13 +335,13 @@ fn new_flows_avoid_a_dead_backend_within_a_second_of_the_table() {
         stage.mesh.follow(&both);
         let written = Stopwatch::start();
         stage.mesh.write(&[service(5, vec![near.clone()])]);
-        // A call to the dead one is refused by its node at once, so that this looks often.
+        // The node refuses calls to the dead backend at once, so this polls quickly.
         wait_for("every call is answered", SOON, || {
             answered(&stage.client).then_some(())
         });
         took.push(written.had());
     }
-    // A machine may be busy now and then; what is slow is slow in every round.
+    // Tolerate a busy machine; a real delay would show in every round.
     let late = took.iter().filter(|took| took.as_secs() >= 1).count();
     assert!(late <= ROUNDS / 2, "{took:?}");
     for to in vips {

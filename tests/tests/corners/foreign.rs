@@ -1,4 +1,4 @@
-//! Somebody else's program on a pod's link.
+//! A third-party eBPF program on a pod's link.
 
 use aya::{
     Ebpf, EbpfLoader,
@@ -112,14 +112,14 @@ fn attach(netns: &Netns, device: &str, order: LinkOrder) -> Ebpf {
     })
 }
 
-/// How many of some frames that are nothing of the mesh's Weft's program refused.
+/// Sends non-mesh frames and checks how many Weft's program refused.
 fn refused(node: &Node, pod: &Pod, is_done: impl Fn(u64) -> bool) {
     let before = node.reasons()["not_mesh"];
     let frame = ethernet(pod.host_mac, pod.mac, ETH_P_EXPERIMENT, &[0; 46]);
     for _ in 0..FRAMES {
         raw::send(&pod.netns, "net1", &frame);
     }
-    // What follows on the same link comes after them.
+    // The link keeps order, so the ping arrives after them.
     ping(&pod.netns, balanced(5)[0]).unwrap();
     wait_for("the frames are counted", SOON, || {
         is_done(node.reasons()["not_mesh"] - before).then_some(())
@@ -144,7 +144,7 @@ fn another_program_on_a_pods_link_is_left_alone_and_leaves_us_alone() {
 
     let before = attach(&mesh.node(1).netns, &client.host_link, LinkOrder::first());
     exchange();
-    // It comes first and swallows what is its own; a few others are the pod's chatter.
+    // It runs first and swallows its frames; the few others are the pod's background traffic.
     refused(mesh.node(1), &client, |count| count < FRAMES);
     mesh.node_mut(1).kill();
     mesh.node_mut(1).run();
@@ -154,7 +154,7 @@ fn another_program_on_a_pods_link_is_left_alone_and_leaves_us_alone() {
     drop(before);
     refused(mesh.node(1), &client, |count| count >= FRAMES);
 
-    // Behind us nothing comes: what a pod may not send ends with us.
+    // A program attached after Weft's never sees what Weft drops.
     let _behind = attach(&mesh.node(1).netns, &client.host_link, LinkOrder::last());
     exchange();
     refused(mesh.node(1), &client, |count| count >= FRAMES);

@@ -1,4 +1,4 @@
-//! What a host brings along: a firewall, reverse-path filters, a filtering bridge.
+//! Host configurations: a firewall, reverse-path filters, a filtering bridge.
 
 use netmanager_api::table::BackendState::Ready;
 use weft_tests::{

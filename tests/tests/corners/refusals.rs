@@ -1,4 +1,4 @@
-//! What is not declared or not linked is refused at once.
+//! Calls to undeclared ports and unlinked services are refused at once.
 
 use std::{
     io::ErrorKind,
@@ -57,7 +57,7 @@ fn undeclared_ports_and_unlinked_services_are_refused_at_once_in_every_protocol(
     }
 }
 
-/// How long a connected UDP socket takes to hear that nobody is there.
+/// Time until a connected UDP socket reports the refusal.
 fn refused_datagram(netns: &Netns, to: SocketAddr) -> Duration {
     let any: IpAddr = match to {
         SocketAddr::V4(_) => "0.0.0.0".parse().unwrap(),
@@ -70,7 +70,7 @@ fn refused_datagram(netns: &Netns, to: SocketAddr) -> Duration {
         socket.send(b"question")?;
         socket.recv(&mut [0; 16])
     });
-    // A socket hears a port as refused, a host or an administrator's refusal as unreachable.
+    // Port unreachable appears as refused; host unreachable and administratively prohibited appear as unreachable.
     assert!(
         matches!(
             error.kind(),
@@ -132,7 +132,7 @@ fn a_link_and_a_grant_hold_for_one_endpoint_and_not_for_its_neighbours() {
         (Some(by_link), [true, false, false, false]),
         (Some(by_grant), [true, true, false, false]),
         (Some(hosts), [false, false, false, true]),
-        // The word of a lead that knows no callers.
+        // A table from a lead that does not send callers.
         (None, [true; 4]),
         (Some(Callers::default()), [false; 4]),
     ] {

@@ -7,7 +7,7 @@ use weft_tests::{Netns, mesh::service::balanced, wait_for};
 use super::host::Two;
 
 const FAMILIES: [&str; 2] = ["-4", "-6"];
-/// Less than the time between two of the daemon's looks at everything.
+/// Shorter than the daemon's full resync interval.
 const AT_ONCE: Duration = Duration::from_secs(10);
 
 /// The host's routes to a VIP of each family; `None` where it is unreachable.
@@ -43,7 +43,7 @@ fn removed_routes_and_rules_come_back_and_without_the_daemon_nothing_leaves() {
     let mut two = Two::start("networkd", |_| {});
     let host = &two.mesh.node(1).netns;
     let before = both(host, "rule");
-    // More often than the new links have events of their own, which would mend it, too.
+    // Repeat enough to outlast the new links' own events, which would also trigger a repair.
     for removal in ["route flush table 22342", "rule delete priority 5747"].repeat(10) {
         both(host, removal);
         wait_routed(host);

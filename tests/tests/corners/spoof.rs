@@ -1,4 +1,4 @@
-//! What nobody may send: from a pod, from the underlay, from a peer through the tunnel.
+//! Spoofed and forbidden packets: from a pod, from the underlay, and from a peer through the tunnel.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ fn both(v4: &str, v6: &str) -> Both {
     [v4.parse().unwrap(), v6.parse().unwrap()]
 }
 
-/// One thing that nobody may send, in each family.
+/// One forbidden packet, in each family.
 struct Case {
     what: &'static str,
     from: Both,
@@ -54,7 +54,7 @@ impl Case {
     }
 }
 
-/// Pods chatter, and what they say is refused, too: a packet is sent so often that its count stands out.
+/// Repeats per packet, so that its count stands out from the pods' refused background traffic.
 const TIMES: u64 = 8;
 
 /// Does `work` again and again, until `node` has counted it for `reason`.
@@ -255,7 +255,7 @@ fn a_pods_link_layer_claims_are_not_believed() {
         of_ours.map(str::to_owned).collect::<BTreeSet<_>>()
     };
     let before = [&node.netns, &other.netns].map(neighbours);
-    // "That address is here": of the gateway, of the other pod, of the pod itself.
+    // Claim the address of the gateway, of the other pod, and of the pod itself.
     for claimed in [Ipv4Addr::new(169, 254, 87, 70), other.addr4, pod.addr4] {
         for operation in [1, 2] {
             let arp = [
@@ -284,7 +284,7 @@ fn a_pods_link_layer_claims_are_not_believed() {
     }
     assert_eq!([&node.netns, &other.netns].map(neighbours), before);
 
-    // Foreign link addresses around a packet that may go: what arrives has the right ones.
+    // A permitted packet with forged MAC addresses arrives with the right ones.
     let capture = Capture::start(&other.netns, "net1");
     for (to, from) in [
         (BROADCAST, NOBODY),
@@ -304,7 +304,7 @@ fn a_pods_link_layer_claims_are_not_believed() {
         ping(&pod.netns, to).unwrap();
     }
     let is_ours = |frame: &&Vec<u8>| {
-        // What the server says to it, and hears of that, is not asked for.
+        // Ignore the server's reply and any response to it.
         let packet = Packet::parse(&frame[14..]);
         frame[..6] == other.mac && packet.is_ok_and(|packet| packet.transport == Transport::Udp)
     };
@@ -402,8 +402,8 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
     let tunnel = Tunnel::find(&mesh.node(2).netns, &mesh.node(2).tunnel_device(), || {
         ping(&mesh.node(2).netns, mesh.node(1).address6()).unwrap();
     });
-    // A peer that does as it likes, on a node whose WireGuard believes it everything but the third node's
-    // addresses: what is left is the programs' own check.
+    // A malicious peer whose allowed IPs cover all but the third node's addresses: only the programs' own check
+    // remains.
     for number in [1, 2] {
         mesh.node_mut(number).kill();
     }
@@ -494,7 +494,7 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
     nothing_arrived(captures);
 }
 
-/// Makes the tunnel of `node` take every address for one of `peer` that is no other peer's, without those of `others`.
+/// Widens the allowed IPs of `peer` on `node` to everything except the addresses of `others`.
 fn believe(node: &Node, peer: &Node, others: &[&Node]) {
     let config = Config {
         name: node.tunnel_device(),

@@ -1,4 +1,4 @@
-//! An agent's node door for the tests: real TLS and gRPC, and a channel each way.
+//! A fake agent that serves the node stream: real TLS and gRPC, and a channel each way.
 
 use std::{
     fs, io,
@@ -67,12 +67,12 @@ impl Authority {
     }
 }
 
-/// A running door; it closes on drop.
+/// A running server; stopped on drop.
 pub(crate) struct Agent {
     pub(crate) address: SocketAddr,
-    /// What nodes say.
+    /// Messages from nodes.
     pub(crate) said: mpsc::UnboundedReceiver<FromNode>,
-    /// What the node of the next or running stream is told.
+    /// Messages to the node of the current or next stream.
     pub(crate) tell: mpsc::Sender<Result<ToNode, Status>>,
     /// TLS handshakes that failed.
     pub(crate) refused: mpsc::UnboundedReceiver<io::Error>,
@@ -116,10 +116,10 @@ impl NodeDoor for Door {
 }
 
 impl Agent {
-    /// Opens the door with the credentials in `folder`.
+    /// Listens with the credentials in `folder`.
     pub(crate) async fn open(folder: &Path, at: SocketAddr) -> Self {
         let tls = Credentials::load(folder).unwrap().server(&[b"h2"]).unwrap();
-        // A door that was just dropped closes with its task's next turn.
+        // A listener that was just dropped closes only when its task next runs.
         let listener = timeout(Duration::from_secs(10), async {
             loop {
                 match TcpListener::bind(at).await {
@@ -154,7 +154,7 @@ impl Agent {
     }
 }
 
-/// Hands each connection's plain bytes on; they end with this task.
+/// Forwards each connection's decrypted bytes; connections end with this task.
 async fn accept(
     listener: TcpListener,
     tls: Arc<ServerConfig>,

@@ -1,4 +1,4 @@
-//! What a node does when a map is full, with real sockets.
+//! A node with full maps, tested with real sockets.
 
 use std::{
     io::ErrorKind,
@@ -18,7 +18,7 @@ use super::machine::{AT_ONCE, Node, SOON, VIP4, table, vip6};
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
-    /// Two entries each; an eighth of them may have places besides.
+    /// Two entries each; up to an eighth more may be direct-mapped.
     const CONNECTIONS: usize = 512;
     const PLACES: usize = 128;
     // Both ends of each are this process's, which may have 1,024 files by default.
@@ -38,7 +38,7 @@ fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
         let (after, error) = loop {
             let began = Instant::now();
             match call(&client.netns, to) {
-                // It found a place of its own.
+                // It got a direct-mapped slot.
                 Ok((stream, _)) => streams.push(stream),
                 Err(error) => break (began.elapsed(), error),
             }
@@ -50,7 +50,7 @@ fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
     for stream in &mut streams {
         echo(stream, b"still there").unwrap();
     }
-    // Not all of them had places.
+    // Not all of them were direct-mapped.
     streams.truncate(streams.len() - 8);
     wait_for("the room of those that ended is used", SOON, || {
         call(&client.netns, VIP4).ok()
@@ -76,7 +76,7 @@ fn a_pod_that_sprays_ports_ends_nobody_elses_idle_datagram_flows() {
     for socket in &sockets {
         assert_eq!(datagram_over(socket, to).unwrap(), "old");
     }
-    // From now on who has lost its flow goes elsewhere.
+    // From now on a client that loses its flow reaches another backend.
     let both = vec![old.backend(0, Draining), new.backend(1, Ready)];
     node.follow(&table(3, both));
     let refused = sprays.netns.run(|| {
@@ -84,7 +84,7 @@ fn a_pod_that_sprays_ports_ends_nobody_elses_idle_datagram_flows() {
             let socket = UdpSocket::bind(any_of(&to)).unwrap();
             socket.connect(to).unwrap();
             socket.send(b"spray").unwrap();
-            // What is refused is refused before the call returns.
+            // A refusal arrives before the send returns.
             socket.take_error().unwrap().is_some()
         };
         (0..SPRAYED).filter(spray).count()

@@ -1,5 +1,4 @@
-//! One node of the tests: a namespace with a daemon that follows a table in a file, and pods attached by hand
-//! through the CNI door.
+//! A test node: a namespace with a daemon that follows a table file, and pods attached directly through the CNI socket.
 
 use std::{
     fs,
@@ -31,7 +30,7 @@ use weft_tests::{Netns, Process, binary, traffic::Server, wait_for};
 
 /// A daemon that starts loads programs; a debug build on a busy machine takes a second.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-/// What is refused is refused at once; a packet that is lost in silence takes longer.
+/// A refusal arrives within this time; a silent drop takes longer.
 pub(crate) const AT_ONCE: Duration = Duration::from_millis(900);
 
 pub(crate) const VIP4: Ipv4Addr = Ipv4Addr::new(10, 24, 0, 5);
@@ -119,7 +118,7 @@ pub(crate) struct Node {
     pub(crate) netns: Netns,
     pub(crate) number: u32,
     directory: TempDir,
-    /// What the daemon's command line has beside what every test's has.
+    /// Extra daemon arguments.
     pub(crate) args: Vec<String>,
     /// Another version's daemon, instead of this one's.
     pub(crate) program: Option<PathBuf>,
@@ -216,7 +215,7 @@ impl Node {
             .collect()
     }
 
-    /// Whom it follows: the agent of `args`, else a file.
+    /// The table source: the agent in `args`, else a file.
     fn source(&self) -> Vec<String> {
         if self.args.iter().any(|arg| arg == "--agent") {
             return Vec::new();
@@ -251,7 +250,6 @@ impl Node {
         command
     }
 
-    /// The daemon's process.
     pub(crate) fn pid(&self) -> u32 {
         self.daemon.as_ref().unwrap().0.id()
     }

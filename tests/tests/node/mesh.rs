@@ -57,7 +57,6 @@ fn announced(node: &Node) -> (PathBuf, u16) {
     }
 }
 
-/// Two nodes.
 pub(crate) struct Mesh {
     pub(crate) a: Node,
     pub(crate) b: Node,
@@ -65,13 +64,13 @@ pub(crate) struct Mesh {
     pub(crate) here: Pod,
     pub(crate) there: Pod,
     index: u64,
-    /// Where the tunnel of each node finds the other; by default directly.
+    /// Direct by default.
     way: Way,
     /// Carbon intensity of the power of each node.
     carbon: [u32; 2],
 }
 
-/// How the tunnels of two nodes find each other.
+/// The path between the two nodes' tunnels.
 #[derive(Clone, Copy)]
 pub(crate) enum Way {
     Direct,
@@ -153,7 +152,7 @@ impl Mesh {
         SocketAddr::from(([192, 0, 2, host], port))
     }
 
-    /// Who answers `policy`, over both families; each of `calls` calls must be answered.
+    /// Names of the backends that answer `policy`, over both families. Every call must succeed.
     pub(crate) fn answers(
         &self,
         policy: Policy,
@@ -236,7 +235,7 @@ fn both_daemons_killed_and_started_again_are_not_noticed_by_a_stream_between_the
         }
         stop.store(true, Ordering::Relaxed);
         let late = exchange.join().unwrap();
-        // A machine may halt once; what a start breaks, each one of a node does.
+        // Tolerate one stall; a real defect would show at every restart.
         assert!(late.len() <= 1, "{late:?}");
     });
     // The one that was started first may have missed an answer of the other.
@@ -255,8 +254,8 @@ fn a_node_skips_backends_behind_a_peer_that_does_not_answer_and_takes_them_back(
         let from = Stopwatch::start();
         wait_for("the answers follow the probes", SOON, || {
             let vip = vip(Policy::Balanced, None).addr6;
-            // All of them: one that is lost went to the silent one. That all go to one of two by chance happens
-            // once in a million times.
+            // All must succeed: a lost call went to the silent node. The chance that all pick the same of two is one in
+            // a million.
             let calls = (0..21).map(|_| call(&mesh.client.netns, vip).map(|(_, who)| who));
             let mut found: Vec<String> = calls.collect::<io::Result<_>>().ok()?;
             found.sort();
@@ -311,7 +310,7 @@ impl Stream {
         Self { stop, sent, back }
     }
 
-    /// How many were sent, and which of them did not come back.
+    /// Returns the number sent and the sequence numbers lost.
     fn end(self) -> (u64, Vec<u64>) {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.sent.join().unwrap();
@@ -323,17 +322,17 @@ impl Stream {
     }
 }
 
-/// How long they are sent at least.
+/// Minimum duration of the stream.
 const STREAMING: Duration = Duration::from_secs(10);
 
-/// How many are sent in that time: few enough that a busy machine's queues hold them. By hand, on a quiet one, more:
-/// `WEFT_TEST_DATAGRAMS=10000` is one a millisecond.
+/// Datagrams per stream: few enough for a busy machine's queues. On a quiet machine, `WEFT_TEST_DATAGRAMS=10000` sends
+/// one per millisecond.
 fn datagrams() -> u64 {
     let given = std::env::var("WEFT_TEST_DATAGRAMS").ok();
     given.map_or(500, |count| count.parse().unwrap())
 }
 
-/// What takes longer than this to come back is lost.
+/// A datagram counts as lost after this time.
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[test]

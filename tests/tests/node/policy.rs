@@ -1,4 +1,4 @@
-//! Every policy, by the shares that the kernel picks: connections counted by who answers.
+//! Checks each policy by the share of connections that each backend receives.
 
 use std::{
     collections::BTreeMap,
@@ -25,11 +25,11 @@ use super::{
     stream::Followed,
 };
 
-/// Connections that a share is told from: five standard deviations of a quarter are 0.11.
+/// Sample size: five standard deviations of a 0.25 share are 0.11.
 const CALLS: usize = 400;
 const SLACK: f64 = 0.11;
 
-/// The shares of those who answer `calls` connections.
+/// Each backend's share of `calls` connections.
 fn shares_of(from: &Netns, to: IpAddr, calls: usize) -> BTreeMap<String, f64> {
     let mut shares = BTreeMap::new();
     let names = from.run(|| {
@@ -119,7 +119,7 @@ impl Lab {
         self.followed.apply(table_of(self.index, backends));
     }
 
-    /// Says how loaded the backends are, in their order.
+    /// Reports the backends' loads, in order.
     fn say_loads(&self, percents: [u16; 4]) {
         let loads = self.servers.iter().zip(percents);
         self.followed.say(ToNode::Conditions(Conditions {
@@ -168,7 +168,7 @@ fn balanced_shares_equally_and_closest_by_bands_that_overflow() {
     let client = &lab.client.netns;
     let quarter = NAMES.map(|name| (name, 0.25));
     assert_shares(client, Policy::Balanced, &quarter);
-    // Nobody reports a load, and no carbon is known: equal, and what is near.
+    // Without load and carbon data, the fallbacks are equal shares and proximity.
     assert_shares(client, Policy::LeastLoaded, &quarter);
     let third = 1.0 / 3.0;
     let within = [("s0", third), ("s1", third), ("s2", third), ("s3", 0.0)];
@@ -248,7 +248,7 @@ fn sticky_keeps_a_client_at_its_backend_when_another_is_lost_and_returns() {
     let moves = before.iter().zip(&after);
     let stayed = moves.clone().filter(|(before, now)| before == now).count();
     let kept = before.iter().filter(|name| **name != lost).count();
-    // Maglev moves some that need not, at most two in a hundred; by a remainder two in three would move.
+    // Maglev needlessly moves at most 2 %; modulo hashing would move two thirds.
     assert!(stayed + 3 >= kept, "{:?}", moves.collect::<Vec<_>>());
     with_sticky.revision.index += 2;
     lab.followed.apply(with_sticky);
@@ -287,7 +287,7 @@ fn greenest_prefers_the_cleaner_node_by_its_carbon() {
     wait_for("the other node is near", SOON, || {
         (mesh.answers(Policy::Greenest, None, 10) == ["here", "there"]).then_some(())
     });
-    // What is measured on a machine that is busy for a while may be beyond `greenest`'s 50 ms.
+    // On a busy machine the measured round trip may exceed `greenest`'s 50 ms for a while.
     wait_for("the cleaner node has its share", SOON, || {
         let is_fair = |to| {
             let shares = shares_of(&mesh.client.netns, to, CALLS);
@@ -302,7 +302,7 @@ fn greenest_prefers_the_cleaner_node_by_its_carbon() {
     });
 }
 
-/// Carries datagrams between the tunnels of two nodes, each `late`.
+/// Relays datagrams between two nodes' tunnels, delayed by `late`.
 fn relay(netns: &Netns, late: Duration) -> Way {
     let socket = netns.run(|| UdpSocket::bind("192.0.2.1:0").unwrap());
     let port = socket.local_addr().unwrap().port();

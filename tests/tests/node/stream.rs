@@ -1,4 +1,4 @@
-//! A node and its agent: the real daemon against a door with real TLS.
+//! The real daemon against a fake agent with real TLS.
 
 use std::{io::ErrorKind, net::TcpListener};
 
@@ -67,13 +67,13 @@ impl Followed {
         self.say(ToNode::Table(Box::new(table)));
     }
 
-    /// Says something to the node.
+    /// Sends a message to the node.
     pub(crate) fn say(&self, word: ToNode) {
         let told = self.agent.tell.send(Ok(word));
         self.runtime.block_on(told).unwrap();
     }
 
-    /// The next word that `wanted` takes.
+    /// Returns the next message that `wanted` accepts.
     fn hear<T>(&mut self, wanted: impl Fn(FromNode) -> Option<T>) -> T {
         let said = &mut self.agent.said;
         let heard = async {
@@ -90,7 +90,7 @@ impl Followed {
         })
     }
 
-    /// Tells a table and waits until the kernel matches it.
+    /// Sends a table and waits until the kernel matches it.
     pub(crate) fn apply(&mut self, table: Table) {
         let revision = table.revision;
         self.tell(table);

@@ -1,4 +1,4 @@
-//! What forwards outlives who made it forward: restarts, other layouts, other sizes, a reboot, a second daemon.
+//! The data path outlives its daemon: restarts, layout and size changes, a reboot, a second daemon.
 
 use std::{
     fs,
@@ -33,7 +33,7 @@ mod load;
 use self::load::{Load, Report};
 use super::machine::{Node, Pod, SOON, VIP4, table, vip6};
 
-/// How long load runs before and after what is tested.
+/// Duration of load before and after the event under test.
 const CALM: Duration = Duration::from_millis(500);
 /// Long enough for a call on one machine, short enough to wait for one that is dropped.
 const A_MOMENT: Duration = Duration::from_millis(300);
@@ -45,14 +45,14 @@ fn succeed(node: &Node, command: &mut Command) -> Output {
     output
 }
 
-/// What a start that fails says.
+/// The error output of a failed start.
 fn refusal(node: &Node, command: &mut Command) -> String {
     let output = node.netns.output(command).unwrap();
     assert!(!output.status.success(), "{command:?} started");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// What the node's programs refused since its maps of this layout were made.
+/// Refusal counts since the maps of this layout were created.
 fn refused(node: &Node, layout: &str) -> Vec<(&'static str, u64)> {
     let counts = reasons(&node.path(&format!("bpf/{layout}/maps/REASONS")));
     counts.into_iter().filter(|(_, count)| *count > 0).collect()
@@ -140,7 +140,7 @@ fn a_node_changes_to_the_previous_layout_and_back_and_no_request_fails() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_whose_flow_table_is_full_changes_layouts_and_no_request_fails() {
-    // 512 connections: what is over fills it.
+    // Room for 512 connections, so the closed ones fill it.
     layouts_change_under_load("layoutf", &["--flows", "1024"], 600);
 }
 

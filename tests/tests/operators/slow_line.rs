@@ -1,5 +1,5 @@
-//! A line of 1 Mbit/s with a round trip of 200 ms. `WEFT_TEST_MEGABYTES` is the size of the mesh's state: 2 unless it is said,
-//! which takes longer than any limit of a small request.
+//! A 1 Mbit/s link with a 200 ms round trip. `WEFT_TEST_MEGABYTES` sets the size of the mesh's state. The default of 2
+//! takes longer to transfer than any small request's timeout.
 
 use std::{
     env,
@@ -113,7 +113,7 @@ fn goals_backups_and_snapshots_cross_a_slow_line() {
             60 + 20 * megabytes
         ),
     );
-    // There and back: no majority is without the far lead now.
+    // Crosses the link twice: every majority now includes the distant lead.
     across(&desk, "restore backup");
     across(
         &desk,

@@ -139,7 +139,7 @@ impl Machine {
 
     fn set_kind(&mut self, kind: Option<Kind>) {
         self.config.kind = kind;
-        // Opened inside: the kernel is asked by making a link.
+        // Open it in the namespace: probing for kernel support creates a link.
         self.wireguard = self
             .netns
             .run(|| WireGuard::open(self.config.clone()))
@@ -150,7 +150,7 @@ impl Machine {
         self.port
     }
 
-    /// The daemon dies without a word and is started anew; its tunnel is not its child any more.
+    /// Simulates a daemon crash and restart; the tunnel is no longer its child.
     pub(crate) fn restart_daemon(&mut self) {
         self.wireguard = WireGuard::open(self.config.clone()).unwrap();
     }
@@ -265,7 +265,7 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A listener that answers: what it is sent comes back, a bulk is counted.
+/// A server that echoes, or counts a bulk transfer.
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
 }

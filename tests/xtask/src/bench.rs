@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// Which.
+    /// The benchmark to run.
     name: Bench,
     /// One JSON object instead of a table.
     #[arg(long)]
@@ -25,25 +25,25 @@ pub(crate) struct BenchArgs {
     /// Interleaved rounds.
     #[arg(long, default_value_t = 15)]
     pub(crate) rounds: u32,
-    /// Fail where a gate is missed.
+    /// Fail if a gate is missed.
     #[arg(long)]
     pub(crate) gate: bool,
-    /// How often `control` kills the leader; 3 unless it is said.
+    /// Number of times `control` kills the leader; 3 by default.
     #[arg(long)]
     kills: Option<u32>,
-    /// The round-trip time between the leads of `control`, milliseconds: only what a lost leader costs is measured then.
+    /// Round-trip time between the leads of `control`, milliseconds. If set, only failover is measured.
     #[arg(long, value_name = "MS")]
     rtt: Option<u64>,
-    /// How many agents `agents` simulates; 250 unless it is said.
+    /// Number of agents that `agents` simulates; 250 by default.
     #[arg(long)]
     agents: Option<u32>,
-    /// How many nodes each of them has; 40 unless it is said.
+    /// Nodes per agent; 40 by default.
     #[arg(long)]
     nodes: Option<u32>,
-    /// How many endpoints each of them has, a multiple of 100; 1,000 unless it is said.
+    /// Endpoints per agent, a multiple of 100; 1,000 by default.
     #[arg(long)]
     endpoints: Option<u32>,
-    /// How long `soak` goes on, minutes; 60 unless it is said.
+    /// Duration of `soak`, minutes; 60 by default.
     #[arg(long)]
     minutes: Option<u32>,
 }
@@ -62,15 +62,15 @@ enum Bench {
     Control,
     /// 250 agents with 40 nodes and 1,000 endpoints each on three leads: one endpoint's change, memory, a restart.
     Agents,
-    /// Clusters that fall silent: how soon what ran there is bound elsewhere.
+    /// Time to rebind the instances of clusters that go silent.
     Loss,
-    /// 200 changes a second on three leads for an hour: whether what they hold grows.
+    /// 200 changes a second on three leads for an hour, to detect resource growth.
     Soak,
     /// A real Kubernetes cluster: a pod's ADD, the containers' memory, 50 Deployments against kubectl alone.
     Kubernetes,
 }
 
-/// Builds what is measured and what measures, and runs it.
+/// Builds the product and the benchmark, and runs it.
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     let name = match args.name {
         Bench::Vip => "vip",
@@ -127,7 +127,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     Ok(())
 }
 
-/// What `control` needs besides: etcd, and a folder on the disk that holds the build.
+/// Extra arguments of `control`: etcd, and a data directory on the build's disk.
 fn control(args: &BenchArgs, binaries: &Path) -> Result<Vec<OsString>> {
     let mut own: Vec<OsString> = vec!["--data".into(), binaries.into()];
     match args.rtt {
@@ -140,7 +140,7 @@ fn control(args: &BenchArgs, binaries: &Path) -> Result<Vec<OsString>> {
     Ok(own)
 }
 
-/// What a bench of leads is told besides: a folder on the disk that holds the build, and what was said of these.
+/// Extra arguments of a lead benchmark: a data directory on the build's disk, and the `sizes` that are set.
 fn on_disk(binaries: &Path, sizes: &[(&str, Option<u32>)]) -> Vec<OsString> {
     let mut own: Vec<OsString> = vec!["--data".into(), binaries.into()];
     for (option, size) in sizes {

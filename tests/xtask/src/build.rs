@@ -1,4 +1,4 @@
-//! Running cargo, and where it put the binaries.
+//! Runs cargo and locates the binaries that it builds.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use serde_json::Value;
 /// Packages whose binaries are built together. The CNI plugin stands alone, so that the features which the others
 /// ask of their common crates do not make it larger.
 ///
-/// What is measured and tested is built like what is released: a part alone would be another build of it.
+/// Benchmarks and tests use the same groups as a release: a package built alone would be a different binary.
 const PRODUCT: &[&[&str]] = &[&["weft", "weft-netmanager", "bookinfo"], &["weft-cni"]];
 
 /// A cargo command at the workspace's root.
@@ -25,8 +25,8 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
     command.args(args).current_dir(root());
-    // What `cargo run` says of xtask itself: ring's build looks at it, and everything that uses ring would be built anew
-    // whenever cargo was run by hand in between.
+    // Drop the variables that `cargo run` sets for xtask. ring's build script tracks them, so alternating with plain
+    // cargo would rebuild everything that uses ring.
     for (name, _) in env::vars_os() {
         let is_about_xtask = name.to_str().is_some_and(|name| {
             name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
@@ -46,7 +46,7 @@ pub(crate) fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
-/// Where cargo builds.
+/// Cargo's target directory.
 pub(crate) fn target() -> PathBuf {
     let given = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     given.unwrap_or_else(|| root().join("target"))
@@ -94,7 +94,7 @@ pub(crate) fn debug() -> Result<PathBuf> {
     Ok(target().join("debug"))
 }
 
-/// Builds the binaries of `packages` for release and says where each is.
+/// Builds the binaries of `packages` for release and returns their paths.
 pub(crate) fn executables(packages: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
     built("release", packages, &[])
 }
@@ -110,7 +110,7 @@ fn built(profile: &str, packages: &[&str], options: &[&str]) -> Result<BTreeMap<
     Ok(found.into_iter().collect())
 }
 
-/// Runs cargo with `args` and says which executables it announces, by the names of their targets.
+/// Runs cargo with `args` and returns the executables that it reports, by target name.
 pub(crate) fn announced(args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     announced_by(cargo(args), args)
 }

@@ -16,10 +16,8 @@ use nix::{
 
 use crate::build;
 
-/// How many tests passed and failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Tests that passed.
     pub(crate) passed: u32,
     /// Tests that failed, and test programs that could not be built or crashed.
     pub(crate) failed: u32,
@@ -80,7 +78,7 @@ pub(crate) fn verify() -> Result<()> {
         "-D",
         "warnings",
     ])?;
-    // Of the whole workspace: for one package alone everything is built once more, with other features.
+    // Use the whole workspace: one package alone has other features and rebuilds everything.
     build::run(&["test", "--quiet", "--workspace", "--test", "dependencies"])?;
     golden("no")
 }
@@ -105,7 +103,7 @@ pub(crate) fn fix() -> Result<()> {
 /// All test programs; examples in comments are tests as well, which only [`unit`] runs.
 const PROGRAMS: [&str; 3] = ["--lib", "--bins", "--tests"];
 
-/// Runs the tests with golden files; `update` says what becomes of a difference (insta's `INSTA_UPDATE`).
+/// Runs the golden-file tests with `INSTA_UPDATE` set to `update`.
 fn golden(update: &str) -> Result<()> {
     eprintln!("$ INSTA_UPDATE={update} cargo test --workspace golden");
     let args = [
@@ -131,12 +129,12 @@ pub(crate) fn unit() -> Result<Tally> {
     tests(&["test", "--workspace", "--no-fail-fast"])
 }
 
-/// The tests that need root, in a mount namespace of their own: what they forget is gone with it.
+/// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.
 pub(crate) fn netns(filter: Option<&str>) -> Result<Tally> {
     build::run(&["build", "--workspace", "--bins", "--quiet"])?;
     let mut args = vec!["test", "--workspace", "--no-fail-fast"];
     args.extend(PROGRAMS);
-    // What it leaves out is no test that needs root, but the seeds that `cargo xtask sim` names.
+    // The skipped test is ignored for another reason: it runs the seeds of `cargo xtask sim`.
     args.extend(["--", "--ignored", "--skip", "the_given_seeds"]);
     args.extend(filter);
     thread::scope(|scope| {
@@ -173,7 +171,7 @@ pub(crate) fn own_mounts() -> Result<()> {
     Ok(())
 }
 
-/// Runs cargo's tests, shows what they say and counts them.
+/// Runs cargo's tests, prints their output and counts them.
 fn tests(args: &[&str]) -> Result<Tally> {
     eprintln!("$ cargo {}", args.join(" "));
     let mut child = build::cargo(args)

@@ -1,4 +1,4 @@
-//! Copies of commits, in which something is built that the source itself is not.
+//! Temporary checkouts, for building older or modified sources.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,7 +21,6 @@ impl Checkout {
         Ok(Self(dir))
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -36,7 +35,7 @@ impl Drop for Checkout {
     }
 }
 
-/// What git says, trimmed.
+/// Runs git and returns its trimmed output.
 pub(crate) fn git(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("git");
     command.args(arguments).current_dir(build::root());

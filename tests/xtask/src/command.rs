@@ -1,4 +1,4 @@
-//! The commands, and what each is made of.
+//! The subcommands.
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand};
@@ -22,7 +22,7 @@ enum Command {
     Test(TestArgs),
     /// Format, lints, golden files and the dependency rule; never writes into the source.
     Verify,
-    /// Puts right what `verify` finds and a tool can: format, lints, golden files.
+    /// Fixes format, lints and golden files where a tool can.
     Fix,
     /// The tests that need root, each in network namespaces of its own.
     Netns(FilterArgs),
@@ -46,7 +46,7 @@ enum Command {
     },
     /// Measures against peers in one run.
     Bench(bench::BenchArgs),
-    /// Runs the leads in simulated worlds, each decided by a seed.
+    /// Runs the deterministic simulation of leads and agents.
     Sim(sim::SimArgs),
     /// Runs real leads under faults, decided by a seed, and checks what their clients saw.
     Faults(faults::FaultsArgs),
@@ -70,7 +70,6 @@ struct FilterArgs {
 }
 
 impl Xtask {
-    /// Runs the command that was asked for.
     pub(crate) fn run(self) -> Result<()> {
         match self.command {
             Command::Test(args) => test(&args),
@@ -118,7 +117,7 @@ fn test(args: &TestArgs) -> Result<()> {
     finish(tally)
 }
 
-/// Counts what is no test of cargo's as one, and says why it failed.
+/// Counts a check outside cargo as one test, and prints its error.
 fn counted(what: &str, result: &Result<()>) -> check::Tally {
     if let Err(error) = result {
         println!("{what}: {error:#}");

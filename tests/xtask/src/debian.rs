@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// Whose keys sign Debian's archive.
+/// The signing keys of Debian's archive.
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// The folder `name` of the cache, `$XDG_CACHE_HOME/weft` (`~/.cache/weft`), outside the checkout.
@@ -24,7 +24,7 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// What a command prints, trimmed.
+/// Runs a command and returns its trimmed output.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command
@@ -92,8 +92,8 @@ impl Apt {
         first_dependency(&text).with_context(|| format!("{metapackage} depends on nothing"))
     }
 
-    /// Downloads packages and unpacks them beside `folder`, then moves them there in one step; `proof` is a path
-    /// in it by which another process that was faster is known.
+    /// Downloads and unpacks packages beside `folder`, then renames them into place. The path `proof` inside it shows
+    /// whether another process won the race.
     pub(crate) fn unpack(&self, packages: &[&str], folder: &Path, proof: &str) -> Result<()> {
         let parent = folder.parent().context("the cache has no parent folder")?;
         let work = parent.join(format!("unpacking-{}", std::process::id()));

@@ -30,10 +30,10 @@ use clap::Args;
 use self::{interrupt::Interrupt, leftovers::Machine, load::Load, mesh::Mesh, report::Report};
 use crate::{build, host};
 
-/// How the demo is shown.
+/// Options of the demo.
 #[derive(Debug, Default, Args)]
 pub(crate) struct DemoArgs {
-    /// One JSON object on standard output; the talk goes to standard error.
+    /// One JSON object on standard output; progress goes to standard error.
     #[arg(long)]
     json: bool,
     /// Leaves the lab up and says how to look at it.

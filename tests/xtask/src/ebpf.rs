@@ -1,8 +1,7 @@
-//! The recipe of the kernel programs' object.
+//! Builds the eBPF object.
 //!
-//! What is needed beyond cargo is a `core` library for the BPF target and a linker that speaks LLVM. Two sources
-//! are known to work; the first that this machine can have is taken, and kept in
-//! `$XDG_CACHE_HOME/weft/ebpf` (`~/.cache/weft/ebpf`), outside the checkout:
+//! Besides cargo, the build needs a `core` library for the BPF target and an LLVM-based linker. The first available of
+//! two sources is used, and cached in `$XDG_CACHE_HOME/weft/ebpf` (`~/.cache/weft/ebpf`):
 //!
 //! 1. Debian's `rustc-web`, whose BPF `core` comes built. Its packages are unpacked, not installed.
 //! 2. rustup's nightly with `rust-src`, of which cargo builds `core` (`-Z build-std`).
@@ -20,14 +19,13 @@ use serde::{Deserialize, Serialize};
 use self::toolchain::Toolchain;
 use crate::{build::root, debian::output};
 
-/// The object's file name.
 const OBJECT: &str = "weft.bpf.o";
-/// The file that says what the object was made by.
+/// The file that records the object's toolchain.
 const RECORD: &str = "toolchain.json";
 /// The target: little-endian BPF, which all our machines are.
 const TARGET: &str = "bpfel-unknown-none";
 
-/// What an object was made by.
+/// An object's toolchain and hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The compiler's version line.
@@ -56,7 +54,7 @@ impl Record {
 ///
 /// # Errors
 ///
-/// No toolchain that this machine can have, with the line that would bring one; a build that failed.
+/// No toolchain is available (the error says how to get one), or the build fails.
 pub(crate) fn rebuild() -> Result<()> {
     let folder = root().join("ebpf/prebuilt");
     let before = Record::read(&folder).ok();

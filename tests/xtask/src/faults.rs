@@ -13,10 +13,10 @@ use crate::{build, check, host};
 
 #[derive(Debug, Args)]
 pub(crate) struct FaultsArgs {
-    /// How long there are faults, minutes.
+    /// Duration of fault injection, minutes.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// What decides which faults there are; another one each time unless it is said.
+    /// Seed of the fault schedule; different on each run by default.
     #[arg(long)]
     seed: Option<u64>,
     /// The round-trip time between the leads, milliseconds.

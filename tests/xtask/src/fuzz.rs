@@ -17,8 +17,8 @@ use clap::Args;
 
 use crate::{build, debian::output, host};
 
-/// What rustc must be told: the counters that libFuzzer reads (its `-fsanitize=fuzzer`, clang's
-/// SanitizerCoverage page), and checks that a release build leaves out.
+/// rustc flags: libFuzzer's coverage counters (`-fsanitize=fuzzer`, see clang's SanitizerCoverage page), and checks
+/// that a release build omits.
 const FLAGS: [&str; 6] = [
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
@@ -34,7 +34,7 @@ const LONGEST: u32 = 4096;
 pub(crate) struct FuzzArgs {
     /// The target: a folder of tests/fuzz/corpus.
     target: String,
-    /// How long.
+    /// Duration, seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u32,
 }
@@ -121,7 +121,7 @@ fn folder() -> Result<PathBuf> {
 
 /// Builds the engine with all targets.
 fn engine(folder: &Path) -> Result<PathBuf> {
-    // Named, so that the flags are for what runs in the end and not for what builds it.
+    // An explicit target keeps the flags away from build scripts and proc macros.
     let version = output(Command::new("rustc").arg("-vV"))?;
     let triple = version
         .lines()
@@ -146,7 +146,7 @@ fn engine(folder: &Path) -> Result<PathBuf> {
     Ok(folder.join(triple).join("fuzz/weft-fuzz"))
 }
 
-/// How often the engine ran its target, if this line of its says so.
+/// Parses the execution count from a line of libFuzzer's output.
 fn number_of_executions(line: &str) -> Option<u64> {
     let rest = line.strip_prefix("stat::number_of_executed_units:")?;
     rest.trim().parse().ok()

@@ -1,4 +1,4 @@
-//! What the machine must have: checked first, installed where a package manager can, named exactly where not.
+//! Checks the host's prerequisites, installs those that a package manager can, and names the rest.
 
 mod services;
 
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 /// The oldest kernel whose eBPF the programs are written for.
 const OLDEST_KERNEL: (u32, u32) = (6, 1);
 
-/// What a command needs of the machine beyond a C compiler.
+/// A command's prerequisites besides a C compiler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Needs {
     /// Programs, each with the Debian and Ubuntu package that holds it.
@@ -25,7 +25,7 @@ impl Needs {
     pub(crate) const NETWORK: Self = Self {
         programs: &[("ip", "iproute2")],
     };
-    /// Netfilter as well: to cut lines, to look at what passes, to measure beside it.
+    /// Adds netfilter, for partitions, packet counters and baselines.
     pub(crate) const NETFILTER: Self = Self {
         programs: &[
             ("ip", "iproute2"),
@@ -37,7 +37,7 @@ impl Needs {
     pub(crate) const CLOCKS: Self = Self {
         programs: &[("faketime", "faketime")],
     };
-    /// What `cargo xtask software` runs, and its clients.
+    /// The servers and clients of `cargo xtask software`.
     pub(crate) const SOFTWARE: Self = Self {
         programs: &[
             ("ip", "iproute2"),
@@ -137,7 +137,7 @@ fn install(programs: &[(&str, &str)]) -> Result<()> {
     Ok(())
 }
 
-/// What a kernel says when something is wrong with it.
+/// Markers of a kernel fault in its log.
 const ALARMS: [&str; 5] = [
     "WARNING: ",
     "BUG: ",
@@ -151,7 +151,7 @@ pub(crate) fn is_alarm(line: &str) -> bool {
     ALARMS.iter().any(|alarm| line.contains(alarm))
 }
 
-/// How many such lines this machine's kernel has in its log.
+/// Counts such lines in this machine's kernel log.
 pub(crate) fn kernel_alarms() -> usize {
     let log = Command::new("dmesg").stderr(Stdio::null()).output();
     let said = log.map(|output| output.stdout).unwrap_or_default();

@@ -16,26 +16,26 @@ use crate::{
     debian::cache,
 };
 
-/// How the leads are built: with the checks of a debug build.
+/// The leads are built with debug assertions.
 const BUILD: &[&str] = &["build", "--package", "weft", "--bin", "weft"];
-/// Where a version says what others must know of it: its feature level, and the layout of its data.
+/// The files that define the feature level and the data layout.
 const MARKS: [&str; 2] = [
     "control/core/src/command.rs",
     "control/lead/src/raft/layout.rs",
 ];
-/// The lines there.
+/// Matches those definitions.
 const MARK: &str = "^pub const LEVEL: u32|^const NOW: u32";
 
 #[derive(Debug, Args)]
 pub(crate) struct MixedArgs {
-    /// The older version; the newest tag unless it is said, or without one the commit before the feature level or the layout
-    /// of the data changed last.
+    /// The older version. Defaults to the newest tag or, without one, the commit before the last change of feature
+    /// level or data layout.
     #[arg(long, value_name = "COMMIT")]
     base: Option<String>,
-    /// How long each leader of a mixed group leads, seconds.
+    /// Time under each leader of a mixed group, seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// What decides what the clients do; another one each time unless it is said.
+    /// Seed of the clients' operations; different on each run by default.
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -78,7 +78,7 @@ pub(crate) fn older(commit: &str, programs: &[&str]) -> Result<PathBuf> {
         .env("CARGO_TARGET_DIR", build::target());
     fs::create_dir_all(&folder).with_context(|| format!("failed to make {}", folder.display()))?;
     for (name, built) in build::announced_by(command, &args)? {
-        // Whole or not at all: it is taken for good once it is there.
+        // Write atomically: an existing file is trusted as complete.
         let part = folder.join(format!("{name}.part"));
         fs::copy(&built, &part).with_context(|| format!("failed to copy {}", built.display()))?;
         let program = folder.join(&name);

@@ -1,4 +1,4 @@
-//! Room on the disk where cargo builds. Cargo never removes what it built of older sources there.
+//! Frees disk space in the target directory, where cargo never removes stale artifacts.
 
 use std::{fs, io, path::Path};
 
@@ -29,7 +29,7 @@ pub(crate) fn make() -> Result<()> {
     Ok(())
 }
 
-/// Takes one of `steps` after the other while too little is free; says how much is free then.
+/// Runs `steps` in order until enough is free; returns the free bytes.
 fn make_with(free: impl Fn() -> Result<u64>, steps: &[&dyn Fn() -> Result<()>]) -> Result<u64> {
     let mut left = free()?;
     for step in steps {
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// How many steps are taken when `before` is free and each step frees `gain`.
+    /// Counts the steps taken when `before` is free and each step frees `gain`.
     fn steps(before: u64, gain: u64) -> u32 {
         let (left, taken) = (Cell::new(before), Cell::new(0));
         let step = || {

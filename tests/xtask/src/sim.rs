@@ -9,13 +9,13 @@ use crate::build;
 
 #[derive(Debug, Args)]
 pub(crate) struct SimArgs {
-    /// How many seeds are run.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 200)]
     seeds: u64,
     /// The first of them.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// What the runs are about: leads, rot, mesh, returns or twins; unless it is said, each seed has one of the first four.
+    /// The scenario: leads, rot, mesh, returns or twins. By default each seed picks one of the first four.
     #[arg(long)]
     profile: Option<String>,
     /// Runs this seed only, and prints what happens; with RUST_LOG also what leads and agents log.
@@ -26,7 +26,7 @@ pub(crate) struct SimArgs {
     planted: Option<String>,
 }
 
-/// How the simulation is built and run.
+/// Cargo arguments that build and run the simulation.
 const RUN: &[&str] = &[
     "test",
     "--quiet",

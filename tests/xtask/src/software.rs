@@ -32,7 +32,7 @@ use crate::{
     host,
 };
 
-/// How long all four may take to start, on a machine that has two processors for them and for Weft.
+/// Startup timeout for all four, on two processors shared with Weft.
 const START: Duration = Duration::from_secs(180);
 
 /// Installs the software, builds Weft as the tests do, and runs the one on the other.

@@ -1,5 +1,5 @@
-//! A whole mesh of an older version becomes this one: leads, agents and NetManagers are exchanged one after the other, on
-//! the data that they have, while pages are asked for.
+//! Rolling upgrade of a whole mesh under load: leads, agents and NetManagers are replaced one at a time and keep their
+//! data.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ const AGENTS: [&str; 3] = ["agent-cloud", "agent-fog", "agent-edge"];
 const RATE: &str = "20";
 /// Seconds that a page may take.
 const WITHIN: usize = 5;
-/// How long one that was exchanged may take until all is as before.
+/// Recovery timeout after replacing one process.
 const BACK: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
     demo::in_a_lab(&DemoArgs::default(), &folder, steps)
 }
 
-/// Puts a program into the place of another, which may run.
+/// Replaces a binary that may be running.
 fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> {
     let failed = || format!("failed to put {program} into {}", folder.display());
     let new = folder.join(format!("{program}.new"));

@@ -29,7 +29,7 @@ use crate::{build, check::Tally, debian, host};
 
 /// The packages whose tests run there; the rest of the workspace does not speak to the kernel.
 const PACKAGES: [&str; 3] = ["weft-tests", "weft-netmanager", "weft-cni"];
-/// How long a guest may run, in seconds: all tests take about a quarter of it on two busy cores.
+/// Guest timeout, seconds. All tests take about a quarter of it on two busy cores.
 const PATIENCE_S: u32 = 3600;
 #[derive(Debug, Args)]
 pub(crate) struct VmArgs {
@@ -155,7 +155,7 @@ fn machine(kernel: &Kernel, initramfs: &Path, log: &Path) -> Command {
     command
 }
 
-/// What the guest does once it has the host's root.
+/// The script that the guest runs after mounting the host's root.
 fn script(kernel: &Kernel, programs: &[PathBuf], filter: Option<&str>) -> String {
     let mut script = String::from("#!/bin/sh\n");
     let path = std::env::var("PATH").unwrap_or_default();
@@ -183,12 +183,12 @@ fn script(kernel: &Kernel, programs: &[PathBuf], filter: Option<&str>) -> String
     script + "END OF TESTS\n" + include_str!("vm/run.sh")
 }
 
-/// A word of the shell.
+/// Quotes a shell word.
 fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
 
-/// How many programs failed, if this is the guest's last line.
+/// Parses the number of failed programs from the guest's last line.
 fn failed_programs(line: &str) -> Option<u32> {
     line.strip_prefix("weft-vm: ")?
         .strip_suffix(" failed")?

@@ -1,4 +1,4 @@
-//! Packets out of arbitrary bytes: mostly right ones between places that mean something, some broken.
+//! Generates packets from arbitrary bytes: mostly valid ones between meaningful addresses, some broken.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -29,7 +29,7 @@ const FLAGS: [u8; 8] = [
     ACK | RST,
 ];
 
-/// What is drawn of a packet.
+/// Generated parameters of a packet.
 #[derive(Debug)]
 pub(super) struct Drawn {
     v6: bool,
@@ -79,7 +79,7 @@ enum Kind {
     },
 }
 
-/// What is wrong with a packet, if something is.
+/// An optional corruption of a packet.
 #[derive(Debug)]
 enum Noise {
     None,
@@ -88,7 +88,7 @@ enum Noise {
     Grown(u8),
 }
 
-// Drawn evenly, hardly a packet would be right in all its parts at once, and nothing would lie behind it.
+// Biased: uniform draws would rarely produce a valid packet that reaches the deeper code.
 
 impl<'a> Arbitrary<'a> for Drawn {
     fn arbitrary(u: &mut Unstructured<'a>) -> Result<Self> {
@@ -393,7 +393,7 @@ impl Noise {
     }
 }
 
-/// What answers a packet exactly.
+/// The mirrored reply to a packet.
 pub(super) fn answer(seen: &[u8], flags: u8) -> Vec<u8> {
     again(&wire::mirrored(seen), flags)
 }

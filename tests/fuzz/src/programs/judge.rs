@@ -1,4 +1,4 @@
-//! What may become of a packet: the mesh's rules (DESIGN section 4), written without looking at the programs.
+//! The oracle: the mesh's forwarding rules, written independently of the programs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use super::{OTHER_TARGET, SERVICES, Service};
 /// The MAC addresses of a frame that a pod sends: its gateway's and its own.
 const GATEWAY: [u8; 12] = [2, 0, 0, 9, 9, 9, 2, 0, 0, 8, 8, 8];
 
-/// Where a packet comes from or goes to.
+/// A packet's ingress or egress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Place {
     Pod(u32),
@@ -33,23 +33,23 @@ pub(super) enum Place {
 /// Ends of a packet, without the ports where there are none.
 type Tuple = (IpAddr, IpAddr, u8, [u16; 2]);
 
-/// What all fragments of a datagram have: its sender, both addresses, identification and protocol.
+/// Identifies a datagram's fragments: sender, both addresses, identification and protocol.
 type Datagram = (Place, IpAddr, IpAddr, u32, u8);
 
-/// What is known of a sequence so far.
+/// The oracle's state within a sequence.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     /// Backends that are dead, by the local endpoint's number, 0 for the other node's.
     dead: BTreeSet<u32>,
-    /// What a client asked a VIP, with the client.
+    /// Tuples sent to a VIP, each with its client.
     asked: BTreeSet<(Tuple, u32)>,
     /// Datagrams that were delivered as they were sent.
     delivered: BTreeSet<Tuple>,
-    /// What became of first fragments: where they went, as whose.
+    /// Egress and translated addresses of first fragments.
     firsts: BTreeMap<Datagram, (Place, IpAddr, IpAddr)>,
 }
 
-/// A packet that went somewhere: who sent it, what it was, where it went, what it is.
+/// A forwarded packet, before and after the program.
 struct Moved<'a> {
     from: Place,
     was: &'a Layout,
@@ -68,7 +68,7 @@ impl Judge {
         }
     }
 
-    /// Judges what became of a packet; where it was delivered to and how it looked there, if somebody can answer it.
+    /// Checks a packet's outcome. Returns its egress and delivered bytes if it can be answered.
     ///
     /// # Panics
     ///
@@ -137,7 +137,7 @@ impl Judge {
         Some((to, seen[..is.l4.end].to_vec()))
     }
 
-    /// Whether a packet that was delivered may have been.
+    /// Checks that the delivery was permitted.
     fn allows(&mut self, moved: &Moved<'_>) -> Result<(), &'static str> {
         let Moved {
             from, was, is, to, ..
@@ -164,7 +164,7 @@ impl Judge {
             return Err("the tunnel brought a foreign source");
         }
         if let Some((offset, _)) = was.fragment {
-            // Of IPv6, only the first fragment's word on what it carries counts.
+            // In IPv6 only the first fragment's protocol counts.
             let proto = if was.src.is_ipv4() { was.proto } else { 0 };
             let datagram = (from, was.src, was.dst, was.id, proto);
             let became = (to, is.src, is.dst);
@@ -200,7 +200,7 @@ impl Judge {
             return Err("to a pod that is no backend of the VIP");
         }
         let error = is_error(moved.was, moved.sent);
-        // What is left of a datagram goes where its first fragment went.
+        // Later fragments follow the first.
         let rest = matches!(moved.was.fragment, Some((1.., _)));
         if self.dead.contains(&backend) && !error && !rest {
             return Err("to a dead backend");
@@ -360,7 +360,7 @@ fn is_error(layout: &Layout, packet: &[u8]) -> bool {
     }
 }
 
-/// Whether the host behind the node endpoint hears a peer: probes, echoes, and the rest of what began as one.
+/// Whether a peer may send this to the host: probes, echoes, and their later fragments.
 fn is_for_host(layout: &Layout, packet: &[u8]) -> bool {
     let is_rest = matches!(layout.fragment, Some((1.., _)));
     match ports(layout, packet) {
@@ -370,7 +370,7 @@ fn is_for_host(layout: &Layout, packet: &[u8]) -> bool {
     }
 }
 
-/// Whether a packet tells a remote endpoint that its packet's last hop was used up here.
+/// Whether a packet is a time-exceeded error to a remote endpoint.
 fn is_expiry(was: &Layout, is: &Layout, sent: &[u8], seen: &[u8]) -> bool {
     let kind = match family(was) {
         Family::V4 => 11,

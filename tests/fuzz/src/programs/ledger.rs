@@ -1,4 +1,4 @@
-//! What the flow tables must hold after any sequence of packets, told from their entries alone.
+//! Invariants of the flow tables after any packet sequence.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use super::AGEING;
 ///
 /// # Panics
 ///
-/// When something in them cannot be.
+/// If an invariant is violated.
 pub(super) fn check(stage: &mut Stage) {
     let connections: BTreeMap<_, _> = stage.node.flows("FLOWS").into_iter().collect();
     let datagrams: BTreeMap<_, _> = stage.node.flows("FLOWS_LRU").into_iter().collect();
@@ -44,7 +44,7 @@ pub(super) fn check(stage: &mut Stage) {
     quota(stage, &connections, &datagrams);
 }
 
-/// Every flow that is not over has its own entry for answers: nobody else's flow took it.
+/// Every live flow still owns its reverse entry.
 fn pairs(table: &BTreeMap<FlowKey, Flow>) {
     for (key, flow) in forward(table).filter(|(_, flow)| !is_over(flow)) {
         let reverse = reverse_key(key, flow);
@@ -61,7 +61,7 @@ fn pairs(table: &BTreeMap<FlowKey, Flow>) {
     }
 }
 
-/// The client has no more than it may, and the programs' count is what the tables hold.
+/// The client is within its quota, and the programs' count matches the tables.
 fn quota(
     stage: &mut Stage,
     connections: &BTreeMap<FlowKey, Flow>,

@@ -1,5 +1,5 @@
-//! A simulated machine with an agent on it: the product's stream, engine and store, over a simulated network, driver and
-//! shelf. Its clock has a rate of its own.
+//! A simulated agent host: the real stream, engine and store over a simulated network, driver and state directory. Its
+//! clock drifts.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -34,13 +34,12 @@ use crate::{
     trace::Trace,
 };
 
-/// How many events of the streams wait for the engine.
+/// Capacity of the engine's event queue.
 const EVENTS: usize = 256;
-/// How many nodes a cluster has.
 const NODES: usize = 2;
-/// How much faster or slower a machine's clock goes than the others, thousandths.
+/// Clock drift rates, thousandths.
 const DRIFTS: [i64; 5] = [0, -20, 20, -45, 45];
-/// How late the machine itself notices that a lease is over, milliseconds of its clock.
+/// Delay until the machine notices an expired lease, milliseconds of its clock.
 const FENCE: u64 = 100;
 
 /// The host of an agent.
@@ -52,10 +51,10 @@ pub(crate) struct AgentHost {
     runtime: Option<Runtime>,
     /// The simulation's time, as the network counts it.
     clock: HostClock,
-    /// The machine's own.
+    /// The machine's drifting clock.
     own: HostClock,
     drift: i64,
-    /// Until when it has run.
+    /// The time up to which it has run.
     ran: u64,
     shelf: SimShelf,
     pub(crate) plant: Plant,
@@ -101,12 +100,11 @@ fn capacity(host: HostId) -> impl Iterator<Item = (String, Requests)> {
     node_names(host).map(move |name| (name, requests))
 }
 
-/// Where an agent of the simulation is, and whose it is.
+/// An agent's host and cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seat {
     pub(crate) host: HostId,
     pub(crate) cluster: usize,
-    /// How many leads there are.
     pub(crate) leads: usize,
 }
 
@@ -147,7 +145,7 @@ impl AgentHost {
         self.runtime.is_some()
     }
 
-    /// Starts the agent, with what its shelf holds.
+    /// Starts the agent from its state directory.
     pub(crate) fn start(&mut self, now: u64) {
         if self.runtime.is_some() {
             return;
@@ -170,7 +168,7 @@ impl AgentHost {
         self.runtime = Some(runtime);
     }
 
-    /// The agent's life, as `Agent::serve` leads it.
+    /// The agent's main task; mirrors `Agent::serve`.
     fn live(
         &self,
         events: mpsc::Sender<Event>,
@@ -222,9 +220,9 @@ impl AgentHost {
         }
     }
 
-    /// Ends the agent as a kill does: what it runs goes on.
+    /// Kills the agent; its instances keep running.
     pub(crate) fn crash(&mut self, now: u64) {
-        // Its machine says that its connections are closed.
+        // The machine stays up and closes the agent's connections.
         self.stop_clocks(now);
         self.runtime = None;
         self.events = None;
@@ -242,7 +240,7 @@ impl AgentHost {
         self.shelf.cut_power(self.own_time(now));
     }
 
-    /// Keeps a node from the agent for a while.
+    /// Disconnects a node from the agent for a while.
     pub(crate) fn lose_node(&self, node: usize, now: u64, time: u64) {
         self.plant.lose_node(node, self.own_time(now + time));
     }
@@ -314,7 +312,7 @@ impl AgentHost {
     }
 }
 
-/// Hands on what the leads say, and lets the judge know.
+/// Forwards the leads' messages and records them for the checker.
 struct Tap {
     host: HostId,
     clock: HostClock,

@@ -1,4 +1,4 @@
-//! What clients do: they write, remove and read registers at any lead, by the control API.
+//! Clients that write, remove and read registers at any lead through the control API.
 //!
 //! A register is an application with one service, which is named by the value. So a write also takes numbers for
 //! addresses and gives others back.
@@ -19,12 +19,10 @@ use crate::{
     trace::Trace,
 };
 
-/// How many registers there are.
 pub(crate) const REGISTERS: u64 = 3;
-/// How long a client waits for an answer; longer than a lead looks for its leader.
+/// Request timeout; longer than a lead's own wait for a leader.
 const PATIENCE: Duration = Duration::from_secs(7);
 
-/// One client.
 pub(crate) struct Client {
     pub(crate) number: u64,
     pub(crate) leads: u64,
@@ -64,7 +62,7 @@ impl Client {
         );
     }
 
-    /// Does something, and says what came of it.
+    /// Performs one operation and reports its result.
     async fn act(
         &self,
         (register, lead): (u64, u64),
@@ -126,7 +124,7 @@ impl Client {
     }
 }
 
-/// Who asks now one lead, now another.
+/// A client that varies the lead it calls.
 pub(crate) struct Caller {
     pub(crate) leads: u64,
     pub(crate) wire: Arc<HostWire>,
@@ -135,7 +133,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// What a lead answers, if it does what is asked.
+    /// Returns the response body on success.
     async fn ask(&mut self, what: &str, request: Request<Bytes>) -> Option<Bytes> {
         let lead = usize::try_from(self.random.within(0, self.leads)).expect("they are few");
         let answer = timeout(PATIENCE, self.wire.ask(lead, request)).await;
@@ -149,7 +147,7 @@ impl Caller {
     }
 }
 
-/// Who owns an application, and changes and moves it.
+/// A client that updates and migrates an application.
 pub(crate) struct Owner {
     pub(crate) caller: Caller,
     pub(crate) clusters: usize,
@@ -197,7 +195,7 @@ impl Owner {
     }
 }
 
-/// Who puts another member in the place of a lead whose data are damaged.
+/// A client that replaces a lead with corrupt data.
 pub(crate) struct Admin(pub(crate) Caller);
 
 impl Admin {

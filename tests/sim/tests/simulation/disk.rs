@@ -1,4 +1,4 @@
-//! The disk of a simulated lead: what was synced stays, what was not may be lost, or half of it.
+//! A simulated disk: synced writes survive, unsynced ones may be lost or torn.
 //!
 //! ```text
 //!  redb --write--> now (what reads see) + unsynced --sync_data--> durable
@@ -20,7 +20,7 @@ use weft_lead::{Boxed, DiskError, Storage};
 
 use crate::random::Random;
 
-/// What a disk writes whole, bytes.
+/// The unit of atomic writes, bytes.
 const SECTOR: usize = 512;
 
 /// A change that is not synced.
@@ -90,7 +90,7 @@ impl Disk {
         self.platter().bad_sync = true;
     }
 
-    /// Takes back what was to go wrong and did not yet.
+    /// Cancels pending faults.
     pub(crate) fn mend(&self) {
         let mut platter = self.platter();
         (platter.fuse, platter.bad_sync) = (None, false);
@@ -113,8 +113,7 @@ impl Disk {
         platter.durable.clone()
     }
 
-    /// Flips a bit of what a disk without power holds, at the first place behind `from` where something was written, and
-    /// counting anew from the end; which byte.
+    /// Flips a bit in the first written byte after `from`, wrapping around, while the power is off. Returns its offset.
     pub(crate) fn rot(&self, from: usize, bit: u32) -> Option<usize> {
         let mut platter = self.platter();
         let from = from % platter.durable.len().max(1);
@@ -123,7 +122,7 @@ impl Disk {
         Some(from + written)
     }
 
-    /// How many writes and syncs there were.
+    /// Counts of writes and syncs.
     pub(crate) fn operations(&self) -> (u64, u64) {
         let platter = self.platter();
         (platter.writes, platter.syncs)
@@ -131,7 +130,7 @@ impl Disk {
 }
 
 impl Platter {
-    /// Whether the disk still works; burns the fuse.
+    /// Counts down to a scheduled power cut; fails once the disk is dead.
     fn work(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.fuse {
             if *left == 0 {

@@ -1,4 +1,4 @@
-//! Where the process gets its random numbers: from the seed.
+//! Derives the process's randomness from the seed.
 //!
 //! tokio picks the branch of a `select!` and std orders a `HashMap` by numbers from `getrandom(3)`. std calls it by
 //! a weak symbol so that it can be replaced; here it is. Each thread has numbers of its own, so that a seed that
@@ -23,7 +23,7 @@ pub(crate) fn seed(seed: u64) {
 /// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
-    // SAFETY: the caller says so, as it must by getrandom(3).
+    // SAFETY: the caller guarantees `length` writable bytes, as getrandom(3) requires.
     let buffer = unsafe { slice::from_raw_parts_mut(buffer, length) };
     NUMBERS.with_borrow_mut(|numbers| {
         for byte in buffer {

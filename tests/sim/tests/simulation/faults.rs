@@ -1,6 +1,6 @@
-//! What goes wrong in a run, and when: drawn from the seed before it begins.
+//! The fault schedule, generated from the seed before the run.
 //!
-//! A seed uses some kinds of faults and not the others, so that each also meets the system alone.
+//! Each seed enables only some kinds of faults, so that each kind is also tested alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,14 @@ use crate::{
     random::Random,
 };
 
-/// Ways, from and to.
+/// Directed links, as (from, to).
 pub(crate) type Ways = BTreeSet<(HostId, HostId)>;
 
-/// One thing that happens.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// These ways are cut.
+    /// Cuts these links.
     Cut(Ways),
-    /// These are not any more.
+    /// Restores these links.
     Mend(Ways),
     Weather(Weather),
     /// The power goes.
@@ -30,15 +29,14 @@ pub(crate) enum Event {
     /// A bit flips on the disk, behind this byte of it, while the power is gone.
     Rot(HostId, usize, u32),
     Start(HostId),
-    /// Nothing runs there for so long, milliseconds.
+    /// Pauses the host, milliseconds.
     Sleep(HostId, u64),
-    /// The time of day is so wrong from now on, milliseconds.
+    /// Sets the wall clock's offset, milliseconds.
     Jump(HostId, i64),
-    /// Something at an agent, by its place among them.
+    /// An event at the agent with this index.
     Agent(usize, AgentEvent),
 }
 
-/// What happens at an agent.
 #[derive(Clone, Debug)]
 pub(crate) enum AgentEvent {
     Start,
@@ -54,23 +52,23 @@ pub(crate) enum AgentEvent {
     CrashProcess(usize),
 }
 
-/// From when to when something goes wrong, milliseconds.
+/// A period of faults, milliseconds.
 pub(crate) type Span = std::ops::Range<u64>;
 
-/// How long an agent may do nothing, milliseconds: a node fences within a tenth of a lease, its drift taken off.
+/// Longest agent pause, milliseconds: a node fences within a tenth of a lease, minus its drift.
 const STALL: u64 = 300;
 
 /// The events by time.
 pub(crate) type Plan = BTreeMap<u64, Vec<Event>>;
 
-/// A calm network.
+/// A network without faults.
 pub(crate) const CALM: Weather = Weather {
     delay: 4,
     loss: 0,
     twice: 0,
 };
 
-/// Draws what goes wrong among `leads` leads and the clients' host after them, about so often, milliseconds.
+/// Generates faults among the leads and the clients' host, about every `pause` milliseconds.
 pub(crate) fn among_leads(random: &mut Random, leads: usize, span: &Span, pause: u64) -> Plan {
     let mut plan = Plan::new();
     let mut at = |when: u64, event: Event| plan.entry(when).or_default().push(event);
@@ -146,7 +144,7 @@ pub(crate) fn rot(random: &mut Random, leads: usize, span: &Span) -> Plan {
     ])
 }
 
-/// Draws what goes wrong at the agents of `clusters` clusters, each by itself.
+/// Generates independent faults for each cluster's agent.
 pub(crate) fn at_agents(
     random: &mut Random,
     (leads, clusters): (usize, usize),
@@ -219,7 +217,7 @@ pub(crate) fn returns(random: &mut Random, (leads, clusters): (usize, usize), sp
     plan
 }
 
-/// Draws second agents of the clusters, which are behind the first ones; each ends with its machine.
+/// Generates duplicate agents, numbered after the original ones. Each ends with its machine.
 pub(crate) fn twins(random: &mut Random, clusters: usize, span: &Span) -> Plan {
     let mut plan = Plan::new();
     let mut now = span.start;
@@ -259,7 +257,7 @@ fn lose(random: &mut Random, plan: &mut Plan, (leads, cluster): (usize, usize), 
     at(span.end, Event::Mend(ways));
 }
 
-/// Ways that are cut around `host`.
+/// Picks links to cut around `host`.
 fn cut(random: &mut Random, leads: usize, host: HostId) -> BTreeSet<(HostId, HostId)> {
     let clients = leads;
     let others: Vec<HostId> = (0..leads).filter(|other| *other != host).collect();

@@ -1,4 +1,4 @@
-//! A simulated machine with a lead on it: a runtime of its own with a stopped clock, a disk, a time of day.
+//! A simulated lead host: its own runtime with a paused clock, a disk and a wall clock.
 //!
 //! Hosts run one after the other, each for a [`HOP`]; what one sends arrives at another in a later turn. A crash
 //! drops the runtime with all its tasks at whatever await they are.
@@ -39,10 +39,9 @@ const MORNING: u64 = 1_800_000_000_000;
 /// The largest answer that is read, bytes.
 const LIMIT: usize = 64 << 20;
 
-/// How many clusters there are at most: a lost one is no third of them.
+/// Maximum number of clusters; one lost cluster is less than a third.
 pub(crate) const CLUSTERS: usize = 4;
 
-/// The name of the mesh.
 pub(crate) const MESH: &str = "sim";
 
 /// The lead's name on a host.
@@ -57,13 +56,13 @@ struct Up {
     routes: Router,
 }
 
-/// How far a lead's start has come.
+/// A lead's lifecycle state.
 #[derive(Clone, Default)]
 enum Stage {
     #[default]
     Starting,
     Up(Up),
-    /// It ended by itself; why.
+    /// It exited with this error.
     Ended(String),
 }
 
@@ -73,7 +72,7 @@ fn lock(stage: &SharedStage) -> std::sync::MutexGuard<'_, Stage> {
     stage.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A runtime whose clock only goes on where nothing else can.
+/// A runtime whose clock advances only when all tasks are idle.
 pub(crate) fn runtime() -> Runtime {
     Builder::new_current_thread()
         .enable_time()
@@ -89,16 +88,15 @@ pub(crate) struct LeadHost {
     random: Random,
     slowness: u64,
     settings: Settings,
-    /// How many leads there are.
     leads: usize,
     runtime: Option<Runtime>,
     pub(crate) disk: Disk,
     clock: HostClock,
     lines: Lines,
-    /// How far its time of day is from the right one, milliseconds.
+    /// Wall clock offset, milliseconds.
     pub(crate) skew: Arc<AtomicI64>,
     stage: SharedStage,
-    /// Until when it does nothing.
+    /// Paused until this time.
     asleep: Option<u64>,
 }
 
@@ -195,7 +193,7 @@ impl LeadHost {
             && matches!(&*lock(&self.stage), Stage::Up(_))
     }
 
-    /// Why its lead ended by itself, if it did.
+    /// The error with which the lead exited, if any.
     pub(crate) fn ended(&self) -> Option<String> {
         match &*lock(&self.stage) {
             Stage::Ended(why) => Some(why.clone()),
@@ -264,7 +262,7 @@ impl LeadHost {
     }
 }
 
-/// A lead's life.
+/// A lead's main task.
 async fn live(settings: Settings, world: World, stage: SharedStage) {
     let ended = match Running::start(settings, world, CancellationToken::new()).await {
         Ok(running) => {
@@ -293,7 +291,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// What a host does with what arrives.
+/// A host's handler of incoming messages.
 struct Receive {
     host: HostId,
     leads: usize,
@@ -337,7 +335,7 @@ impl Receive {
         }
     }
 
-    /// Who a host's certificate says that it is.
+    /// The identity in a host's certificate.
     fn identity(&self, from: HostId) -> Identity {
         let role = if from < self.leads {
             Role::Lead { name: name(from) }
@@ -372,7 +370,6 @@ impl Receive {
     }
 }
 
-/// The name of a cluster.
 pub(crate) fn cluster_name(cluster: usize) -> String {
     format!("cluster{cluster}")
 }
@@ -383,7 +380,7 @@ pub(crate) fn agent_host(leads: usize, cluster: usize) -> HostId {
     leads + 1 + cluster
 }
 
-/// Where a request came from; broken when its host ends.
+/// A request's connection; reset when the host dies.
 struct Connection {
     network: Network,
     way: (HostId, HostId),
@@ -398,14 +395,14 @@ impl Drop for Connection {
     }
 }
 
-/// Gives an answer to who waits for it, if nobody has yet.
+/// Delivers a response unless one was delivered already.
 fn give(waiting: Waiting, answer: Answer) {
     let waiting = waiting
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
     if let Some(waiting) = waiting {
-        // Who asked may be gone.
+        // The receiver may have given up.
         let _ = waiting.send(answer);
     }
 }
@@ -430,7 +427,7 @@ impl ClientHost {
         }
     }
 
-    /// Its way to the leads.
+    /// Its transport to the leads.
     pub(crate) fn wire(&self) -> Arc<HostWire> {
         Arc::new(HostWire {
             host: self.id,

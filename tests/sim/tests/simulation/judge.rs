@@ -1,7 +1,7 @@
-//! What must hold between leads and clusters, at every step: one writer (I7), stops before starts, make before break, and
-//! in the end what the goal files say.
+//! Invariants between leads and clusters, checked at every step: single writer, stops before starts, make before break,
+//! and finally convergence to the goal files.
 //!
-//! It looks at processes and applied tables, as they are, and at the newest Knowledge Base that a lead has shown.
+//! The checks use the actual processes and applied tables, and the newest Knowledge Base of any lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,20 +21,20 @@ use crate::{
     plant::{Deed, Serving},
 };
 
-/// How long after the loss of a cluster its instances are bound elsewhere, at the default lease of 10 s, milliseconds: many
-/// writers, one writer.
+/// Deadlines for rebinding a lost cluster's instances at the default lease of 10 s, milliseconds: many writers, one
+/// writer.
 const BOUND: [u64; 2] = [12_000, 20_000];
-/// So long after a cluster is back it has the tables of now, milliseconds.
+/// Deadline for a returned cluster to have current tables, milliseconds.
 const SETTLES: u64 = 20_000;
 
-/// How things stand around the clusters, for what is promised only then.
+/// Preconditions of the guarantees that hold only with healthy leads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Calm {
-    /// Since when the leads are all up and hear each other, and nothing is slow; `None` while they do not.
+    /// Start of the current period with all leads up, connected and fast; `None` outside one.
     pub(crate) leads: Option<u64>,
 }
 
-/// What a cluster had when it went away.
+/// A cluster's state when it was lost.
 #[derive(Debug)]
 struct Gone {
     since: u64,
@@ -42,34 +42,30 @@ struct Gone {
     slots: BTreeMap<Slot, (bool, u64)>,
 }
 
-/// What it has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Judge {
     gone: BTreeMap<usize, Gone>,
-    /// The clusters that are not wholly there.
+    /// Clusters that are at least partly unavailable.
     away: BTreeSet<usize>,
-    /// When more than one was last away or lost.
+    /// The last time that more than one cluster was away or lost.
     several: u64,
-    /// How far each migration was.
+    /// The last observed state of each migration.
     migrations: BTreeMap<Slot, (u64, State)>,
-    /// When each cluster that had been lost was last welcome again.
+    /// The time of each lost cluster's latest return.
     back: BTreeMap<usize, u64>,
     serving: Serving,
-    /// Those that ever did.
+    /// Instances that have ever served.
     served: Serving,
-    /// Of the Knowledge Base that was looked at last.
+    /// Log index of the Knowledge Base checked last.
     index: Option<u64>,
     /// The clusters that are lost there.
     lost: BTreeSet<usize>,
-    /// How often a cluster that had been lost came back.
+    /// Number of times that a lost cluster returned.
     pub(crate) returns: u64,
 }
 
 impl Judge {
-    /// Looks at what runs at `now`.
-    ///
-    /// # Errors
-    /// When something does not hold; what.
+    /// Checks the invariants at `now`.
     pub(crate) fn look(
         &mut self,
         now: u64,
@@ -117,7 +113,7 @@ impl Judge {
                 let slot = (id.service.clone(), id.instance);
                 if let Some((host, other)) = writers.insert(slot, (agent.id, id.clone())) {
                     return Err(format!(
-                        "I7: two writers: {}#{}@{} on host {host} and @{} on host {}",
+                        "two writers: {}#{}@{} on host {host} and @{} on host {}",
                         id.service, id.instance, other.epoch, id.epoch, agent.id
                     ));
                 }
@@ -132,13 +128,13 @@ impl Judge {
                 match deed {
                     Deed::TooSoon(id, why) => {
                         return Err(format!(
-                            "I7: host {} is back and starts {id:?}, but {why}",
+                            "host {} is back and starts {id:?}, but {why}",
                             agent.id
                         ));
                     }
                     Deed::TooLate(id) if calm.leads.is_some_and(|since| since + 4_000 < now) => {
                         return Err(format!(
-                            "I7: host {} is back and {id:?} still runs after 2 s",
+                            "host {} is back and {id:?} still runs after 2 s",
                             agent.id
                         ));
                     }
@@ -206,7 +202,7 @@ impl Judge {
         Ok(())
     }
 
-    /// A cluster is not wholly there at `now`; whether it `is_gone`, so that nobody hears it.
+    /// Records that a cluster is impaired at `now`; `is_gone` if it is entirely unreachable.
     pub(crate) fn is_away(
         &mut self,
         now: u64,
@@ -232,13 +228,14 @@ impl Judge {
         self.gone.insert(cluster, Gone { since: now, slots });
     }
 
-    /// It is back.
+    /// Records a cluster's return.
     pub(crate) fn came(&mut self, cluster: usize) {
         self.gone.remove(&cluster);
         self.away.remove(&cluster);
     }
 
-    /// What a cluster had that is gone is elsewhere in time, if the leads are well and it is the only one.
+    /// Checks that a lost cluster's slots are rebound in time, provided that the leads are healthy and no other cluster
+    /// is lost.
     fn bound_elsewhere(
         &mut self,
         now: u64,
@@ -272,7 +269,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Why things are not yet as the goal files say; `None` when they are.
+    /// Describes a difference from the goal files; `None` once converged.
     pub(crate) fn differs(agents: &[AgentHost], base: &KnowledgeBase) -> Option<String> {
         let mut want: BTreeSet<InstanceId> = BTreeSet::new();
         for (app, state) in &base.applications {
@@ -318,7 +315,7 @@ impl Judge {
     }
 }
 
-/// Whether a table has an instance only to be tried.
+/// Whether a table lists an instance only for probing.
 fn is_probed(table: &Table, slot: &Slot, epoch: u64) -> bool {
     let service = slot.service.to_string();
     let service = table.services.iter().find(|it| it.name == service);
@@ -333,7 +330,7 @@ fn is_ready(base: &KnowledgeBase, cluster: &str) -> bool {
     name.is_ok_and(|name| !base.is_lost(&name))
 }
 
-/// Whether a slot may be nowhere: some cluster does not take it for a while.
+/// Whether a slot may stay unbound because some cluster temporarily refuses it.
 fn is_barred(base: &KnowledgeBase, slot: &Slot) -> bool {
     let service = base.services.get(&slot.service);
     service.is_some_and(|service| !service.refused_by.is_empty())

@@ -5,8 +5,8 @@
 //!                        '-- lost or cut: sent again, given up after a while
 //! ```
 //!
-//! A process that ends closes its connections; a machine without power says nothing, and answers what comes once it is
-//! back with a reset.
+//! A process that exits closes its connections. A machine without power is silent, and resets old connections after it
+//! boots.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,30 +30,29 @@ use crate::{
     time::HostClock,
 };
 
-/// A connection's number.
 pub(crate) type LineId = u64;
 
-/// What travels on a connection.
+/// A segment of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Piece {
-    /// Somebody wants to connect.
+    /// Like SYN.
     Open,
-    /// Somebody listens there.
+    /// Like SYN-ACK.
     Opened,
-    /// Bytes, by their place among all pieces of their direction.
+    /// Data, with its sequence number.
     Bytes(u64, Bytes),
-    /// There are no more.
+    /// Like FIN.
     End(u64),
-    /// Nobody knows this connection.
+    /// Like RST.
     Reset,
 }
 
-/// What one end has heard.
+/// The receive state of one end.
 #[derive(Debug, Default)]
 struct Heard {
     /// The next piece in order.
     next: u64,
-    /// Those that came before their turn.
+    /// Segments that arrived out of order.
     early: BTreeMap<u64, Option<Bytes>>,
     ready: VecDeque<Bytes>,
     ended: bool,
@@ -101,7 +100,7 @@ pub(crate) struct Lines {
     clock: HostClock,
     network: Network,
     ends: Arc<Mutex<Ends>>,
-    /// Without power nothing is said any more.
+    /// Set by a power cut; nothing is sent afterwards.
     silent: Arc<AtomicBool>,
 }
 
@@ -124,7 +123,7 @@ impl Lines {
         }
     }
 
-    /// Whatever is dropped from now on says nothing.
+    /// Connections dropped from now on send nothing.
     pub(crate) fn silence(&self) {
         self.silent.store(true, Ordering::Relaxed);
     }
@@ -149,7 +148,7 @@ impl Lines {
         }
     }
 
-    /// Connects to `to`; silence where nothing comes back.
+    /// Connects to `to`; hangs if there is no reply.
     pub(crate) async fn dial(self, to: HostId) -> io::Result<End> {
         let line = self.network.next_line();
         let (sender, opened) = oneshot::channel();
@@ -162,7 +161,7 @@ impl Lines {
         }
     }
 
-    /// Takes what came from `from`; the end of a connection that begins, where `listens`.
+    /// Handles a segment from `from`. Returns a newly accepted connection if `listens`.
     pub(crate) fn take(
         &self,
         from: HostId,
@@ -179,7 +178,7 @@ impl Lines {
             }
             (Piece::Opened, Some(_)) => {
                 if let Some(opened) = lock(&self.ends).opening.remove(&line) {
-                    // Who dialled may have given up.
+                    // The receiver may have given up.
                     let _ = opened.send(true);
                 }
             }

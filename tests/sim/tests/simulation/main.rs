@@ -1,17 +1,16 @@
-//! Leads and agents in a world that a seed decides: the same seed, the same run.
+//! Deterministic simulation of leads and agents: the same seed gives the same run.
 //!
 //! ```text
 //!  seed --> faults: cuts, weather, crashes, failed syncs, sleeps, jumps of the time of day, drifting clocks
 //!             |
 //!  clients ---+--> network --> lead 0, 1, 2: the product's routes, Raft, log, state machine
 //!             |       |           '--> redb on a simulated disk
-//!             |       '------> agents: the product's stream, engine, store --> simulated processes and nodes --> I7
-//!             '--> history --> linearizable?     states --> I1, I2     acknowledged --> still there (I6)
+//!             |       '------> agents: the product's stream, engine, store --> simulated processes and nodes --> one writer?
+//!             '--> history --> linearizable?     states --> equal? VIPs unique?     acknowledged --> still there?
 //! ```
 //!
-//! Nothing here waits for real time and nothing runs beside anything else: a run is one thread, whose clock goes on
-//! where everybody waits. It is a process of its own too, because tokio and others count in statics.
-//! `cargo xtask sim --seed N` runs one again and prints what happened.
+//! A run is a single thread in virtual time, which advances when all tasks wait. Each run has its own process, because
+//! tokio and others keep counters in statics. `cargo xtask sim --seed N` replays a run and prints its trace.
 
 mod agent;
 mod clients;
@@ -50,28 +49,27 @@ use crate::{
     trace::Trace,
 };
 
-/// How many seeds run whenever the tests do.
+/// Seeds in an ordinary test run.
 const SEEDS: u64 = 100;
-/// How long a run may take in real time.
+/// Real-time limit of a run.
 const STUCK: Duration = Duration::from_secs(300);
 
 /// The seed that a process is to run.
 const SEED: &str = "WEFT_SIM_SEED";
-/// Set where the trace is not to be printed.
+/// If set, the trace is not printed.
 const QUIET: &str = "WEFT_SIM_QUIET";
-/// Set where it is enough to know one seed that breaks something.
+/// If set, stop at the first failing seed.
 const FIRST: &str = "WEFT_SIM_FIRST";
-/// What the runs are about; each seed has its own where it is not said.
+/// Overrides the profile, which otherwise depends on the seed.
 const PROFILE: &str = "WEFT_SIM_PROFILE";
 
-/// What panicked, wherever: tokio keeps a task's panic to itself.
+/// Records a panic in any task, since tokio swallows them.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 fn lock(panic: &Mutex<Option<String>>) -> MutexGuard<'_, Option<String>> {
     panic.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a seed is about.
 fn profile_of(seed: u64) -> Profile {
     match std::env::var(PROFILE) {
         Ok(profile) => profile
@@ -89,7 +87,7 @@ fn play(seed: u64, trace: Trace) -> Report {
     }));
     let play = move || {
         entropy::seed(seed);
-        // Who started this may have given up.
+        // The receiver may have given up.
         let _ = sender.send(run(seed, profile_of(seed), trace));
     };
     thread::Builder::new()
@@ -194,7 +192,7 @@ fn the_invariants_hold_whatever_a_seed_does() {
 
 #[test]
 fn a_seed_runs_twice_alike_and_another_differently() {
-    // Of every kind.
+    // Covers every kind of run.
     let first: Vec<_> = (0..8).map(play_apart).collect();
     let again: Vec<_> = (0..8).map(play_apart).collect();
     assert_eq!(first, again);

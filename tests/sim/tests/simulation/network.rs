@@ -1,4 +1,4 @@
-//! The network of the simulation: requests and answers on their way, connections, and what happens to them there.
+//! The simulated network: requests, responses and connections, with delay, loss and partitions.
 //!
 //! A message takes at least [`HOP`], so that hosts can be run one after the other for that long without missing
 //! anything. A lost message is silence; messages may overtake each other, and openraft's own may arrive twice (the
@@ -24,9 +24,9 @@ use crate::{
     trace::Trace,
 };
 
-/// The shortest way between two hosts, milliseconds.
+/// Minimum latency between hosts, milliseconds.
 pub(crate) const HOP: u64 = 8;
-/// How long the sender of a connection's piece waits before it sends it again, milliseconds.
+/// Retransmission timeout, milliseconds.
 const AGAIN: u64 = 250;
 
 /// A host's number: the leads from 0, then the clients', then the agents'.
@@ -34,10 +34,10 @@ pub(crate) type HostId = usize;
 
 pub(crate) type Answer = Result<(StatusCode, Bytes), DialError>;
 
-/// Who waits for an answer; of two answers the first counts.
+/// The channel for a response; the first of two wins.
 pub(crate) type Waiting = Arc<Mutex<Option<oneshot::Sender<Answer>>>>;
 
-/// What is on its way.
+/// A message in flight.
 pub(crate) enum Parcel {
     Request {
         from: HostId,
@@ -55,23 +55,23 @@ pub(crate) enum Parcel {
     },
 }
 
-/// What the network does to messages.
+/// Delay, loss and duplication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Weather {
     /// The longest that a message takes beyond a hop, milliseconds.
     pub(crate) delay: u64,
-    /// How many of a thousand are lost.
+    /// Loss rate, thousandths.
     pub(crate) loss: u64,
-    /// How many of a thousand of openraft's arrive twice.
+    /// Duplication rate of Raft messages, thousandths.
     pub(crate) twice: u64,
 }
 
 struct Inner {
-    /// When the present turn began.
+    /// Start of the current turn.
     turn: u64,
     random: Random,
     weather: Weather,
-    /// Ways that are cut, from and to.
+    /// Cut links, as (from, to).
     cut: BTreeSet<(HostId, HostId)>,
     under_way: BTreeMap<(u64, u64), (HostId, Parcel)>,
     sent: u64,
@@ -79,7 +79,6 @@ struct Inner {
     trace: Trace,
 }
 
-/// See the module.
 #[derive(Clone)]
 pub(crate) struct Network(Arc<Mutex<Inner>>);
 
@@ -111,12 +110,11 @@ impl Network {
         self.inner().weather = weather;
     }
 
-    /// Cuts these ways.
     pub(crate) fn cut(&self, ways: BTreeSet<(HostId, HostId)>) {
         self.inner().cut.extend(ways);
     }
 
-    /// Mends these ways; all where none are named.
+    /// Restores these links; all of them for `None`.
     pub(crate) fn mend(&self, ways: Option<&BTreeSet<(HostId, HostId)>>) {
         let cut = &mut self.inner().cut;
         cut.retain(|way| ways.is_some_and(|ways| !ways.contains(way)));
@@ -130,7 +128,6 @@ impl Network {
         whole && inner.weather.loss == 0 && inner.weather.delay <= 30
     }
 
-    /// Whether the way from one to the other is cut.
     pub(crate) fn is_cut(&self, from: HostId, to: HostId) -> bool {
         self.inner().cut.contains(&(from, to))
     }
@@ -196,7 +193,7 @@ impl Network {
         piece: Piece,
     ) {
         let mut inner = self.inner();
-        // How many bytes it is says nothing: there is a time of day among them that is the system's.
+        // Omit the length: the bytes include the real wall clock, so it is not deterministic.
         let label = match &piece {
             Piece::Bytes(number, _) => format!("#{line} {number}"),
             piece => format!("#{line} {piece:?}"),
@@ -215,7 +212,7 @@ impl Network {
         inner.under_way.insert(key, (to, parcel));
     }
 
-    /// A host ended while it served a request: who waits hears so, or nothing.
+    /// Handles a host dying mid-request: the caller gets a reset or silence.
     pub(crate) fn reset(&self, (from, to): (HostId, HostId), waiting: Waiting) {
         let mut inner = self.inner();
         let (now, heard) = (inner.turn, inner.random.chance(700));
@@ -226,7 +223,7 @@ impl Network {
         }
     }
 
-    /// What arrives at `to` before `until`, with its times.
+    /// Messages that reach `to` before `until`, with their arrival times.
     pub(crate) fn arrivals(&self, to: HostId, until: u64) -> Vec<(u64, Parcel)> {
         let mut inner = self.inner();
         let due: Vec<_> = inner
@@ -241,7 +238,7 @@ impl Network {
                 continue;
             };
             match parcel {
-                // It did not get through, and comes again.
+                // Lost; retransmit it.
                 Parcel::Line { from, .. } if inner.cut.contains(&(from, to)) => {
                     let key = (key.0 + AGAIN, key.1);
                     inner.under_way.insert(key, (to, parcel));
@@ -278,12 +275,12 @@ impl Inner {
     }
 }
 
-/// The way from one host to the leads.
+/// A host's transport to the leads.
 pub(crate) struct HostWire {
     pub(crate) host: HostId,
     pub(crate) clock: HostClock,
     pub(crate) network: Network,
-    /// The disk of the host: without power nothing is said.
+    /// The host's disk; nothing is sent once it has lost power.
     pub(crate) disk: Option<Disk>,
 }
 
@@ -298,19 +295,19 @@ impl fmt::Debug for HostWire {
 /// The port of the first lead.
 const PORT: u16 = 7_000;
 
-/// Where a lead is said to be: its number is in its port.
+/// A lead's fake address; the port encodes its number.
 pub(crate) fn address(host: HostId) -> SocketAddr {
     let port = PORT + u16::try_from(host).expect("there are few hosts");
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// The lead that is said to be there.
+/// The inverse of `address`.
 pub(crate) fn host_at(address: SocketAddr) -> HostId {
     HostId::from(address.port() - PORT)
 }
 
 impl HostWire {
-    /// Asks `to`; silence where the request or its answer is lost.
+    /// Sends a request to `to`; hangs if it or its response is lost.
     pub(crate) fn ask(&self, to: HostId, request: Request<Bytes>) -> Boxed<'static, Answer> {
         if self.disk.as_ref().is_some_and(Disk::is_dead) {
             return Box::pin(std::future::pending());

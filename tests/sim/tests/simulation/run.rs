@@ -1,4 +1,4 @@
-//! One run: three leads, clients, the clusters' agents, and what the seed does to them; then a calm time, and the questions.
+//! One run: three leads, clients and agents under the seed's faults, then recovery and the final checks.
 
 use std::{
     collections::BTreeSet,
@@ -22,28 +22,27 @@ use crate::{
     watch::Watch,
 };
 
-/// How many leads there are.
 const LEADS: usize = 3;
-/// How long after the last fault everything is put right, milliseconds.
+/// Delay from the last fault until everything is healed, milliseconds.
 const CALM_AFTER: u64 = 500;
-/// How long the leads may take to be as if nothing had happened, milliseconds: with agents entries are so large that one
-/// that was lost is waited for as for one on a slow way, and a lead that joins asks again after 8 s.
+/// Recovery deadline of the leads, milliseconds. With agents, entries are so large that a lost one gets a slow link's
+/// timeout, and a joining lead retries after 8 s.
 const RECOVERY: u64 = 8_000;
 const SLOW_RECOVERY: u64 = 25_000;
-/// How long the clusters may take until everything is as the goal files say, milliseconds: a drain, a lease, a start, and the
-/// replicas of a service one after the other, each with a process that ends only when its 30 s are over.
+/// Deadline for converging to the goal files, milliseconds: a drain, a lease, a start, and a service's replicas in
+/// turn, each using its full 30 s to stop.
 const CONVERGENCE: u64 = 60_000 + 3 * 30_000;
-/// How often it is looked whether they are, milliseconds.
+/// Interval between convergence checks, milliseconds.
 const LOOK: u64 = 200;
-/// How long a lead that ended by itself stays away, milliseconds.
+/// Restart delay of a lead that exited, milliseconds.
 const RESTART: u64 = 700;
 
-/// What a run is about.
+/// The scenario of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Profile {
-    /// The leads by themselves: what goes wrong follows closely.
+    /// Leads only, with frequent faults.
     Leads,
-    /// The same, and a bit flips on the disk of one, which another member replaces where it finds that.
+    /// The same, plus a bit flip on one disk. A lead that detects it is replaced.
     Rot,
     /// Leads and agents, with faults of both.
     Mesh,
@@ -54,7 +53,7 @@ pub(crate) enum Profile {
 }
 
 impl Profile {
-    /// What a seed is about where nobody says.
+    /// A seed's default profile.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 10 {
             0 => Self::Mesh,
@@ -64,7 +63,7 @@ impl Profile {
         }
     }
 
-    /// When something goes wrong, milliseconds.
+    /// The period of faults, milliseconds.
     fn span(self) -> Span {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
@@ -80,7 +79,7 @@ impl Profile {
         }
     }
 
-    /// How many agents: those of the clusters, and second ones behind them.
+    /// Number of agents, including duplicates.
     fn agents(self) -> usize {
         match self {
             Self::Twins => 2 * CLUSTERS,
@@ -135,24 +134,23 @@ impl std::str::FromStr for Profile {
     }
 }
 
-/// What came of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// The number of the trace.
+    /// Hash of the trace.
     pub(crate) hash: u64,
-    /// What does not hold, if anything.
+    /// The violation, if any.
     pub(crate) broken: Option<String>,
-    /// How many operations were answered.
+    /// Operations with a response.
     pub(crate) answered: u64,
-    /// How many were not.
+    /// Operations without one.
     pub(crate) unanswered: u64,
-    /// How often a cluster that had been lost came back.
+    /// Number of times that a lost cluster returned.
     pub(crate) returns: u64,
-    /// How many leads with damaged data were replaced.
+    /// Leads replaced because of corrupt data.
     pub(crate) replaced: u64,
 }
 
-/// How a line with a report begins.
+/// Prefix of a report line.
 const REPORT: &str = "report ";
 
 impl fmt::Display for Report {
@@ -174,7 +172,7 @@ impl fmt::Display for Report {
 }
 
 impl Report {
-    /// Reads the line that it is shown as.
+    /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let mut parts = line.strip_prefix(REPORT)?.splitn(6, ' ');
         Some(Self {
@@ -204,7 +202,6 @@ struct Simulation {
     random: Random,
     /// Leads on whose disks a bit flipped, and that were not replaced.
     rotten: BTreeSet<usize>,
-    /// How many leads were replaced.
     replaced: u64,
 }
 
@@ -357,7 +354,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Puts everything right.
+    /// Heals all faults.
     fn calm(&mut self) {
         self.plan.clear();
         self.network.mend(None);
@@ -376,7 +373,7 @@ impl Simulation {
         }
     }
 
-    /// Everything comes to be as the goal files say.
+    /// Runs until the clusters match the goal files.
     fn converge(&mut self) -> Result<(), String> {
         if self.agents.is_empty() {
             return Ok(());
@@ -468,7 +465,7 @@ impl Simulation {
         let base = self.watch.newest();
         let firsts = self.agents.iter().take(self.profile.clusters());
         for (cluster, agent) in firsts.enumerate() {
-            // Where only answers are lost the leads hear it still.
+            // If only responses are lost, the leads still hear the agent.
             let is_cut = (0..LEADS).all(|lead| self.network.is_cut(agent.id, lead));
             let is_whole = (0..LEADS).all(|lead| {
                 !self.network.is_cut(agent.id, lead) && !self.network.is_cut(lead, agent.id)

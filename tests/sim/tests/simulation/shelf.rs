@@ -1,4 +1,4 @@
-//! What an agent keeps, in the simulation: files that are replaced whole, of which a power cut may take back what was not synced.
+//! An agent's simulated state directory. Files are replaced atomically; a power cut may undo unsynced replacements.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +19,9 @@ const DIRECTORY: u64 = 5_000;
 #[derive(Debug)]
 struct File {
     bytes: Vec<u8>,
-    /// What was there before.
+    /// The previous content.
     before: Option<Vec<u8>>,
-    /// When it was replaced; `None` where its folder was synced since.
+    /// Time of the replacement; `None` once the directory is synced.
     replaced: Option<u64>,
 }
 
@@ -63,7 +63,8 @@ impl SimShelf {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When what has one writer on `node` must end by the lease that was kept last, since the first boot, milliseconds.
+    /// Fence deadline of single-writer instances on `node` under the last stored lease, milliseconds since the first
+    /// boot.
     pub(crate) fn fence_at(&self, node: &str) -> Option<u64> {
         let inner = self.inner();
         let lease = inner.lease.as_ref()?;

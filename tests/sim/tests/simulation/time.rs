@@ -1,4 +1,4 @@
-//! The clocks of a host: when it is in the simulation, by its own stopped tokio clock.
+//! Derives simulation time from a host's paused tokio clock.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,7 +22,6 @@ impl HostClock {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, None));
     }
 
-    /// What time it is.
     pub(crate) fn now(&self) -> u64 {
         let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((now, instant)) = known else {

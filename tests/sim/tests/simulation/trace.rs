@@ -1,4 +1,4 @@
-//! What happened, as lines and as one number: two runs of a seed must have the same.
+//! The event trace and its hash, which must be equal for two runs of a seed.
 
 use std::{
     fmt::Arguments,
@@ -13,7 +13,6 @@ struct Inner {
     print: bool,
 }
 
-/// The trace of one run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trace(Arc<Mutex<Inner>>);
 
@@ -36,7 +35,7 @@ impl Trace {
         }
     }
 
-    /// The number of all lines so far.
+    /// Hash of the trace.
     pub(crate) fn hash(&self) -> u64 {
         self.0
             .lock()
@@ -45,7 +44,7 @@ impl Trace {
             .finish()
     }
 
-    /// The number of some bytes.
+    /// Hashes bytes.
     pub(crate) fn sum(bytes: &[u8]) -> u64 {
         let mut hash = DefaultHasher::new();
         hash.write(bytes);

@@ -1,4 +1,5 @@
-//! The invariants of DESIGN section 6, looked after while a simulation runs.
+//! Checks the leads' invariants during a simulation: state is a function of the log, and a VIP names one service until
+//! it is released and drained.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -15,10 +16,10 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Looks at a lead.
+    /// Records and checks a lead's state.
     ///
     /// # Errors
-    /// When two leads, or one before and after a restart, hold different states at one index (I1).
+    /// Two leads, or one before and after a restart, hold different states at one index.
     pub(crate) fn look(&mut self, host: &LeadHost) -> Result<(), String> {
         let seen = self.seen.get(&host.id).copied();
         let states = &mut self.states;
@@ -43,17 +44,17 @@ impl Watch {
             return Ok(());
         }
         Err(format!(
-            "I1: lead {} holds another state at index {index} than was seen there before",
+            "lead {} holds another state at index {index} than was seen there before",
             host.id
         ))
     }
 
-    /// Looks at all states in the order of the log.
+    /// Checks all states in log order.
     ///
     /// # Errors
-    /// When an address names a second service too early (I2).
+    /// An address is reused for another service too early.
     pub(crate) fn review(&self) -> Result<(), String> {
-        // What each number named last, and the log time when it still did.
+        // Each number's last owner, and the last log time of that ownership.
         let mut named: BTreeMap<(&str, u32), (String, u64)> = BTreeMap::new();
         for (index, state) in &self.states {
             for (name, service) in &state.services {
@@ -66,7 +67,7 @@ impl Watch {
                     match named.insert(number, (name.clone(), now)) {
                         Some((before, at)) if before != name && now < at + REST_MS => {
                             return Err(format!(
-                                "I2: {} number {} names {name} at index {index}, {} ms after {before}",
+                                "{} number {} names {name} at index {index}, {} ms after {before}",
                                 number.0,
                                 number.1,
                                 now - at

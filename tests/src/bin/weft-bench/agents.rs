@@ -1,5 +1,5 @@
-//! Many agents on three leads: how soon one endpoint's change is where it is needed, who else hears of it, what the leads
-//! weigh, and how soon one serves again that was killed.
+//! Many agents on three leads: propagation time and fan-out of one endpoint change, the leads' memory, and the restart
+//! time of a killed lead.
 //!
 //! ```text
 //!  three weft leads (processes) <== mTLS streams == 250 agents (tasks of this process), each a cluster of 40 nodes
@@ -7,8 +7,8 @@
 //!         '-- goal files through the API
 //! ```
 //!
-//! The agents speak by `weft agent`'s own stream; their clusters are simulated (`agents/cluster.rs`): no driver, no node,
-//! no load, and of round-trip times eight per node.
+//! The agents use the stream client of `weft agent`. Their clusters are simulated: no driver, no node, no load, and
+//! eight round-trip times per node.
 
 pub(crate) mod agent;
 mod change;
@@ -46,36 +46,35 @@ use crate::{
     memory::memory,
 };
 
-/// From an agent's report of an endpoint to the last concerned table, milliseconds: of all changes, and 99 of 100.
+/// Milliseconds from an agent's endpoint report to the last affected table: all changes, and the 99th percentile.
 const TOLD: &str = "told";
 pub(crate) const TOLD_P99: &str = "told_p99";
 /// Agents that were sent something for a change that does not concern them, and tables of such nodes.
 pub(crate) const UNCONCERNED: &str = "unconcerned_agents";
 const UNCONCERNED_TABLES: &str = "unconcerned_tables";
-/// The leader's resident memory: with the changes, and the most that it ever had, MiB.
+/// The leader's resident memory during the changes, and its peak, MiB.
 pub(crate) const LEADER_RSS: &str = "leader_rss";
 const LEADER_PEAK: &str = "leader_rss_peak";
-/// From the start of a lead that was killed until it answers with all that was acknowledged, milliseconds.
+/// Milliseconds from restarting a killed lead until it serves every acknowledged change.
 pub(crate) const SERVES: &str = "restarted_serves";
-/// From the kill of a lead until all agents have a stream again, milliseconds.
+/// Milliseconds from killing a lead until all agents have reconnected.
 const BACK: &str = "agents_back";
-/// All goal files, until every endpoint is there, seconds.
+/// Seconds to apply all goal files and bring up every endpoint.
 const FILLED: &str = "filled";
 
 /// Goal files that are sent at once.
 const WRITERS: usize = 16;
-/// How long one of them may wait for its turn.
+/// Timeout for applying one goal file.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Between two looks at how far the agents are.
 const LOOK: Duration = Duration::from_millis(250);
-/// Between two lines about it.
+/// Interval between progress lines.
 const SAID: Duration = Duration::from_secs(10);
-/// How long nothing may be sent before the changes begin.
+/// The streams must be idle this long before the changes begin.
 const QUIET: Duration = Duration::from_secs(2);
-/// How long agents may take to be back.
+/// Timeout for agents to reconnect.
 const RETURN: Duration = Duration::from_secs(120);
 
-/// How large, and what is done.
+/// Size and steps of the benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Agents {
     /// Clusters, each with its agent.
@@ -87,21 +86,21 @@ pub(crate) struct Agents {
     /// Endpoints of each cluster, a multiple of 100.
     #[arg(long, default_value_t = 1_000)]
     endpoints: usize,
-    /// How many endpoints are changed, one after the other.
+    /// Number of endpoints to change, one at a time.
     #[arg(long, default_value_t = 300)]
     changes: usize,
-    /// How many leads are killed and started again, one after the other.
+    /// Number of leads to kill and restart, one at a time.
     #[arg(long, default_value_t = 3)]
     restarts: usize,
-    /// How long it may take until everything runs, seconds.
+    /// Timeout until everything runs, seconds.
     #[arg(long, default_value_t = 1_800)]
     fill: u64,
-    /// Where the leads keep their data: on the disk that is meant.
+    /// Data directory of the leads, on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
 }
 
-/// The agents; they end with this.
+/// The agents; stopped on drop.
 struct Fleet {
     agents: Vec<Agent>,
     changes: Changes,
@@ -110,7 +109,7 @@ struct Fleet {
 }
 
 impl Agents {
-    /// Measures into `figures`; says on what disk, and how large.
+    /// Measures into `figures`; returns a description of the disk and the size.
     pub(crate) fn measure(&self, binaries: &Path, figures: &mut Figures) -> Result<String> {
         let shape = Shape::new(self.agents, self.nodes, self.endpoints)?;
         ensure!(self.changes > 0, "--changes 0: nothing is measured");
@@ -137,7 +136,7 @@ impl Agents {
         (binaries, data): (&Path, &Path),
         figures: &mut Figures,
     ) -> Result<()> {
-        // Without IPv4: it serves some 4,000 full nodes.
+        // No IPv4: its address space suffices for only about 4,000 full nodes.
         let mut leads = Leads::start(binaries, data, &["--no-ipv4"], Place::here()?).await?;
         let mut fleet = Fleet::start(shape, &leads).await?;
         let filling = Instant::now();
@@ -163,7 +162,6 @@ impl Agents {
         Ok(())
     }
 
-    /// Changes endpoints, one after the other.
     async fn change(
         &self,
         shape: &Shape,
@@ -271,7 +269,7 @@ async fn apply(connection: &Connection, goal: String) -> Result<()> {
     }
 }
 
-/// Kills a lead and starts it again: how long until it serves, and until all agents have a stream.
+/// Kills and restarts a lead. Returns the time until it serves, and until all agents have reconnected.
 async fn fall(leads: &mut Leads, number: usize, agents: &[Agent]) -> Result<(Duration, Duration)> {
     let number = number % leads.doors().len();
     let before: Vec<usize> = agents.iter().map(|it| it.welcomes().parted).collect();
@@ -280,7 +278,7 @@ async fn fall(leads: &mut Leads, number: usize, agents: &[Agent]) -> Result<(Dur
     let started = Instant::now();
     leads.restart_by(number, "/v1/clusters").await?;
     let serves = started.elapsed();
-    // Whoever followed it has noticed by now.
+    // Its agents have noticed the disconnect by now.
     let up = all_up(agents).await?;
     let anew = up
         .iter()

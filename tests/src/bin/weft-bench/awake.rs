@@ -1,10 +1,10 @@
-//! CPUs that do not halt. On a virtual machine a CPU that halts is given to another guest, and every wake-up waits
-//! until the host gives it back: measured, that was three quarters of a ping-pong between two processes. A loop of
-//! the kernel's idle class (sched(7), `SCHED_IDLE`) on each CPU runs only where nothing else wants to.
+//! Keeps CPUs from halting. A hypervisor gives a halted CPU to another guest, and every wake-up waits to get it back:
+//! measured, three quarters of a ping-pong between two processes. A `SCHED_IDLE` busy loop (sched(7)) on each CPU runs
+//! only when nothing else wants to.
 //!
-//! Only for loads that are pinned to their CPUs: a CPU with such a loop is never idle, and only an idle one takes what waits
-//! at another. Measured with three leads, and with etcd alike: their threads waited for a CPU while a third of the time went
-//! to the loops, a write took nine times as long until it was on the disk, and a third fewer changes were acknowledged.
+//! Use it only for pinned loads: a CPU with such a loop is never idle, and only an idle CPU pulls waiting tasks from
+//! another. Measured with three leads, and with etcd alike: threads waited for a CPU while the loops took a third of
+//! the time, a durable write took nine times as long, and throughput fell by a third.
 
 use std::process::{Command, Stdio};
 
@@ -13,19 +13,18 @@ use weft_tests::Process;
 
 use crate::load::CPUS;
 
-/// The kernel shares time between sessions first, where it groups them (sched(7), autogroup): as the lowest session,
-/// or it would take its half.
+/// With autogroup (sched(7)) the kernel divides time between sessions first. The loop's session needs the lowest
+/// priority, or it would take half of the CPU.
 const LOOP: &str =
     "[ ! -e /proc/self/autogroup ] || echo 19 > /proc/self/autogroup; while :; do :; done";
 
-/// The loops; they end with this, and with this process however it ends.
+/// The loops stop on drop, and whenever this process dies.
 #[derive(Debug)]
 pub(crate) struct Awake {
     _loops: Vec<Process>,
 }
 
 impl Awake {
-    /// Keeps the CPUs of the loads awake.
     pub(crate) fn keep() -> Result<Self> {
         let loops = CPUS.map(|cpu| {
             Command::new("setsid")

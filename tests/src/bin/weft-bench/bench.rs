@@ -1,4 +1,4 @@
-//! The benches by name: what each measures, against what, and whether its gates hold.
+//! The benchmarks by name, with their baselines and gates.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -22,10 +22,10 @@ use crate::{
     table, tunnel,
 };
 
-/// The fewest rounds whose interval means something.
+/// Minimum number of rounds for a meaningful confidence interval.
 const FEWEST: u32 = 15;
 
-/// How long each load lasts in each round unless it is said.
+/// Default duration of each load in a round.
 const LOAD: Duration = Duration::from_millis(250);
 
 /// Measures Weft beside its peers.
@@ -37,13 +37,13 @@ pub(crate) struct Bench {
     /// The folder of the product's binaries.
     #[arg(long, global = true, default_value = ".")]
     binaries: PathBuf,
-    /// What the machine is, for the result.
+    /// Description of the machine, for the report.
     #[arg(long, global = true, default_value = "unknown")]
     machine: String,
     /// Interleaved rounds, at least 15.
     #[arg(long, global = true, default_value_t = FEWEST)]
     rounds: u32,
-    /// How long each load lasts in each round, milliseconds: 250, for `control` 2,000.
+    /// Duration of each load in a round, milliseconds: 250, for `control` 2,000.
     #[arg(long, global = true)]
     millis: Option<u64>,
     /// Only these metrics; all by default.
@@ -52,7 +52,7 @@ pub(crate) struct Bench {
     /// One JSON object instead of a table.
     #[arg(long, global = true)]
     json: bool,
-    /// Fail where a gate is missed.
+    /// Fail if a gate is missed.
     #[arg(long, global = true)]
     gate: bool,
 }
@@ -65,20 +65,20 @@ enum Name {
     Datapath,
     /// A VIP on another node.
     Tunnel,
-    /// 10,000 services with 100,000 backends: how long they load, what they weigh.
+    /// 10,000 services with 100,000 backends: load time and memory.
     Table,
     /// Changes acknowledged by three leads, and what a lost leader costs.
     Control(Control),
-    /// Many agents on three leads: who is told of one endpoint's change, and when.
+    /// Many agents on three leads: fan-out and propagation time of one endpoint change.
     Agents(Agents),
-    /// Clusters fall silent: how soon what ran there is bound elsewhere.
+    /// Time to rebind the instances of clusters that go silent.
     Loss(Loss),
-    /// The same load on three leads for an hour: whether what they hold grows.
+    /// An hour of constant load on three leads, to detect resource growth.
     Soak(Soak),
 }
 
 impl Name {
-    /// Whether the loads have their own CPUs, and wait for each other there.
+    /// Whether the loads are pinned to CPUs.
     fn is_pinned(&self) -> bool {
         match self {
             Self::Vip | Self::Datapath | Self::Tunnel | Self::Table => true,
@@ -87,17 +87,17 @@ impl Name {
     }
 }
 
-/// What was measured, what each series is divided by, and what is demanded.
+/// The figures, each series' baseline, and the gates.
 struct Measured {
     figures: Figures,
     reference: fn(Series) -> Series,
     gates: &'static [Gate],
-    /// Of the machine, what else matters.
+    /// Further details of the machine.
     place: String,
 }
 
 impl Measured {
-    /// What has nothing beside it.
+    /// A result without a baseline.
     fn alone(figures: Figures, gates: &'static [Gate], place: &str) -> Self {
         Self {
             figures,
@@ -109,7 +109,6 @@ impl Measured {
 }
 
 impl Bench {
-    /// Makes the cases, measures them and prints the result.
     pub(crate) fn run(self) -> Result<()> {
         ensure!(
             self.rounds >= FEWEST,
@@ -163,7 +162,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Those of a bench's metrics that are asked for.
+    /// The subset of `all` selected on the command line.
     fn metrics(&self, all: &[Metric]) -> Vec<Metric> {
         let wanted = |metric: &Metric| self.metric.is_empty() || self.metric.contains(metric);
         all.iter().copied().filter(wanted).collect()
@@ -173,7 +172,7 @@ impl Bench {
         self.rounds_of(LOAD)
     }
 
-    /// Rounds whose loads last so long unless it is said.
+    /// `time` is the default duration of a load.
     fn rounds_of(&self, time: Duration) -> Rounds {
         Rounds {
             count: self.rounds,

@@ -1,4 +1,4 @@
-//! The cases on one node: Weft's own, a direct route, and kube-proxy's ways, each with two pods on a node of its own.
+//! The single-node cases: Weft, a direct route, and kube-proxy's modes. Each has two pods on its own node.
 
 use std::{
     ffi::OsStr,
@@ -29,7 +29,7 @@ pub(crate) const NFTABLES: &str = "nftables dnat";
 #[derive(Debug)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
-    // In this order: what runs in a namespace ends before it.
+    // Drop order: processes end before their namespace.
     pub(crate) machines: Vec<Machine>,
     pub(crate) _plains: Vec<Plain>,
     pub(crate) client: Netns,
@@ -40,7 +40,7 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// The way to the server over a family; `None` where the case has none.
+    /// `None` if the case lacks this family.
     pub(crate) fn path(&self, family: Family) -> Option<Path<'_>> {
         let wanted = |address: &&IpAddr| address.is_ipv4() == (family == Family::Ipv4);
         let address = *self.addresses.iter().find(wanted)?;
@@ -64,7 +64,7 @@ impl Case {
 
     fn by_vip(name: &'static str, binaries: &path::Path, cgroup: Option<Cgroup>) -> Result<Self> {
         let (node, [client, server]) = machines("vip")?;
-        // An underlay as other nodes have it: its MTU is what the pods' is made of.
+        // The pods' MTU derives from an underlay link, so the node needs one.
         node.ip("link add up0 type veth peer name up1")?;
         node.ip("link set up1 up")?;
         let options: Vec<&OsStr> = cgroup

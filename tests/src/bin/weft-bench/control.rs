@@ -1,17 +1,16 @@
-//! The control plane: changes that three leads acknowledge beside what a three-member etcd does, on the same disk in the
-//! same run, and what a lost or a drained leader costs.
+//! The control plane: write throughput of three leads against a three-member etcd, on the same disk in the same run,
+//! and the outage from a killed or drained leader.
 //!
 //! ```text
 //!  64 writers, each one HTTP/2 connection over mutual TLS --+--> lead a, b, c    a goal file that changes a goal
 //!  (writer n at member n mod 3, one change at a time)       '--> etcd 1, 2, 3    a put of the same bytes
 //! ```
 //!
-//! The members are processes as an operator starts them, with the defaults of their programs. The writers are spread
-//! over the members, as clients are that know all addresses; the client is the same code for both, and what it costs is
-//! a row of its own. A change of Weft's is acknowledged when it is on the disks of a majority *and* planned for; the
-//! planner's time is not left out.
+//! Members run with their default settings. Writers are spread over the members. Both stores use the same client code,
+//! whose cost has its own row. Weft acknowledges a change once it is durable on a majority *and* planned, so the
+//! planner's time is included.
 //!
-//! With round trips between the leads (`--rtt`) each is on a machine of its own, and only the fall of the leader is measured.
+//! With `--rtt` each lead has its own network namespace, and only failover is measured.
 
 mod etcd;
 mod fall;
@@ -33,57 +32,53 @@ use crate::{
     rounds::{Repeats, Rounds},
 };
 
-/// How long each load lasts in each round unless it is said.
+/// Default duration of each load in a round.
 pub(crate) const LOAD: Duration = Duration::from_secs(2);
-/// The case of the leads.
 pub(crate) const WEFT: &str = "weft";
-/// The case of etcd.
 pub(crate) const ETCD: &str = "etcd";
-/// The case of the disk under both.
 const DISK: &str = "disk";
 
-/// Changes that were acknowledged, per second.
 pub(crate) const WRITES: &str = "writes_per_second";
-/// How long one change takes, milliseconds.
+/// Latency of one change, milliseconds.
 const P50: &str = "p50";
 pub(crate) const P99: &str = "p99";
-/// What the three members and the client spend on one change, microseconds of CPU time.
+/// CPU time per change of the three members and of the client, microseconds.
 const MEMBERS_CPU: &str = "members_cpu";
 const CLIENT_CPU: &str = "client_cpu";
-/// From the kill of the leader to the next change that is acknowledged, milliseconds.
+/// Milliseconds from killing the leader to the next acknowledgement.
 pub(crate) const LEADER_KILLED: &str = "leader_killed";
-/// Changes that were acknowledged and are not there after a kill.
+/// Acknowledged changes that are missing after a kill.
 pub(crate) const LOST: &str = "lost_writes";
-/// The longest time without an acknowledgement around a hand-over, milliseconds, and in leases as they were then.
+/// Longest gap between acknowledgements around a leadership transfer, in milliseconds and in leases.
 const DRAINED: &str = "drained";
 pub(crate) const DRAINED_LEASES: &str = "drained_leases";
 /// Up to this round-trip time leads are near each other.
 const NEAR: Duration = Duration::from_millis(10);
-/// A write of 4 KiB until it is on the disk, milliseconds.
+/// Latency of a durable 4 KiB write, milliseconds.
 const FSYNC: &str = "fsync_p50";
 
-/// What is measured, and with what.
+/// Options of the benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Control {
     /// The etcd to compare with.
     #[arg(long, value_name = "PROGRAM", default_value = "etcd")]
     etcd: PathBuf,
-    /// Where the members keep their data: on the disk that is meant.
+    /// Data directory of the members, on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
-    /// How often the leader is killed.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// How often the leader is drained.
+    /// Number of times to drain the leader.
     #[arg(long, default_value_t = 3)]
     drains: u32,
-    /// The round-trip time between the leads, milliseconds: only what a lost leader costs is measured then.
+    /// Round-trip time between the leads, milliseconds. If set, only failover is measured.
     #[arg(long, value_name = "MS")]
     rtt: Option<u64>,
 }
 
 impl Control {
-    /// Measures into `figures`; says on what disk.
+    /// Measures into `figures`; returns a description of the disk.
     pub(crate) fn measure(
         &self,
         binaries: &Path,
@@ -110,7 +105,7 @@ impl Control {
             return Ok(place);
         };
         let machines = Apart::new(rtt)?;
-        // What is started by this thread ends with it.
+        // Processes that this thread starts die with it.
         machines.hub().run(|| {
             let start = Leads::start(binaries, data.path(), &[], Place::apart(&machines));
             self.falls(&runtime, runtime.block_on(start)?, figures)
@@ -123,7 +118,7 @@ impl Control {
         self.rtt.map(Duration::from_millis)
     }
 
-    /// Whether leads are so near each other that the usual timers do.
+    /// Whether the round trip is short enough for the default timers.
     pub(crate) fn is_near(&self) -> bool {
         self.rtt().is_none_or(|rtt| rtt <= NEAR)
     }

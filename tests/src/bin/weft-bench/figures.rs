@@ -1,5 +1,4 @@
-//! What was measured, a value per round, and what it says: medians, comparisons within a round, and a bootstrap
-//! interval of their median.
+//! Per-round samples and their statistics: medians, ratios within a round, and bootstrap confidence intervals.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,6 @@ use crate::load::Family;
 /// Resamples of the bootstrap.
 const RESAMPLES: usize = 2_000;
 
-/// What one line of the result is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Series {
     pub(crate) metric: &'static str,
@@ -18,7 +16,6 @@ pub(crate) struct Series {
     pub(crate) case: &'static str,
 }
 
-/// All values, by series.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     values: BTreeMap<Series, Measured>,
@@ -66,7 +63,6 @@ impl Figures {
         measured.rounds.push(value);
     }
 
-    /// Every series that was measured.
     pub(crate) fn series(&self) -> impl Iterator<Item = Series> {
         self.values.keys().copied()
     }
@@ -95,7 +91,7 @@ impl Figures {
         })
     }
 
-    /// A line for each series; `reference` says what it is divided by.
+    /// One row per series; `reference` gives its baseline.
     pub(crate) fn rows(&self, reference: impl Fn(Series) -> Series) -> Vec<Row> {
         let row = |(series, measured): (&Series, &Measured)| {
             let sorted = sorted(&measured.rounds);

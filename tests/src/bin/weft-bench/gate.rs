@@ -1,4 +1,4 @@
-//! What the figures must hold, in one table; each with where it was agreed.
+//! The performance gates, each with its source.
 //!
 //! A gate passes when the end of its 95 % interval that is nearer to the bound does.
 
@@ -11,10 +11,9 @@ use crate::{
     loss, soak, statistics, table, tunnel,
 };
 
-/// One demand.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gate {
-    /// What is judged; `None` is every case that the figures hold.
+    /// `None` matches every case.
     case: Option<&'static str>,
     /// The metric; `None` is every one.
     metric: Option<&'static str>,
@@ -47,7 +46,6 @@ enum Bound {
     NeverMore(f64),
 }
 
-/// A gate as it came out.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Verdict {
     pub(crate) gate: String,
@@ -71,7 +69,6 @@ const fn at_least(case: &'static str, metric: Metric, against: &'static str, lea
     }
 }
 
-/// `bench vip`.
 pub(crate) const VIP: &[Gate] = &[
     at_least(case::VIP, Metric::Throughput, case::DIRECT, 0.95),
     at_least(case::VIP, Metric::RequestResponse, case::DIRECT, 1.00),
@@ -97,7 +94,6 @@ const UDP: Gate = Gate {
     ..at_least(case::VIP, Metric::Datagrams, case::DIRECT, 0.95)
 };
 
-/// `bench datapath`.
 pub(crate) const DATAPATH: &[Gate] = &[
     Gate {
         case: None,
@@ -109,7 +105,6 @@ pub(crate) const DATAPATH: &[Gate] = &[
     UDP,
 ];
 
-/// `bench tunnel`.
 pub(crate) const TUNNEL: &[Gate] = &[
     Gate {
         source: TWO_NODES,
@@ -145,7 +140,6 @@ pub(crate) const TUNNEL: &[Gate] = &[
     },
 ];
 
-/// `bench table`.
 pub(crate) const TABLE: &[Gate] = &[
     at_most(table::LOAD, 2_000.0),
     at_most(table::CHANGE, 20.0),
@@ -188,7 +182,7 @@ pub(crate) const CONTROL: &[Gate] = &[
     DRAINED,
 ];
 
-/// `bench control`, where they are not.
+/// `bench control` with distant leads.
 pub(crate) const CONTROL_FAR: &[Gate] = &[
     weft(
         control::LEADER_KILLED,
@@ -247,7 +241,7 @@ const fn weft(metric: &'static str, against: Against, bound: Bound) -> Gate {
     }
 }
 
-/// Every gate whose series were measured, with how it came out.
+/// Evaluates every gate whose series were measured.
 pub(crate) fn judge(gates: &[Gate], figures: &Figures) -> Vec<Verdict> {
     let judged = |gate: &Gate| -> Vec<Verdict> {
         let series = figures.series().filter(|series| gate.concerns(series));

@@ -1,9 +1,9 @@
 //! The loads: a TCP stream, a ping-pong of one byte, connections, one after the other, that carry one byte, and
 //! small datagrams.
 //!
-//! Client and server are threads of this process, each in its pod's namespace, with blocking sockets and nothing between them and
-//! the kernel. Each has its own CPU, or both share one: what wakes the other's CPU costs the same whichever way the bytes
-//! go, on a virtual machine more than all of the way, so that only one CPU shows what the way costs.
+//! Client and server are threads of this process, each in its pod's namespace, with plain blocking sockets. They run on
+//! two CPUs or share one. A cross-CPU wake-up costs the same on every path, on a virtual machine more than the path
+//! itself, so only the one-CPU variant shows the path's cost.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -23,10 +23,9 @@ mod udp;
 
 /// The CPUs of the client and of the server, where they have two.
 pub(crate) const CPUS: [usize; 2] = [0, 1];
-/// How long a single read or connect may take.
+/// Timeout of one read or connect.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Metric {
@@ -120,7 +119,6 @@ impl Metric {
     }
 }
 
-/// An address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Family {
@@ -146,7 +144,7 @@ impl Family {
     }
 }
 
-/// Where a load goes: the pods at both ends, and the address that the client calls.
+/// The pods at both ends of a load, and the address that the client calls.
 #[derive(Debug)]
 pub(crate) struct Path<'a> {
     pub(crate) client: &'a Netns,
@@ -155,12 +153,10 @@ pub(crate) struct Path<'a> {
 }
 
 impl Path<'_> {
-    /// Where the client calls the server of a metric.
     fn target(&self, metric: Metric) -> SocketAddr {
         SocketAddr::new(self.address, metric.port())
     }
 
-    /// Where that server listens.
     pub(crate) fn listen(&self, metric: Metric) -> SocketAddr {
         let family = match self.address {
             IpAddr::V4(_) => Family::Ipv4,

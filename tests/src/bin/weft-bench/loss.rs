@@ -1,4 +1,4 @@
-//! Clusters fall silent: how soon what ran there is bound elsewhere.
+//! Measures the time to rebind the instances of clusters that go silent.
 //!
 //! ```text
 //!  three leads <== ten simulated clusters, one of which runs `web`, one `db` (writers: one); it may be the same
@@ -31,30 +31,29 @@ use crate::{
     figures::Figures,
 };
 
-/// From the silence of a cluster until another is told to run what ran there, milliseconds.
+/// Milliseconds from a cluster going silent until another is assigned its instance.
 pub(crate) const BOUND: &str = "bound_elsewhere";
 /// The same for an instance with `writers: one`, which waits for its fence.
 pub(crate) const WRITER_BOUND: &str = "writer_bound_elsewhere";
 
-/// So many that two are less than a third.
+/// Enough that two are less than a third.
 const CLUSTERS: usize = 10;
 const NODES: usize = 2;
 const APPLICATION: &str = "loss";
 const SERVICES: [(&str, &str); 2] = [("web", BOUND), ("db", WRITER_BOUND)];
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(5);
-/// Far more than anything here may take, so that it is measured.
+/// A generous timeout, so that slow runs are still measured.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Where.
+/// Options of the benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Loss {
-    /// Where the leads keep their data: on the disk that is meant.
+    /// Data directory of the leads, on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
 }
 
-/// The clusters; they end with this.
+/// The clusters; stopped on drop.
 struct Fleet {
     agents: Vec<Agent>,
     credentials: Vec<PathBuf>,
@@ -63,7 +62,7 @@ struct Fleet {
 }
 
 impl Loss {
-    /// Measures so many losses into `figures`; says on what disk.
+    /// Measures into `figures`; returns a description of the disk.
     pub(crate) fn measure(
         &self,
         binaries: &Path,
@@ -132,7 +131,7 @@ impl Fleet {
         Agent::start((number, NODES), credentials, common, &mut self.tasks)
     }
 
-    /// The cluster that runs a service, of all but these.
+    /// The cluster outside `besides` that runs a service.
     async fn holder(&self, service: &str, besides: &BTreeSet<usize>) -> Result<usize> {
         let service = format!("{NAMESPACE}/{APPLICATION}/{service}");
         let runs = |number: &usize| {
@@ -150,7 +149,7 @@ impl Fleet {
         found.with_context(|| format!("{service} runs nowhere after {LIMIT:?}"))
     }
 
-    /// How long after `fell` another cluster than the silent ones runs a service.
+    /// Time from `fell` until a live cluster runs the service.
     async fn bound(
         &self,
         service: &str,
@@ -161,7 +160,7 @@ impl Fleet {
         Ok(fell.elapsed())
     }
 
-    /// Starts the silent ones again, with nothing that they ran.
+    /// Restarts the silent clusters without their instances.
     async fn bring_back(&mut self, silent: &BTreeSet<usize>) -> Result<()> {
         for number in silent {
             self.agents[*number] = self.agent(*number)?;

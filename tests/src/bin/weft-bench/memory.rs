@@ -1,4 +1,4 @@
-//! What a process holds, as the kernel says.
+//! Resource usage of a process, from /proc.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ fn kib(status: &str, key: &str) -> Option<u64> {
     value.trim().strip_suffix(" kB")?.parse().ok()
 }
 
-/// How many files, sockets and the like it has open.
+/// Number of open file descriptors.
 pub(crate) fn descriptors(pid: u32) -> Result<usize> {
     let path = format!("/proc/{pid}/fd");
     let open = fs::read_dir(&path).with_context(|| format!("failed to read {path}"))?;

@@ -29,7 +29,7 @@ pub(crate) use table::{caller, identity, vips};
 
 /// UDP port of the tunnels; in a namespace of its own any port is free.
 const TUNNEL_PORT: u16 = 27_460;
-/// How long the NetManager may take for each step.
+/// Timeout for each NetManager step.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A node and its NetManager.
@@ -44,7 +44,6 @@ pub(crate) struct Machine {
     netns: Netns,
 }
 
-/// The underlay address of a node.
 pub(crate) fn underlay(number: u8) -> IpAddr {
     IpAddr::from([198, 51, 100, number])
 }
@@ -134,7 +133,7 @@ impl Machine {
         table::peer(self.number, key.public().to_string(), endpoint)
     }
 
-    /// Whether the kernel carries its tunnel: a TUN device says what it is.
+    /// Whether the tunnel is kernel WireGuard rather than a TUN device.
     pub(crate) fn has_kernel_tunnel(&self) -> bool {
         self.netns
             .ip(&format!("-details link show dev {}", self.device))

@@ -1,4 +1,4 @@
-//! The result, for people and for programs.
+//! The report, as a table or JSON.
 
 use std::fs;
 
@@ -6,7 +6,6 @@ use serde::Serialize;
 
 use crate::{figures::Row, gate::Verdict};
 
-/// The result of one bench.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) bench: &'static str,
@@ -16,7 +15,7 @@ pub(crate) struct Report {
     pub(crate) gates: Vec<Verdict>,
 }
 
-/// Processes that want to run now, as the kernel averages them over the last minute.
+/// The one-minute load average.
 pub(crate) fn load_average() -> String {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().unwrap_or("unknown").to_owned()

@@ -1,5 +1,5 @@
-//! Interleaving: every case in every round, each round in another order, so that what disturbs the machine
-//! disturbs all of them alike. What is compared is measured again where the hypervisor stole its time.
+//! Runs every case in every round, in varying order, so that noise affects all cases alike. A comparison is repeated if
+//! the hypervisor stole too much time.
 
 use std::time::Duration;
 
@@ -13,11 +13,10 @@ use crate::{
     statistics::Program,
 };
 
-/// How often and how long.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rounds {
     pub(crate) count: u32,
-    /// How long each load lasts in each round.
+    /// Duration of each load in a round.
     pub(crate) time: Duration,
 }
 
@@ -29,7 +28,7 @@ pub(crate) struct Watched<'a> {
 }
 
 impl Rounds {
-    /// As many measurements again as there are.
+    /// Allows as many repeats as there are measurements.
     fn repeats(self, metrics: &[Metric]) -> Repeats {
         Repeats::new(self.count * pairs(metrics).count() as u32)
     }
@@ -133,15 +132,14 @@ fn cpu_time() -> Result<CpuTime> {
     CpuTime::now().context("failed to read the time that was stolen")
 }
 
-/// Above this share of the CPU time, a comparison says more of the neighbours than of what it compares.
+/// Share of steal time above which a comparison is repeated.
 const MUCH: f64 = 0.03;
 
-/// How often something may be measured again because time was stolen.
+/// Remaining budget of repeats due to steal time.
 #[derive(Debug)]
 pub(crate) struct Repeats(u32);
 
 impl Repeats {
-    /// So many are left.
     pub(crate) const fn new(left: u32) -> Self {
         Self(left)
     }

@@ -1,12 +1,12 @@
-//! Three leads under the same load for an hour: whether what they hold grows.
+//! Runs three leads under constant load for an hour to detect resource growth.
 //!
 //! ```text
 //!  200 changes a second --> three leads --once a minute--> resident memory, descriptors, size of the database
 //! ```
 //!
-//! Of ten changes one makes an application, one deletes it again, and eight change one that stays: numbers rest after a
-//! delete, keys of changes and the audit log fill up, snapshots and compaction come by. All of that is bounded and full
-//! after a quarter of an hour. So the last quarter of the time is compared with the second.
+//! In every ten changes one creates an application, one deletes it, and eight update a permanent one. This exercises
+//! the quarantine of released numbers, idempotency keys, the audit log, snapshots and compaction. All are bounded and
+//! reach their limits within 15 minutes, so the last quarter of the run is compared with the second.
 
 use std::{
     fs,
@@ -33,41 +33,39 @@ use crate::{
     memory::{descriptors, memory},
 };
 
-/// The most that one of the leads holds: resident memory, open descriptors, and its database on the disk.
+/// Maxima over the leads: resident memory, open descriptors, database size.
 const RSS: &str = "rss";
 const DESCRIPTORS: &str = "descriptors";
 const DATABASE: &str = "database";
-/// How much more the last quarter of the time holds than the second, per cent.
+/// Growth from the second quarter to the last, per cent.
 pub(crate) const RSS_GROWTH: &str = "rss_growth";
-/// How many more descriptors.
+/// The same growth in descriptors, as a count.
 pub(crate) const DESCRIPTORS_GROWTH: &str = "descriptors_growth";
 
-/// How many write at once.
 const WRITERS: u32 = 16;
-/// Of how many changes one makes and one deletes an application.
+/// One create and one delete per this many changes.
 const MAKES: u64 = 10;
-/// How many applications of each writer stay.
+/// Permanent applications per writer.
 const STAY: u64 = 4;
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(60);
-/// The fewest looks that have quarters.
+/// Minimum number of samples: one per quarter.
 const FEWEST: u64 = 4;
 
-/// How long, and how much.
+/// Options of the benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Soak {
-    /// How long.
+    /// Duration, minutes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// Changes in a second.
     #[arg(long, default_value_t = 200)]
     rate: u32,
-    /// Where the leads keep their data: on the disk that is meant.
+    /// Data directory of the leads, on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
 }
 
-/// The most that one of the leads holds at a time.
+/// One sample of the maxima over the leads.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Held {
     rss: f64,
@@ -76,7 +74,7 @@ struct Held {
 }
 
 impl Soak {
-    /// Measures into `figures`; says on what disk.
+    /// Measures into `figures`; returns a description of the disk.
     pub(crate) fn measure(&self, binaries: &Path, figures: &mut Figures) -> Result<String> {
         ensure!(
             self.minutes >= FEWEST,
@@ -127,7 +125,7 @@ impl Soak {
         Ok(())
     }
 
-    /// Writes at the agreed rate until `end`; how long each change took.
+    /// Writes at the configured rate until `end`; returns the latencies.
     async fn write_until(&self, leads: &Leads, minute: u64, end: Instant) -> Result<Vec<Duration>> {
         let mut writers = JoinSet::new();
         for number in 0..WRITERS {
@@ -137,7 +135,7 @@ impl Soak {
                 minute,
                 pace: Duration::from_secs(1) * WRITERS / self.rate,
             };
-            // Not all in the same moment.
+            // Stagger the writers.
             let begin = Instant::now() + writer.pace * number / WRITERS;
             writers.spawn(writer.run(begin, end));
         }

@@ -1,7 +1,7 @@
-//! What a program costs, from the kernel's own statistics: time and runs, of a dispatcher with what it calls.
+//! The kernel's run time and run count of a dispatcher, including its tail calls.
 //!
-//! The kernel counts while a file descriptor says so (`BPF_ENABLE_STATS`), which ends with this process however it
-//! ends; `kernel.bpf_stats_enabled` is not touched.
+//! The kernel counts while a `BPF_ENABLE_STATS` descriptor is open, so counting ends with this process.
+//! `kernel.bpf_stats_enabled` is not touched.
 
 use std::{
     fs,
@@ -15,8 +15,8 @@ use aya::{
     sys::{Stats, enable_stats},
 };
 
-/// What `bench datapath` counts, by where the program runs. On the client's node packets are translated, on the
-/// backend's node only checked and delivered; between pods of one node one program does both.
+/// The programs of `bench datapath`, by position. The client's node translates packets, the backend's node only checks
+/// and delivers them; between pods of one node one program does both.
 pub(crate) const PROGRAMS: [&str; 5] = [
     "pod, same node",
     "pod, client's node",
@@ -25,7 +25,7 @@ pub(crate) const PROGRAMS: [&str; 5] = [
     "tunnel, client's node",
 ];
 
-/// A program that ran less often in a round met only what the stacks say by themselves: neighbours, reports.
+/// Fewer runs in a round are only background traffic, such as neighbour discovery.
 const FEWEST: u64 = 100;
 
 /// Whether a case of the figures is a program.
@@ -49,13 +49,12 @@ impl Counting {
     }
 }
 
-/// A pinned program.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pin: PathBuf,
 }
 
-/// What it ran since it was loaded, while somebody counted.
+/// Totals since the program was loaded, while statistics were enabled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Runs {
     nanoseconds: u64,

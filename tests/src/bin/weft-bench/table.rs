@@ -1,5 +1,5 @@
-//! A table of 10,000 services and 100,000 backends: how long it takes to reach the kernel, whole and by one
-//! change, what it weighs, and whether a packet notices it.
+//! A table of 10,000 services and 100,000 backends: time for a full load and for one change, memory, and cost per
+//! packet.
 //!
 //! The planner and the maps are the daemon's own, in this process; programs run by `BPF_PROG_TEST_RUN`, and their
 //! time is the kernel's own statistics.
@@ -49,9 +49,9 @@ const SIZES: Sizes = Sizes {
 };
 /// `lo` is the device of packets in a test run.
 const DEVICE: u32 = 1;
-/// A test run only says that a packet would go there.
+/// Need not exist: a test run does not carry out redirects.
 const TUNNEL: u32 = 99;
-/// How many flows are asked of, and how often each in a round.
+/// Number of flows, and packets per flow in a round.
 const FLOWS: u32 = 512;
 const PASSES: u32 = 8;
 const POD: Ipv4Addr = Ipv4Addr::new(10, 16, 0, 2);
@@ -66,10 +66,9 @@ pub(crate) const WHOLE: &str = "10,000 services";
 /// Metrics that have a bound of their own, milliseconds.
 pub(crate) const LOAD: &str = "load";
 pub(crate) const CHANGE: &str = "one change";
-/// Of a packet of a known flow.
+/// Cost of a packet of a known flow.
 pub(crate) const PACKET: &str = "packet";
 
-/// Measures so many rounds.
 pub(crate) fn measure(rounds: u32, figures: &mut Figures) -> Result<()> {
     let netns = Netns::new("table")?;
     netns.run(|| {
@@ -162,7 +161,7 @@ impl Pins {
         Ok(Self(path))
     }
 
-    /// What the kernel says that the maps take.
+    /// Map memory as the kernel reports it.
     fn kernel_bytes(&self) -> Result<u64> {
         let mut sum = 0;
         for entry in fs::read_dir(self.0.join("v2/maps"))? {
@@ -236,7 +235,7 @@ impl Loaded {
         })
     }
 
-    /// As a daemon that starts.
+    /// Adopts the maps as a starting daemon does.
     fn adopt(&mut self) -> Result<()> {
         let state = self.datapath.state()?;
         self.planner = Planner::adopt(self.datapath.capacity()?, state, Duration::ZERO);
@@ -307,7 +306,7 @@ fn interleaved<const N: usize>(pairs: [(&Loaded, &Vec<Vec<u8>>); N]) -> Result<[
         for turn in 0..N {
             let number = (pass + turn) % N;
             let (node, frames) = pairs[number];
-            // What the turn before left in the cache is not what a node's packets find.
+            // Warm the cache after the previous turn.
             node.pass(frames)?;
             let before = node.dispatcher.info()?;
             node.pass(frames)?;

@@ -34,9 +34,8 @@ pub(crate) const VIP_KERNEL: &str = "vip, kernel tunnel";
 pub(crate) const PLAIN_USERSPACE: &str = "plain, userspace tunnel";
 pub(crate) const PLAIN_KERNEL: &str = "plain, kernel tunnel";
 
-/// MTU of the underlay links.
 const UNDERLAY_MTU: u32 = 1500;
-/// How long the first packet through a tunnel may take.
+/// Timeout for the first packet through a tunnel.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Two nodes with a NetManager each, a client on the one and a backend on the other.
@@ -149,7 +148,7 @@ impl Plain {
                 .with_context(|| format!("failed to find {}", binaries.display()))?
                 .join("weft-netmanager"),
         };
-        // Opened inside: the kernel is asked by making a link.
+        // Open it in the namespace: probing for kernel support creates a link.
         let mut wireguard = netns.run(|| WireGuard::open(config))?;
         let device = inside(&netns, wireguard.ensure())?;
         Ok(Self {

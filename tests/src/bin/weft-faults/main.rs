@@ -11,13 +11,13 @@ struct Options {
     /// The folder with weft.
     #[arg(long, value_name = "DIR")]
     binaries: PathBuf,
-    /// Where the leads keep their data.
+    /// Data directory of the leads.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// What decides which faults there are.
+    /// Seed of the fault schedule.
     #[arg(long)]
     seed: u64,
-    /// How long there are faults, seconds.
+    /// Duration of fault injection, seconds.
     #[arg(long)]
     seconds: u64,
     /// The round-trip time between the leads, milliseconds.

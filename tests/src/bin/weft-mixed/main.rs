@@ -14,13 +14,13 @@ struct Options {
     /// The folder with the newer weft.
     #[arg(long, value_name = "DIR")]
     newer: PathBuf,
-    /// Where the leads keep their data.
+    /// Data directory of the leads.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// What decides what the clients do.
+    /// Seed of the clients' operations.
     #[arg(long)]
     seed: u64,
-    /// How long each leader of a mixed group leads, seconds.
+    /// Time under each leader of a mixed group, seconds.
     #[arg(long)]
     seconds: u64,
 }

@@ -1,4 +1,4 @@
-//! Requests from one pod to a VIP while something happens to the node, and what became of them.
+//! Sends requests from a pod to a VIP during a takeover and records the results.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use weft_tests::traffic::MARKER;
 
 use super::super::machine::{Pod, VIP4, vip6};
 
-/// How long an answer may take before the request counts as failed.
+/// Request timeout.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Requests per second, each on a connection of its own. By hand more: `WEFT_TEST_REQUESTS=20000`.
 const RATE: f64 = 250.0;
@@ -31,7 +31,6 @@ pub(crate) struct Load {
     before: Again,
 }
 
-/// What became of the requests.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) requests: u64,
@@ -47,15 +46,14 @@ impl Outcome {
     }
 }
 
-/// The whole.
 #[derive(Debug)]
 pub(crate) struct Report {
     /// Requests on connections of their own.
     pub(crate) opened: Outcome,
     /// Requests on connections that last.
     pub(crate) kept: Outcome,
-    /// Segments that had to be sent again, by both pods. Those that had arrived are left out: they were sent again
-    /// because their ACK was late, as where a machine halts for longer than TCP waits, 200 ms.
+    /// Segments retransmitted by both pods, excluding spurious ones. Those come from late ACKs, as when the machine
+    /// stalls for more than TCP's 200 ms.
     pub(crate) retransmitted: u64,
 }
 
@@ -96,7 +94,6 @@ impl Load {
         }
     }
 
-    /// Ends it.
     pub(crate) fn end(self) -> Report {
         self.stop.store(true, Ordering::Relaxed);
         let sum = |threads: Vec<JoinHandle<Outcome>>| {
@@ -127,18 +124,17 @@ fn enter(netns: &Path) {
     .unwrap();
 }
 
-/// What TCP did more than once.
+/// TCP's retransmission counters.
 #[derive(Clone, Copy, Debug, Default)]
 struct Again {
     /// Segments sent again (RFC 4022, tcpRetransSegs).
     sent: u64,
-    /// Segments that came although they were there, what an ACK that came too late causes (linux/snmp.h,
-    /// `LINUX_MIB_DELAYEDACKLOST`).
+    /// Duplicate segments received, caused by late ACKs (linux/snmp.h, `LINUX_MIB_DELAYEDACKLOST`).
     received: u64,
 }
 
 impl Again {
-    /// That of some namespaces so far.
+    /// Sums the counters of these namespaces.
     fn of(netns: &[PathBuf]) -> Self {
         netns.iter().fold(Self::default(), |all, netns| Self {
             sent: all.sent + counter(netns, "snmp", "Tcp:", "RetransSegs"),
@@ -200,7 +196,7 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_nodelay(true)?;
-    // All of it: who closes with bytes unread resets.
+    // Read everything: closing with unread bytes sends a reset.
     stream.read_exact(&mut [0; MARKER.len() + "server\n".len()])?;
     Ok(stream)
 }

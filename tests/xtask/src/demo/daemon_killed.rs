@@ -1,4 +1,4 @@
-//! Step f: a NetManager is killed and started again, and no flow notices, through the tunnel neither.
+//! Step f: killing and restarting a NetManager disturbs no flow, local or tunnelled.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     Ok(())
 }
 
-/// The number of a node's process of a kind.
+/// The PID of a node's process of this kind.
 fn process(mesh: &Mesh, node: &str, kind: &str) -> Result<u64> {
     let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
     let processes = status["processes"]

@@ -9,18 +9,15 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// What a shell says of a command that Ctrl-C ended.
+/// A shell's exit code after SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// What is to be taken down when somebody interrupts.
+/// The lab to take down on an interrupt.
 #[derive(Debug)]
 pub(crate) struct Interrupt(Arc<Mutex<Option<String>>>);
 
 impl Interrupt {
-    /// From now on an interrupt is heard.
-    ///
-    /// # Errors
-    /// When the signals cannot be handled.
+    /// Installs the signal handlers.
     pub(crate) fn heard(weft: PathBuf) -> Result<Self> {
         let lab: Arc<Mutex<Option<String>>> = Arc::default();
         let of_handler = Arc::clone(&lab);
@@ -32,7 +29,7 @@ impl Interrupt {
             match lab {
                 Some(lab) => {
                     eprintln!("interrupted: lab {lab} goes down");
-                    // A second Ctrl-C is not for it.
+                    // Shield it from a second Ctrl-C.
                     let down = Command::new(&weft)
                         .args(["lab", "down", "--lab", &lab])
                         .stdout(Stdio::null())

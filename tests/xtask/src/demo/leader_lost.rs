@@ -11,7 +11,7 @@ use super::{
     report::{Report, seconds},
 };
 
-/// How soon there must be a new leader.
+/// Deadline for electing a new leader.
 const ELECTED: Duration = Duration::from_secs(10);
 
 /// A small application that is applied while the old leader is dead.

@@ -11,7 +11,7 @@ use super::{
 };
 
 const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
-/// How many seconds there is no lead at all: longer than a lease.
+/// Seconds without any lead; longer than a lease.
 const ALONE: usize = 5;
 
 /// Each application's generation, and each slot's epoch, cluster and node.

@@ -1,4 +1,4 @@
-//! What a machine has, before and after: the demo must leave none of it behind.
+//! Compares the machine's resources before and after the demo, to detect leaks.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The kernel takes namespaces and links apart behind our back; so long it may take.
+/// Timeout for the kernel's asynchronous teardown of namespaces and links.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The product's programs.
 const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
@@ -22,7 +22,6 @@ const NAMESPACES: &str = "mount /run/netns";
 pub(crate) struct Machine(BTreeSet<String>);
 
 impl Machine {
-    /// Looks.
     pub(crate) fn look() -> Self {
         let mut lines = BTreeSet::new();
         let mut add = |kind: &str, names: Vec<String>| {
@@ -45,8 +44,7 @@ impl Machine {
         Self(lines)
     }
 
-    /// That the machine is as it was, but for what other labs and other users do meanwhile; `own` is the lab
-    /// that was taken down.
+    /// Checks that the machine is unchanged, ignoring other labs and users. `own` is the lab that was taken down.
     pub(crate) fn compare(&self, own: &str) -> Result<String, String> {
         let start = Instant::now();
         loop {
@@ -62,7 +60,7 @@ impl Machine {
         }
     }
 
-    /// What is new and not another lab's.
+    /// New resources that belong to no other lab.
     fn new_in(&self, now: &Self, own: &str) -> Vec<String> {
         let others: Vec<&str> = now
             .0

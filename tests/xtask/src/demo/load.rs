@@ -34,7 +34,7 @@ pub(crate) struct Load {
     tail: usize,
 }
 
-/// What a load saw in some seconds.
+/// Statistics of a load over some seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) ok: u64,
@@ -92,22 +92,21 @@ impl Load {
         Ok(load)
     }
 
-    /// Now.
     pub(crate) fn mark(&self) -> Mark {
         Mark(self.seconds().len())
     }
 
-    /// How many seconds were counted since a mark.
+    /// Seconds recorded since a mark.
     pub(crate) fn seconds_since(&self, mark: Mark) -> usize {
         self.seconds().len().saturating_sub(mark.0)
     }
 
-    /// What was seen since a mark, all that was sent by now included.
+    /// Statistics since `mark`, including every request sent so far.
     pub(crate) fn since(&self, mark: Mark) -> Result<Seen> {
         self.until(mark, self.mark())
     }
 
-    /// What was seen since a mark, all that was sent by another included.
+    /// Statistics since `mark`, including every request sent before `sent`.
     pub(crate) fn until(&self, mark: Mark, sent: Mark) -> Result<Seen> {
         wait("the load counts on", Duration::from_secs(30), || {
             ensure!(
@@ -121,14 +120,14 @@ impl Load {
             .fold(Seen::default(), Seen::plus))
     }
 
-    /// What was seen in the last `count` seconds.
+    /// Statistics of the last `count` seconds.
     pub(crate) fn last(&self, count: usize) -> Seen {
         let seconds = self.seconds();
         let first = seconds.len().saturating_sub(count);
         seconds[first..].iter().fold(Seen::default(), Seen::plus)
     }
 
-    /// Ends the load; everything that it saw.
+    /// Stops the load and returns its totals.
     pub(crate) fn stop(mut self) -> Result<Seen> {
         let pid = i32::try_from(self.child.id()).context("a process number is an i32")?;
         kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to end the load")?;
@@ -160,7 +159,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // Both fail where it has ended, which is the aim.
+        // Both fail harmlessly if it has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = fs::remove_file(&self.file);
@@ -195,7 +194,7 @@ impl Seen {
         self
     }
 
-    /// That no page failed, and that there were any.
+    /// Checks that pages were served and none failed.
     pub(crate) fn flawless(&self) -> Result<String, String> {
         if self.failed == 0 && self.ok > 0 {
             Ok(self.to_string())

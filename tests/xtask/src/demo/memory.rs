@@ -1,4 +1,4 @@
-//! What each kind of process takes of memory.
+//! Memory use by kind of process.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use super::{
     report::Report,
 };
 
-/// Memory, MiB, that a process of a kind may take at most, without its program's code, which all of its kind share and
-/// which is larger in the demo's build than in a release, and without map memory.
+/// Memory budget per process, MiB. Excludes map memory and code, which is shared and larger in the demo's build than in
+/// a release.
 const BUDGETS: [(&str, u64); 4] = [
     ("netmanager", 15),
     ("tunnel", 16),
@@ -19,7 +19,7 @@ const BUDGETS: [(&str, u64); 4] = [
     ("agent", 20),
 ];
 
-/// Says the largest of each kind and claims that it is within its budget.
+/// Reports the largest process of each kind and checks its budget.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
     let largest = largest(
@@ -53,7 +53,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     Ok(())
 }
 
-/// Of each kind: how many, and the largest memory of its own and of its maps, KiB.
+/// Per kind: the process count, and the largest private and map memory, KiB.
 fn largest(processes: &[Value]) -> BTreeMap<String, (usize, u64, u64)> {
     let mut kinds: BTreeMap<String, (usize, u64, u64)> = BTreeMap::new();
     for process in processes {

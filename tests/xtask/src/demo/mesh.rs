@@ -13,13 +13,13 @@ use serde_json::Value;
 
 use super::report::Report;
 
-/// Where the CLI runs: a machine that keeps its network whatever is killed.
+/// The CLI's machine, which keeps its network whatever is killed.
 const DESK: &str = "lead-a";
-/// How long a condition rests between two looks.
+/// Polling interval.
 const REST: Duration = Duration::from_millis(100);
-/// How long nothing may change before it counts as at rest: several looks of the leader's.
+/// Time without change after which the mesh counts as settled: several passes of the leader's control loop.
 const AT_REST: Duration = Duration::from_millis(1500);
-/// Where the demo's visitor is.
+/// The slot of the demo's visitor.
 pub(crate) const VISITOR: &str = "shop/bookinfo/visitor/0";
 /// The port of all of the shop's services.
 pub(crate) const PORT: u16 = 9080;
@@ -56,7 +56,6 @@ impl Mesh {
         })
     }
 
-    /// The lab's ID.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
@@ -102,7 +101,7 @@ impl Mesh {
         command
     }
 
-    /// Runs a program on a machine or in a pod; what it says.
+    /// Runs a program on a machine or in a pod and returns its output.
     pub(crate) fn say(&self, place: &str, args: &[&str]) -> Result<String> {
         output(&mut self.command(place, args))
     }
@@ -121,7 +120,7 @@ impl Mesh {
         self.exec(DESK, &all)
     }
 
-    /// The things of a kind.
+    /// Lists the resources of a kind.
     pub(crate) fn get(&self, kind: &str) -> Result<Vec<Value>> {
         match self.cli(&["get", kind])?["items"].take() {
             Value::Array(items) => Ok(items),
@@ -129,7 +128,7 @@ impl Mesh {
         }
     }
 
-    /// Where everything runs, as text.
+    /// The bindings as a text table.
     pub(crate) fn bindings_text(&self) -> Result<String> {
         output(&mut self.command(DESK, &["weft", "get", "bindings", "--stale"]))
     }
@@ -148,8 +147,8 @@ impl Mesh {
         Ok(text(visitor, "node").to_owned())
     }
 
-    /// Waits until every instance of every application is ready, and nothing moved or drained for a while; returns
-    /// how long that took, the while apart.
+    /// Waits until every instance is ready and nothing has moved or drained for a quiet period. Returns the time taken,
+    /// without that period.
     pub(crate) fn settled(&self, within: Duration) -> Result<Duration> {
         let mut rest: Option<(Instant, Vec<Value>)> = None;
         let took = wait("everything is ready and at rest", within, || {
@@ -211,7 +210,6 @@ impl Mesh {
         })
     }
 
-    /// The leader's name.
     pub(crate) fn leader(&self) -> Result<String> {
         let status = self.cli(&["status"])?;
         ensure!(status["stale"] != true, "no majority of the leads answers");
@@ -230,7 +228,7 @@ impl Drop for Mesh {
     }
 }
 
-/// Asks until there is no error; returns how long that took.
+/// Polls until success; returns the time taken.
 pub(crate) fn wait(
     what: &str,
     within: Duration,

@@ -10,10 +10,10 @@ use super::{
     report::{Report, seconds},
 };
 
-/// How soon pages must come again without a failure.
+/// Deadline for pages to succeed again.
 const HEALED: Duration = Duration::from_secs(25);
 
-/// Kills every process of the node that serves most, the visitor's apart.
+/// Kills every process of the busiest node other than the visitor's.
 pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     let visitor = mesh.visitor_node()?;
     let mut serving: BTreeMap<String, usize> = BTreeMap::new();

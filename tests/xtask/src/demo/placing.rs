@@ -96,7 +96,7 @@ fn parts(parts: &Value) -> String {
         .join(", ")
 }
 
-/// Why a cluster was not chosen.
+/// The reason a cluster was not chosen.
 fn why_not(cluster: &str, lost: &Value) -> String {
     if let Some(reasons) = lost["refused"].as_array() {
         let reasons: Vec<&str> = reasons.iter().filter_map(Value::as_str).collect();

@@ -10,13 +10,13 @@ use super::{
     report::{Report, seconds},
 };
 
-/// Pages per question.
+/// Pages per check.
 const COUNT: u64 = 20;
 /// A pod that nobody linked to anything.
 const STRANGER: &str = "stranger";
-/// How soon a refusal must be seen, microseconds: it is an answer, not a timeout.
+/// Deadline for a refusal, microseconds; distinguishes it from a timeout.
 const AT_ONCE_US: u64 = 500_000;
-/// How often it is asked for a time that a machine that stands still makes longer.
+/// Attempts at a timing check, since a machine stall can spoil one.
 const ATTEMPTS: usize = 3;
 
 /// Asks for pages in every way, and in one way that must be refused.
@@ -59,7 +59,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
         let claim = format!("{who} gets {COUNT} pages by the {policy} IPv{family} address");
         report.claim(&claim, if good { Ok(seen) } else { Err(seen) });
     }
-    // Beside those who may: the node knows the address, and refuses this pod alone.
+    // On a node with permitted callers: it knows the address and refuses only this pod.
     mesh.lab("attach", &["--node", "edge-1", "--name", STRANGER])?;
     let page = mesh.page("balanced", 4)?;
     let mut slowest = Vec::new();
@@ -82,7 +82,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a node that was busy when it measured its peers first has measured them better.
+/// Waits until a node has corrected round-trip times that it first measured while busy.
 fn measured(mesh: &Mesh, report: &Report, place: &str, url: &str) -> Result<()> {
     let took = wait("the nearest is known", Duration::from_secs(20), || {
         let from = from(&pages(&ask(mesh, place, url, 4)?));
@@ -118,7 +118,7 @@ fn clusters_of_pages(mesh: &Mesh) -> Result<Vec<String>> {
     Ok(clusters)
 }
 
-/// How many pages came from which node.
+/// Page counts by serving node.
 fn pages(answer: &Value) -> BTreeMap<String, u64> {
     let served = answer["served"].as_object();
     let pages = served.into_iter().flatten().filter_map(|(place, count)| {

@@ -1,4 +1,4 @@
-//! What the demo says and claims, with times.
+//! The demo's timestamped output and claims.
 
 use std::{
     sync::Mutex,
@@ -8,7 +8,7 @@ use std::{
 use serde::Serialize;
 use serde_json::json;
 
-/// Collects what is said and claimed.
+/// Collects output lines and claims.
 #[derive(Debug)]
 pub(crate) struct Report {
     start: Instant,
@@ -50,7 +50,7 @@ impl Report {
         self.say(&format!("--- {title}"));
     }
 
-    /// Says one line, with the time since the start.
+    /// Prints one line with the time since the start.
     pub(crate) fn say(&self, line: &str) {
         let line = format!("{:>6.1} s  {line}", self.start.elapsed().as_secs_f64());
         let mut told = self.told();
@@ -111,7 +111,7 @@ impl Report {
         self.told().quiet = quiet;
     }
 
-    /// The last lines that were said.
+    /// The latest output lines.
     pub(crate) fn last(&self, count: usize) -> Vec<String> {
         let told = self.told();
         told.lines[told.lines.len().saturating_sub(count)..].to_vec()

@@ -1,4 +1,4 @@
-//! A live table: where everything runs, and the last that was said.
+//! A live table of bindings, followed by the latest output.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -10,9 +10,9 @@ use super::{mesh::Mesh, report::Report};
 
 /// Clears the screen and goes to its upper left corner (ECMA-48 ED, CUP).
 const CLEAR: &str = "\x1b[2J\x1b[H";
-/// How many lines of the talk stay below the table.
+/// Output lines shown below the table.
 const LINES: usize = 16;
-/// How often the table is drawn.
+/// Redraw interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Draws until `over`.

@@ -18,7 +18,7 @@ const DEBIAN_PACKAGES: [&str; 5] = [
     "libstd-rust-web-dev-bpf",
     "libllvm22",
 ];
-/// What Debian's LLVM itself needs; these are installed where they are missing.
+/// Dependencies of Debian's LLVM; installed if missing.
 const DEBIAN_LIBRARIES: [&str; 7] = [
     "libedit2",
     "libffi8",
@@ -31,7 +31,6 @@ const DEBIAN_LIBRARIES: [&str; 7] = [
 /// The linker's version (aya-rs/bpf-linker).
 const LINKER_VERSION: &str = "0.13.0";
 
-/// Where a compiler is from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Debian,
@@ -42,7 +41,6 @@ enum Source {
 #[derive(Debug)]
 pub(super) struct Toolchain {
     source: Source,
-    /// Where everything of it is kept.
     folder: PathBuf,
     /// The folder of the compiler's own libraries, its LLVM among them.
     libraries: PathBuf,
@@ -62,12 +60,10 @@ pub(super) fn provide() -> Result<Toolchain> {
 }
 
 impl Toolchain {
-    /// Where everything of this toolchain is kept.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The linker.
     pub(super) fn linker(&self) -> PathBuf {
         self.folder.join("linker/bin/bpf-linker")
     }
@@ -76,7 +72,7 @@ impl Toolchain {
     pub(super) fn cargo(&self) -> Command {
         let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut command = Command::new(cargo);
-        // The prebuilt and the self-built core both need what a stable compiler locks.
+        // Both the prebuilt and the self-built core need unstable features.
         command
             .env("RUSTC_BOOTSTRAP", "1")
             .env("RUSTC", &self.rustc);
@@ -86,7 +82,7 @@ impl Toolchain {
         command
     }
 
-    /// What cargo must be told beyond the target.
+    /// Cargo arguments besides the target.
     pub(super) fn cargo_args(&self) -> &'static [&'static str] {
         match self.source {
             Source::Debian => &[],
@@ -94,12 +90,10 @@ impl Toolchain {
         }
     }
 
-    /// The compiler's version line.
     pub(super) fn rustc_version(&self) -> Result<String> {
         output(self.rustc().arg("--version"))
     }
 
-    /// The linker's version line.
     pub(super) fn linker_version(&self) -> Result<String> {
         output(Command::new(self.linker()).arg("--version"))
     }

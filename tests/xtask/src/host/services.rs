@@ -7,7 +7,7 @@ use std::{
     process::{self, Command, Stdio},
 };
 
-/// What packages ask before they start a service (Debian Policy, section 9.3.3.1): 101 is "do not".
+/// Packages consult this script before starting a service; exit code 101 forbids it (Debian Policy, section 9.3.3.1).
 const POLICY: &str = "/usr/sbin/policy-rc.d";
 
 /// Holds back the services of packages that are installed meanwhile.
@@ -27,7 +27,7 @@ impl NotStarted {
             .open(POLICY);
         match file {
             Ok(mut file) => {
-                // It says nothing any more when this process was killed and could not remove it.
+                // The script becomes inert if this process is killed before removing it.
                 let own = process::id();
                 writeln!(file, "#!/bin/sh\n[ -d /proc/{own} ] && exit 101\nexit 0")?;
                 Ok(Self { is_ours: true })

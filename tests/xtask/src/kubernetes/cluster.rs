@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::build;
 
-/// How often something is looked at that is waited for.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// The nodes of every cluster.
@@ -27,13 +27,12 @@ pub(super) struct Cluster {
     keeps: bool,
 }
 
-/// Where the scripts keep what runs.
+/// The scripts' runtime directory.
 fn run_dir(name: &str) -> PathBuf {
     std::env::temp_dir().join("k8s").join(name)
 }
 
 impl Cluster {
-    /// Starts a cluster.
     pub(super) fn up(name: &str, programs: &Path) -> Result<Self> {
         let cluster = Self::found(name, programs);
         if run_dir(name).exists() {
@@ -43,7 +42,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// One that was left up.
+    /// Attaches to a cluster that was left up.
     pub(super) fn found(name: &str, programs: &Path) -> Self {
         Self {
             name: name.to_owned(),
@@ -164,7 +163,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Looks until something holds, and says how long that took; else with what was seen last.
+/// Polls until a condition holds and returns the time taken. A timeout reports the last error.
 pub(super) fn wait<T>(
     within: Duration,
     mut look: impl FnMut() -> Result<T>,
@@ -190,7 +189,7 @@ pub(super) fn said(mut command: Command, input: impl AsRef<[u8]>) -> Result<Stri
         .spawn()
         .context("failed to start a program")?;
     let mut stdin = child.stdin.take().expect("standard input is piped");
-    // One that ends without reading says why.
+    // If it exits without reading, its output has the reason.
     let _ = stdin.write_all(input.as_ref());
     drop(stdin);
     let output = child.wait_with_output()?;

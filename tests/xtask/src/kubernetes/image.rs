@@ -46,7 +46,6 @@ pub(super) fn write_built(
     .write(path)
 }
 
-/// What an image is made of.
 #[derive(Debug)]
 pub(crate) struct Image<'a> {
     /// With a host and a tag: a bare name would be looked for in a public registry.
@@ -58,7 +57,6 @@ pub(crate) struct Image<'a> {
 }
 
 impl Image<'_> {
-    /// Writes the archive.
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let mut blobs = Blobs::default();
         let layer = blobs.add("layer.v1.tar", self.layer()?)?;
@@ -161,7 +159,7 @@ impl Image<'_> {
     }
 }
 
-/// What an archive consists of, by SHA-256.
+/// An archive's blobs, by SHA-256.
 #[derive(Default)]
 struct Blobs(BTreeMap<String, Vec<u8>>);
 
@@ -179,7 +177,7 @@ impl Blobs {
     }
 }
 
-/// As Go calls it.
+/// The `GOARCH` name.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

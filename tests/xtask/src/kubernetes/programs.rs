@@ -43,7 +43,7 @@ const PROGRAMS: [&str; 10] = [
     "coredns",
 ];
 const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
-/// Names a folder that has them already.
+/// Environment variable naming a directory that already has the programs.
 pub(super) const OWN: &str = "WEFT_KUBERNETES";
 
 /// The folder that has all of them, got once.

@@ -175,7 +175,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Shows the state of both clusters and the last words of Weft's parts.
+    /// Prints the state of both clusters and the tail of Weft's logs.
     fn look_back(&self) {
         for cluster in self.clusters() {
             for line in [

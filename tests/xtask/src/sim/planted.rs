@@ -13,7 +13,6 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{build, checkout::Checkout};
 
-/// A bug.
 struct Planted {
     name: &'static str,
     file: &'static str,
@@ -104,7 +103,7 @@ pub(super) fn find(name: &str, mut simulation: Command) -> Result<()> {
     fs::write(checkout.path().join(bug.file), text).context("failed to plant the bug")?;
     let mut child = simulation
         .current_dir(checkout.path())
-        // Apart: cargo would take crates with the bug for those of the source.
+        // A separate target directory: cargo would mistake the buggy crates for the real ones.
         .env("CARGO_TARGET_DIR", folder.join("target"))
         .env("WEFT_SIM_FIRST", "1")
         .stdout(Stdio::piped())

@@ -1,4 +1,4 @@
-//! What is run, and how its owner and its users go about it.
+//! The software under test and its goal files.
 
 use std::{fs, path::PathBuf};
 
@@ -12,11 +12,10 @@ use crate::{
 /// The folder in the goal files that stands for storage which every cluster sees.
 const STORAGE: &str = "/srv/weft";
 
-/// What the goal files ask of a processor. In a lab it is more: all of a mesh and its users run beside the instances there,
-/// outside of any control group, and each such process counts as much as an instance that asks for one CPU.
+/// CPU requests in the goal files. The lab raises them: the mesh and the clients run beside the instances, outside any
+/// cgroup, and each such process weighs as much as an instance that requests one CPU.
 const SMALL: [&str; 2] = ["cpu: 100m,", "cpu: 500m,"];
 
-/// One piece of software.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Software {
     /// Its goal file's name in `examples/`, without the ending.
@@ -26,9 +25,9 @@ pub(super) struct Software {
     pub(super) port: u16,
     /// The user who must be able to write its storage, where it has some.
     pub(super) owner: Option<&'static str>,
-    /// What an update changes in the goal file.
+    /// The text replacement that an update makes in the goal file.
     pub(super) update: [&'static str; 2],
-    /// How many replicas it is scaled to in between.
+    /// Replica count during the scaling step.
     pub(super) scaled: u32,
 }
 
@@ -77,13 +76,12 @@ impl Software {
         format!("{}#0", self.service)
     }
 
-    /// Where its data is.
     pub(super) fn storage(&self, mesh: &Mesh) -> PathBuf {
         mesh.dir().join("storage").join(self.name)
     }
 }
 
-/// A goal file in its owner's hands.
+/// An editable goal file.
 #[derive(Clone, Debug)]
 pub(super) struct Goal {
     pub(super) of: &'static Software,
@@ -104,7 +102,7 @@ impl Goal {
         Ok(Self { of, text })
     }
 
-    /// Changes the one place that says `old`.
+    /// Replaces the single occurrence of `old`.
     pub(super) fn change(&mut self, old: &str, new: &str) -> Result<()> {
         let places = self.text.matches(old).count();
         ensure!(

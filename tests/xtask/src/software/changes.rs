@@ -1,4 +1,4 @@
-//! What an owner asks for: an update, a move, more and fewer replicas.
+//! Planned changes: update, move, scale up and down.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::demo::{
     report::{Report, seconds},
 };
 
-/// How long one change of everything may take.
+/// Timeout for changing all services once.
 const CHANGE: Duration = Duration::from_secs(180);
 
 /// Changes each goal file as an owner would for a new version.

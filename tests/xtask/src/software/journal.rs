@@ -1,4 +1,4 @@
-//! What the databases' own logs say of how they ended.
+//! Checks the databases' logs for clean shutdowns.
 
 use std::{fs, path::PathBuf};
 
@@ -7,14 +7,14 @@ use anyhow::{Context, Result};
 use super::catalog::{POSTGRES, Software};
 use crate::demo::mesh::Mesh;
 
-/// The words of a log that matter.
+/// Messages to look for in a log.
 #[derive(Debug)]
 struct Words {
-    /// Said at every start.
+    /// Logged at every start.
     started: &'static str,
-    /// Said at every clean end.
+    /// Logged at every clean shutdown.
     ended: &'static str,
-    /// Said only where something went wrong.
+    /// Logged only after a failure.
     broken: &'static [&'static str],
 }
 
@@ -39,16 +39,15 @@ const OF_REDIS: Words = Words {
     ],
 };
 
-/// A place in a database's log.
+/// A byte offset in a database's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place(usize);
 
-/// Now.
 pub(super) fn now(of: &Software, mesh: &Mesh) -> Result<Place> {
     Ok(Place(read(of, mesh)?.len()))
 }
 
-/// That a database ended cleanly each time since `place`, and at least once.
+/// Checks that the database shut down at least once since `place`, and always cleanly.
 pub(super) fn clean_since(of: &Software, mesh: &Mesh, place: Place) -> Result<String, String> {
     let log = read(of, mesh).map_err(|error| format!("{error:#}"))?;
     let words = if *of == POSTGRES {

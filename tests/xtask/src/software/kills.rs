@@ -1,4 +1,4 @@
-//! What nobody asks for: processes and nodes that end without a word.
+//! Unplanned failures: killed processes and nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use crate::demo::{
     report::{Report, seconds},
 };
 
-/// How soon everything must run again.
+/// Recovery deadline.
 const HEALED: Duration = Duration::from_secs(180);
 
 /// Kills the main process of each service.
@@ -38,7 +38,7 @@ pub(super) fn processes(mesh: &Mesh, report: &Report, users: &Users) -> Result<(
     healed(mesh, report, users)
 }
 
-/// The process of a service's instance that started all others there. A fence that keeps it is not the service's own.
+/// The root process of a service's instance, not counting a fence that supervises it.
 fn main_process(all: &[Value], of: &Software) -> Result<i32> {
     let place = format!("{}.0.", of.service.replace('/', "."));
     let own = all.iter().filter(|process| {

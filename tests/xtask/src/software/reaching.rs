@@ -17,7 +17,7 @@ use crate::demo::{
 const POLICIES: [&str; 3] = ["balanced", "closest", "sticky"];
 /// Requests for each address.
 const COUNT: usize = 12;
-/// How long a node may take to measure which backend is the closest.
+/// Timeout for a node to find the closest backend.
 const MEASURED: Duration = Duration::from_secs(20);
 
 /// Asks each by all of its addresses.
@@ -48,7 +48,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     Ok(())
 }
 
-/// One question, as the service's own client asks it.
+/// Sends one request with the service's own client.
 fn ask(mesh: &Mesh, of: &Software, at: IpAddr) -> Result<()> {
     if of == &NGINX || of == &TOMCAT {
         return servers(mesh, of, at).map(drop);

@@ -16,15 +16,15 @@ use crate::demo::{
     report::{Report, seconds},
 };
 
-/// Where the users are.
+/// The slot of the users' pod.
 pub(super) const USER: &str = "default/users/user/0";
 /// Their cluster.
 pub(super) const HOME: &str = "edge";
 /// Requests per second to each of the stateless services: what a debug build carries on two processors beside all the rest.
 const RATE: &str = "10";
-/// How long a user waits for an answer, seconds: a busy machine is slow, and loses nothing.
+/// Request timeout, seconds; generous because a busy machine is slow without losing anything.
 pub(super) const WITHIN: usize = 10;
-/// How soon a database must take writes again after all is ready.
+/// Deadline for a database to accept writes once everything is ready.
 const AGAIN: Duration = Duration::from_secs(60);
 
 /// Every service under load.
@@ -34,7 +34,7 @@ pub(super) struct Users {
     writes: Vec<Writes>,
 }
 
-/// A moment, as each of them sees it.
+/// The positions of the loads and logs at one moment.
 #[derive(Debug)]
 pub(super) struct Moment {
     pages: Vec<Mark>,
@@ -70,7 +70,6 @@ impl Users {
         Ok(Self { pages, writes })
     }
 
-    /// Now.
     pub(super) fn now(&self, mesh: &Mesh) -> Result<Moment> {
         let logs = self.writes.iter().map(|one| journal::now(one.of, mesh));
         Ok(Moment {
@@ -128,7 +127,7 @@ impl Users {
         }
     }
 
-    /// Who answered the last requests to a stateless service.
+    /// The instances that answered the latest requests to a stateless service.
     pub(super) fn last_answers(&self, of: &Software) -> Result<Vec<String>> {
         let found = self.pages.iter().find(|(other, _)| *other == of);
         let (_, load) = found.with_context(|| format!("{} serves no pages", of.name))?;

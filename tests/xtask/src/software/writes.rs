@@ -26,21 +26,20 @@ while [ -e "$1" ]; do
     pgbench --no-vacuum --client=4 --rate=20 --time=2 --host="$2" --username=postgres postgres || sleep 0.2
 done
 "#;
-/// What pgbench says of its committed transactions.
+/// Prefix of pgbench's count of committed transactions.
 const COMMITTED: &str = "number of transactions actually processed: ";
-/// How soon the first write must be acknowledged, on a busy machine.
+/// Deadline for the first acknowledged write on a busy machine.
 const FIRST: Duration = Duration::from_secs(60);
-/// How long a client may take to end: its last run, and a connection that nobody answers.
+/// Timeout for a client to exit: its last run plus a connect timeout.
 const LAST_RUN: Duration = Duration::from_secs(60);
 
-/// A client that writes.
 #[derive(Debug)]
 pub(super) struct Writes {
     pub(super) of: &'static Software,
-    /// By which it reaches the database.
+    /// The database's address.
     address: String,
     client: Child,
-    /// The client goes on as long as it is there.
+    /// The client runs while this file exists.
     going: PathBuf,
     said: PathBuf,
 }
@@ -81,7 +80,6 @@ impl Writes {
         Ok(writes)
     }
 
-    /// How many writes were acknowledged by now.
     pub(super) fn acknowledged(&self) -> Result<u64> {
         let said = fs::read_to_string(&self.said).context("failed to read what a client said")?;
         if self.of == &REDIS {
@@ -137,14 +135,14 @@ impl Writes {
 
 impl Drop for Writes {
     fn drop(&mut self) {
-        // Both fail where it has ended, which is the aim.
+        // Both fail harmlessly if it has already ended.
         let _ = fs::remove_file(&self.going);
         let _ = self.client.kill();
         let _ = self.client.wait();
     }
 }
 
-/// How many increments of one counter were acknowledged. A counter that goes back has lost some.
+/// Counts the acknowledged increments of a counter. A counter that goes back has lost writes.
 fn counted(said: &str) -> Result<u64> {
     let mut last = 0;
     let mut count = 0;
@@ -158,7 +156,7 @@ fn counted(said: &str) -> Result<u64> {
     Ok(count)
 }
 
-/// How many transactions the runs of pgbench committed.
+/// Sums the transactions that pgbench committed.
 fn committed(said: &str) -> u64 {
     said.lines()
         .filter_map(|line| line.strip_prefix(COMMITTED)?.parse::<u64>().ok())

@@ -1,4 +1,4 @@
-//! What a guest starts with: a shell, the modules that mount the host's root, and the scripts.
+//! The guest's initramfs: a shell, the modules that mount the host's root, and the scripts.
 //!
 //! The archive is cpio's "newc" (kernel: Documentation/driver-api/early-userspace/buffer-format.rst): a header of
 //! fourteen numbers of eight hexadecimal digits, the name, the bytes, each part filled up to four bytes.
@@ -9,8 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::kernel::{Kernel, busybox};
 
-/// What mounts the host's root and makes it writable for the guest alone; the rest the kernel asks for by itself,
-/// once `modprobe` is there.
+/// Modules that mount the host's root under a writable overlay. The kernel loads the rest on demand through `modprobe`.
 const NEEDED: [&str; 4] = ["virtio_pci", "9pnet_virtio", "9p", "overlay"];
 
 const FOLDER: u32 = 0o040_755;
@@ -59,7 +58,7 @@ fn module(path: &Path) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// The paths of the needed modules and of what they need, each after what it needs.
+/// Paths of the needed modules and their dependencies, in load order.
 fn in_order<'a>(dependencies: &'a str, built_in: &str) -> Result<Vec<&'a str>> {
     let named = |path: &str, name: &str| {
         let file = path.rsplit('/').next().unwrap_or(path);
@@ -80,7 +79,7 @@ fn in_order<'a>(dependencies: &'a str, built_in: &str) -> Result<Vec<&'a str>> {
             );
             continue;
         };
-        // What a module needs stands in the order in which it is unloaded (modules.dep(5)).
+        // modules.dep(5) lists dependencies in unload order.
         for path in needs.split_whitespace().rev().chain([path]) {
             if seen.insert(path) {
                 order.push(path);

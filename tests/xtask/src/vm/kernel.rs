@@ -11,9 +11,9 @@ use clap::ValueEnum;
 
 use crate::debian::{self, Apt};
 
-/// Where a kernel's modules are below its folder.
+/// Relative to the kernel's directory.
 const MODULES: &str = "lib/modules";
-/// How packages of kernels begin.
+/// Name prefix of kernel packages.
 const PACKAGE: &str = "linux-image-";
 
 /// A series of kernels.
@@ -45,7 +45,7 @@ impl Series {
         }
     }
 
-    /// How the packages of this series begin.
+    /// Name prefix of this series' packages.
     fn package(self) -> String {
         format!("{PACKAGE}{self}.")
     }
@@ -55,7 +55,7 @@ impl Series {
 #[derive(Debug)]
 pub(crate) struct Kernel {
     folder: PathBuf,
-    /// What `uname -r` says under it.
+    /// As printed by `uname -r`.
     pub(crate) release: String,
 }
 
@@ -91,12 +91,10 @@ impl Kernel {
         Ok(kernel)
     }
 
-    /// The image that boots.
     pub(crate) fn image(&self) -> PathBuf {
         self.folder.join(format!("boot/vmlinuz-{}", self.release))
     }
 
-    /// The folder of the modules.
     pub(crate) fn modules(&self) -> PathBuf {
         self.folder.join(MODULES).join(&self.release)
     }

@@ -1,4 +1,4 @@
-//! Three members of etcd, with TLS between them and to their clients; else as they come.
+//! A three-member etcd with peer and client TLS, otherwise with default settings.
 
 use std::{fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
@@ -21,12 +21,11 @@ use weft_tests::{
 };
 
 const NAMES: [&str; 3] = ["etcd-1", "etcd-2", "etcd-3"];
-/// How long the members may take until the first put.
+/// Timeout for the first put.
 const START: Duration = Duration::from_secs(30);
-/// Between two attempts.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// The members; they end with this.
+/// The members; killed on drop.
 #[derive(Debug)]
 pub(super) struct Etcd {
     running: Vec<Process>,
@@ -137,7 +136,7 @@ fn certify(dir: &Path) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-/// `etcdserverpb.KV/Put` of what the leads are given, under its name.
+/// An `etcdserverpb.KV/Put` of the same goal file that the leads receive.
 pub(super) fn put(key: &str, turn: u64) -> Request<Full<Bytes>> {
     let body = message(key.as_bytes(), weft::goal(key, turn).as_bytes());
     request("POST", "/etcdserverpb.KV/Put", "application/grpc", body)
@@ -163,7 +162,7 @@ fn message(key: &[u8], value: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// Whether a put was done: without a body gRPC's status stands in the headers, else in the trailers.
+/// Checks the gRPC status: in the headers if there is no body, else in the trailers.
 pub(super) fn check(answer: &Answer) -> Result<()> {
     let said = |name: &str| {
         let value = answer.trailers.get(name).or(answer.headers.get(name));

@@ -1,5 +1,5 @@
-//! What a leader that is killed (SIGKILL) or drained costs its users: eight writers go on all the while, each with a new
-//! application per change and at the next lead when one fails, as `weft apply --lead a,b,c` does.
+//! Measures the outage when the leader is killed (SIGKILL) or drained. Eight writers create one application per change
+//! and fail over to the next lead, as `weft apply --lead a,b,c` does.
 
 use std::time::{Duration, Instant};
 
@@ -8,23 +8,21 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 use weft_tests::leads::{self as weft, Leads, client::Door};
 
 const WRITERS: usize = 8;
-/// The rest of a writer after each change, so that the applications stay few.
+/// Pause after each change, to keep the number of applications small.
 const PACE: Duration = Duration::from_millis(20);
-/// Acknowledgements before something is done to the leader, and after.
+/// Acknowledgements to wait for before and after the fault.
 const STEADY: usize = 40;
-/// How long they may take.
+/// Timeout for those acknowledgements.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// What came of a kill.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Killed {
     /// From the kill to the first acknowledgement of a change that was begun after it.
     pub(super) pause: Duration,
-    /// Changes that were acknowledged, before or after, and are not there.
+    /// Acknowledged changes that are missing.
     pub(super) lost: usize,
 }
 
-/// An acknowledged change.
 #[derive(Clone, Debug)]
 struct Done {
     name: String,
@@ -54,7 +52,7 @@ pub(super) async fn kill(leads: &mut Leads, number: u32) -> Result<Killed> {
     })
 }
 
-/// Drains the leader; the longest time without an acknowledgement, and how long a lease is.
+/// Drains the leader. Returns the longest gap between acknowledgements, and the lease duration.
 pub(super) async fn drain(leads: &Leads, number: u32) -> Result<(Duration, Duration)> {
     let lease = leads.lease().await?;
     let traffic = Traffic::start(leads, &format!("d{number}"));
@@ -69,7 +67,7 @@ pub(super) async fn drain(leads: &Leads, number: u32) -> Result<(Duration, Durat
     Ok((longest_pause(&times, asked), lease))
 }
 
-/// Takes away what a trial left, also what nobody acknowledged.
+/// Deletes a trial's applications, including unacknowledged ones.
 async fn forget(leads: &Leads, done: &[Done]) -> Result<()> {
     let Some(prefix) = done.first().and_then(|it| it.name.split('-').next()) else {
         return Ok(());
@@ -79,7 +77,7 @@ async fn forget(leads: &Leads, done: &[Done]) -> Result<()> {
     leads.delete(there.iter().filter(is_ours)).await
 }
 
-/// When the first change was acknowledged of those that were begun after `since`.
+/// Time of the first acknowledgement of a change begun after `since`.
 fn next(done: &[Done], since: Instant) -> Option<Instant> {
     let begun_after = done.iter().filter(|it| it.begun >= since);
     begun_after.map(|it| it.at).min()
@@ -138,7 +136,7 @@ impl Traffic {
         })
     }
 
-    /// How many are acknowledged, and what `look` says of them.
+    /// Returns the number of acknowledged changes and the result of `look` on them.
     fn count_and<T>(&self, look: impl FnOnce(&[Done]) -> T) -> (usize, T) {
         let done = self.done.borrow();
         (done.len(), look(&done))
@@ -183,7 +181,7 @@ impl Writer {
                         .send_modify(|done| done.push(Done { name, begun, at }));
                     number += 1;
                 }
-                // The same once more, at the next lead: nobody knows whether it was done.
+                // The outcome is unknown: retry at the next lead.
                 Err(error) => {
                     self.failure.send_replace(format!("{error:#}"));
                     connection = None;

@@ -1,4 +1,4 @@
-//! The disk that both stores write to: which it is, and how long it takes to hold something.
+//! Identifies the disk under both stores and measures its fsync latency.
 
 use std::{
     fs::{self, File},
@@ -9,12 +9,12 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// What keeps nothing.
+/// File systems that are not durable.
 const MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 /// Writes of one measurement.
 const WRITES: usize = 50;
 
-/// The file system of `folder`, for people; memory is refused.
+/// Describes the file system of `folder`; rejects in-memory ones.
 pub(crate) fn of(folder: &Path) -> Result<String> {
     let folder = fs::canonicalize(folder)?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").context("failed to read mountinfo")?;

@@ -1,4 +1,4 @@
-//! The load: writers that change something, wait for the acknowledgement, and change something again.
+//! Closed-loop writers: each waits for the acknowledgement before its next change.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +15,16 @@ use weft_tests::leads::{
 
 use super::etcd::{self, Etcd};
 
-/// How many write at once.
 pub(super) const WRITERS: usize = 64;
-/// How many things each of them changes in turn.
+/// Keys that each writer cycles through.
 const EACH: u64 = 4;
 
-/// How a store is changed.
+/// The store-specific part of a write.
 #[derive(Clone, Copy, Debug)]
 struct Change {
-    /// The thing `key` as of `turn`, other than as of any other turn.
+    /// Builds a write of `key` whose value differs in every `turn`.
     request: fn(key: &str, turn: u64) -> Request<Full<Bytes>>,
-    /// Whether the answer says that it is done.
+    /// Checks that the response is an acknowledgement.
     check: fn(&Answer) -> Result<()>,
 }
 
@@ -34,17 +33,16 @@ struct Change {
 pub(super) struct Writers {
     connections: Vec<Connection>,
     change: Change,
-    /// Turns that are over.
+    /// Completed turns.
     turn: u64,
 }
 
-/// What was acknowledged.
 #[derive(Debug)]
 pub(super) struct Written {
     time: Duration,
-    /// Of each change, shortest first.
+    /// Sorted, shortest first.
     latencies: Vec<Duration>,
-    /// How many were acknowledged in time.
+    /// Changes acknowledged before the deadline.
     in_time: usize,
 }
 
@@ -117,17 +115,15 @@ impl Writers {
 }
 
 impl Written {
-    /// All changes.
     pub(super) fn count(&self) -> usize {
         self.latencies.len()
     }
 
-    /// Those that were acknowledged in time.
     pub(super) fn per_second(&self) -> f64 {
         self.in_time as f64 / self.time.as_secs_f64()
     }
 
-    /// How long the changes took at the most, but for the slowest.
+    /// The latency at quantile `share`.
     pub(super) fn latency(&self, share: f64) -> Duration {
         let rank = (self.latencies.len() as f64 * share).ceil() as usize;
         let at = rank.saturating_sub(1);

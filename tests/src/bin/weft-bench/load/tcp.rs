@@ -1,4 +1,4 @@
-//! Over one connection, and one connection after the other.
+//! The TCP loads.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -15,11 +15,11 @@ use nix::sys::{
 
 use super::{Metric, PATIENCE, Path, pin};
 
-/// How much is written or read at once, bytes.
+/// Bytes per read or write.
 const CHUNK: usize = 256 * 1024;
 /// The beginning of a load, which is not counted.
 const WARM_UP: Duration = Duration::from_millis(3);
-/// How long a server waits for its client.
+/// Accept timeout.
 const PATIENCE_OF_SERVER: TimeVal = TimeVal::new(10, 0);
 
 /// Loads the path for `time` and returns the value in the metric's unit.
@@ -89,7 +89,7 @@ fn next(listener: &TcpListener) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Bytes and time that the server saw of a stream, where it is the one who measures.
+/// Bytes and duration of a stream, if the server measures it.
 type Served = Option<(u64, Duration)>;
 
 fn pour(target: SocketAddr, time: Duration) -> Result<f64> {
@@ -177,8 +177,8 @@ fn connect(target: SocketAddr, time: Duration) -> Result<f64> {
     Ok(rate)
 }
 
-/// One connection: a byte there, and the server's end of it. Without waiting for that the client would measure how
-/// fast a full backlog is drained.
+/// Connects, sends a byte and waits for the server's close. Without that wait the client would measure how fast a full
+/// backlog drains.
 fn hand_over(target: SocketAddr, byte: u8) -> Result<()> {
     let mut stream = open(target)?;
     stream.write_all(&[byte]).context("failed to write")?;

@@ -1,7 +1,7 @@
 //! Small datagrams, one system call each, as fast as one client sends them.
 //!
-//! What counts is what the server read: a client that sends faster than the server reads gains nothing. On few CPUs it keeps
-//! a userspace tunnel from them for tens of milliseconds, so it sends until something has arrived.
+//! Only datagrams that the server read count. On few CPUs the client can starve a userspace tunnel for tens of
+//! milliseconds, so it keeps sending until something arrives.
 
 use std::{
     io::ErrorKind,
@@ -17,7 +17,7 @@ use super::{CPUS, Metric, PATIENCE, Path, pin};
 
 /// Bytes of a datagram, as a telemetry sample has.
 const PAYLOAD: usize = 64;
-/// How often an idle server looks whether its client is done.
+/// Interval at which an idle server checks whether the client is done.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Loads the path for `time`; datagrams read per second.

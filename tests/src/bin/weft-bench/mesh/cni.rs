@@ -13,17 +13,16 @@ use weft_tests::{Netns, wait_for};
 
 use super::PATIENCE;
 
-/// What a plugin answers that should be asked again (CNI spec 1.1, section 5 "Error").
+/// The error code "try again later" (CNI spec 1.1, section 5 "Error").
 const TRY_AGAIN: u64 = 11;
 
-/// A pod's addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Addresses {
     pub(crate) v4: Ipv4Addr,
     pub(crate) v6: Ipv6Addr,
 }
 
-/// Attaches `pod`, again as long as it is told to.
+/// Attaches the pod, retrying while the plugin returns "try again later".
 pub(super) fn attach(
     node: &Netns,
     pod: &Netns,

@@ -55,7 +55,7 @@ pub(in crate::kubernetes) fn ready(
 /// The different answers to 30 requests from a pod; fails where one of them does.
 pub(super) fn answers(cluster: &Cluster, pod: &str, host: &str) -> Result<BTreeSet<String>> {
     let ask = |count| format!("bookinfo client --answers text --count {count} http://{host}/");
-    // The first spares 30 time-outs.
+    // A first single request avoids waiting for 30 timeouts.
     let script = format!(
         "first=$({}); case $first in *'\"ok\":1'*) {};; *) echo \"$first\";; esac",
         ask(1),
