@@ -77,9 +77,7 @@ pub enum AttachError {
     #[error(
         "no free IPv4 address in this node's {blocks} blocks of 32: the leads give another block soon, or the pod gets IPv6 alone"
     )]
-    NoAddress4 {
-        blocks: usize,
-    },
+    NoAddress4 { blocks: usize },
     /// Every endpoint number was given once.
     #[error("this node gave out every endpoint number it had: register it anew")]
     NoNumber,
@@ -91,10 +89,7 @@ pub enum AttachError {
     Mac(#[from] MacError),
     /// Two keys have the same host-side name.
     #[error("the host-side name {name} belongs to container {container}: detach that one first")]
-    NameTaken {
-        name: String,
-        container: String,
-    },
+    NameTaken { name: String, container: String },
     /// Nobody reserved it.
     #[error(
         "no attachment of container {container}, interface {ifname} in network {network}: it was never reserved, or released"

@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     attachments::Attachments,
     datapath::{BpfDatapath, DatapathError, HookMode, Options, Sizes, preflight},
-    door::{Door, DoorError},
     enrol::Enrolment,
     follow::{self, Agent, FollowError, Inbox, Outbox},
     guard::{self, GuardError},
@@ -33,6 +32,7 @@ use crate::{
     links::{self, Links, LinksError},
     metrics::{self, Gauges},
     observe,
+    socket::{NodeSocket, NodeSocketError},
     store::{Store, StoreError},
     table_file, tickle,
     tunnel::mtu_over,
@@ -97,7 +97,7 @@ pub enum DaemonError {
     #[error(transparent)]
     Guard(#[from] GuardError),
     #[error(transparent)]
-    Door(#[from] DoorError),
+    Door(#[from] NodeSocketError),
     #[error(transparent)]
     Links(#[from] LinksError),
     #[error(transparent)]
@@ -186,8 +186,8 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         };
         tasks.spawn(metrics::serve(listener, counters, asks.clone(), gauged));
     }
-    let door = Door::bind(&settings.socket).await?;
-    let observers = Door::bind(&beside(&settings.socket)).await?;
+    let door = NodeSocket::bind(&settings.socket).await?;
+    let observers = NodeSocket::bind(&beside(&settings.socket)).await?;
     let (log, log_counters) = (datapath.flow_log()?, datapath.log_counters()?);
     let (asked_sender, mut asked) = mpsc::channel(64);
     let (table_sender, mut tables) = mpsc::channel(4);

@@ -47,7 +47,7 @@ pub use counts::Counts;
 pub use flow_table::FlowTable;
 pub use log::{FlowLog, LogCounters, LogCounts};
 pub use peers::Peers;
-pub use places::Places;
+pub use places::DirectFlows;
 pub use preflight::{Preflight, preflight};
 pub use reasons::Reasons;
 pub use splice::SpliceError;
@@ -178,9 +178,7 @@ pub enum DatapathError {
         source: TcError,
     },
     #[error("there is no link with index {ifindex} in this network namespace")]
-    NoLink {
-        ifindex: u32,
-    },
+    NoLink { ifindex: u32 },
     #[error("map {map} refused to {what}")]
     Map {
         map: &'static str,

@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use netmanager_api::{
     enrol::{EnrolDoorClient, EnrolRequest},
     identity::{
-        Credentials, IdentityError, KeyRequest, Role, SERVER_NAME, Shown,
+        CertificateInfo, Credentials, IdentityError, KeyRequest, Role, SERVER_NAME,
         client_without_certificate, files::Files,
     },
 };
@@ -161,7 +161,7 @@ fn serves(agent: &Agent) -> bool {
 }
 
 /// Whether a third of its life is left, or less.
-fn is_due(shown: &Shown) -> bool {
+fn is_due(shown: &CertificateInfo) -> bool {
     let lasts = shown.expires_ms.saturating_sub(shown.issued_ms);
     shown.expires_in() <= Duration::from_millis(lasts / 3)
 }

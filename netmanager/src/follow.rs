@@ -15,7 +15,8 @@ use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
     identity::{
-        Credentials, Guarded, IdentityError, Revoked, RevokedList, Role, SERVER_NAME, Shown,
+        CertificateInfo, Credentials, Guarded, IdentityError, Revoked, RevokedList, Role,
+        SERVER_NAME,
     },
     stream::{Endpoint, FromNode, Hello, Measured, NodeDoorClient, Pods, ToNode},
     table::{Revision, Table},
@@ -86,10 +87,7 @@ pub enum FollowError {
     #[error(
         "the certificate is for {found}, but this node is {wanted:?}: fix --node or --credentials"
     )]
-    WrongNode {
-        found: String,
-        wanted: String,
-    },
+    WrongNode { found: String, wanted: String },
     /// The agent cannot be reached, or is not one.
     #[error("failed to reach the agent at {address}")]
     Knock {
@@ -107,7 +105,7 @@ pub enum FollowError {
 
 /// The TLS setup for connecting to an agent of this node's cluster.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct AgentTls {
     tls: Arc<ClientConfig>,
     revoked: RevokedList,
 }
@@ -116,7 +114,7 @@ pub struct Way {
 ///
 /// # Errors
 /// When they are missing, or not for a node of this name.
-pub fn way_to(agent: &Agent) -> Result<Way, FollowError> {
+pub fn way_to(agent: &Agent) -> Result<AgentTls, FollowError> {
     let credentials = Credentials::load(&agent.credentials)?;
     let Role::Node { cluster, node } = &credentials.identity.role else {
         return Err(wrong_node(&credentials, agent));
@@ -126,7 +124,7 @@ pub fn way_to(agent: &Agent) -> Result<Way, FollowError> {
     }
     let cluster = cluster.clone();
     let accept = move |role: &Role| matches!(role, Role::Agent { cluster: c } if *c == cluster);
-    Ok(Way {
+    Ok(AgentTls {
         tls: credentials.client(&[b"h2"], accept)?,
         revoked: credentials.revoked(),
     })
@@ -281,17 +279,17 @@ async fn say_changes(sender: &mpsc::Sender<FromNode>, sent: &mut Outbox, now: &O
     sent.clone_from(now);
 }
 
-async fn connect(agent: &Agent, way: Way) -> Result<transport::Channel, FollowError> {
+async fn connect(agent: &Agent, way: AgentTls) -> Result<transport::Channel, FollowError> {
     let address = agent.address.clone();
     let connector = tower::service_fn(move |_: http::Uri| {
-        let (address, Way { tls, revoked }) = (address.clone(), way.clone());
+        let (address, AgentTls { tls, revoked }) = (address.clone(), way.clone());
         async move {
             // A pod that is gone answers nothing, and its Service leads to another one at the next try.
             let stream = timeout(CONNECT, TcpStream::connect(&address)).await??;
             stream.set_nodelay(true)?;
             let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
             let stream = TlsConnector::from(tls).connect(name, stream).await?;
-            let shown = Shown::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
+            let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
             let stream = Guarded::new(stream, Arc::new(shown), revoked);
             Ok::<_, io::Error>(TokioIo::new(stream))
         }

@@ -46,10 +46,7 @@ pub enum InstallError {
     NoChain(PathBuf),
     /// The file is not a valid plugin list.
     #[error("{path} is no list of plugins: {why}")]
-    Form {
-        path: PathBuf,
-        why: String,
-    },
+    Form { path: PathBuf, why: String },
 }
 
 fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> InstallError {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  agent --table--> [daemon] --plan--> [datapath] --> eBPF maps and programs
-//!  weft-cni --unix socket--> [door] --> [attachments] --^      [links]: node endpoint, routes, guards
+//!  weft-cni --JSON line--> [socket] --> [attachments] --^      [links]: node endpoint, routes, guards
 //!  peers <--> [wireguard], [probe] --round-trip times--^       [janitor]: flows, [metrics], [observe]: counters
 //! ```
 //!
@@ -13,7 +13,6 @@ pub mod attachments;
 pub mod cli;
 pub mod daemon;
 pub mod datapath;
-pub mod door;
 pub mod enrol;
 pub mod follow;
 pub mod guard;
@@ -27,6 +26,7 @@ pub mod policy;
 pub mod probe;
 pub mod quota;
 pub mod routes;
+pub mod socket;
 pub mod store;
 mod sysctl;
 pub mod table_file;

@@ -27,7 +27,7 @@ use crate::routes::ForeignRoute;
 mod node;
 mod rules;
 
-pub use node::NodeWish;
+pub use node::NodeEndpointSpec;
 use node::PROTOCOL;
 
 /// The errno values for "already exists" and "not found".

@@ -15,7 +15,7 @@ use crate::{
     daemon::monotonic,
     datapath::{Counts, DatapathError, LogCounters, Reasons},
     follow::chain,
-    observe::{Ask, Names},
+    observe::{DaemonQuery, Names},
 };
 
 mod families;
@@ -62,7 +62,7 @@ pub struct Counters {
 pub async fn serve(
     listener: TcpListener,
     counters: Counters,
-    asks: mpsc::Sender<Ask>,
+    asks: mpsc::Sender<DaemonQuery>,
     gauges: watch::Receiver<Gauges>,
 ) {
     let counters = Arc::new(counters);
@@ -87,9 +87,13 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Fetches the names and reads the counters on a separate thread, since that is slow on a large node.
-async fn scrape(counters: &Arc<Counters>, asks: &mpsc::Sender<Ask>, gauges: &Gauges) -> String {
+async fn scrape(
+    counters: &Arc<Counters>,
+    asks: &mpsc::Sender<DaemonQuery>,
+    gauges: &Gauges,
+) -> String {
     let (sender, receiver) = oneshot::channel();
-    let asked = asks.send(Ask::Names(sender)).await;
+    let asked = asks.send(DaemonQuery::Names(sender)).await;
     let names = match asked {
         Ok(()) => receiver.await.unwrap_or_default(),
         Err(_) => Arc::default(),

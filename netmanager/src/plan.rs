@@ -158,7 +158,7 @@ fn merge<K: Ord, V: PartialEq>(
 
 /// Keys whose actual and desired values may differ.
 #[derive(Clone, Debug, Default)]
-struct Touched {
+struct DirtyKeys {
     endpoints: BTreeSet<u32>,
     local: BTreeSet<Addr>,
     vips: BTreeSet<VipKey>,
@@ -168,7 +168,7 @@ struct Touched {
     targets: BTreeSet<TargetKey>,
 }
 
-impl Touched {
+impl DirtyKeys {
     /// [`diff`] of two states that are the same but for these entries and `CONFIG`.
     fn diff(&self, have: &KernelState, want: &KernelState) -> Vec<Op> {
         let mut ops = Vec::new();

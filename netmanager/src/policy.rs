@@ -49,7 +49,7 @@ pub struct Candidate {
 /// Reachability, distance and load as seen from this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Sight {
+pub struct NetworkView {
     /// Smoothed round-trip time by node number, microseconds.
     pub rtt_us: BTreeMap<u32, u32>,
     /// Round-trip times estimated from network coordinates, for unmeasured nodes.
@@ -67,12 +67,12 @@ pub struct Sight {
 
 /// The previous choices of a service's policies, for hysteresis.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Chosen {
+pub struct PolicyState {
     near: near::Bands,
     within: BTreeSet<u32>,
     saturated: BTreeSet<u128>,
     weights: load::Weights,
-    sticky: maglev::Cached,
+    sticky: maglev::MaglevCache,
 }
 
 /// The node from which backends are ranked.
@@ -80,11 +80,11 @@ pub struct Chosen {
 pub struct View<'a> {
     /// This node's number.
     pub here: u32,
-    pub sight: &'a Sight,
+    pub sight: &'a NetworkView,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct VipPolicy {
     pub policy: Policy,
     /// The instance, for [`Policy::Instance`].
     pub instance: Option<u32>,
@@ -94,10 +94,10 @@ pub struct Wanted {
 /// by what they choose now.
 #[must_use]
 pub fn slots(
-    wanted: Wanted,
+    wanted: VipPolicy,
     candidates: &[Candidate],
     view: View<'_>,
-    chosen: &mut Chosen,
+    chosen: &mut PolicyState,
 ) -> Vec<u32> {
     let usable = reachable(candidates, view.sight);
     match wanted.policy {
@@ -119,13 +119,13 @@ pub fn slots(
 
 /// The inputs that a policy uses besides readiness and reachability. Only their changes cause replanning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Follows {
+pub struct PolicyInputs {
     pub distance: bool,
     pub load: bool,
     pub carbon: bool,
 }
 
-impl Follows {
+impl PolicyInputs {
     /// The union of both.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
@@ -138,21 +138,21 @@ impl Follows {
 }
 
 #[must_use]
-pub fn follows(policy: Policy) -> Follows {
-    let nothing = Follows::default();
+pub fn follows(policy: Policy) -> PolicyInputs {
+    let nothing = PolicyInputs::default();
     match policy {
         Policy::Balanced | Policy::Sticky | Policy::Instance => nothing,
-        Policy::Closest => Follows {
+        Policy::Closest => PolicyInputs {
             distance: true,
             load: true,
             ..nothing
         },
-        Policy::LeastLoaded => Follows {
+        Policy::LeastLoaded => PolicyInputs {
             load: true,
             ..nothing
         },
         // Beyond the bound it is as `closest`.
-        Policy::Greenest => Follows {
+        Policy::Greenest => PolicyInputs {
             distance: true,
             load: true,
             carbon: true,
@@ -176,7 +176,7 @@ fn that(candidates: &[Candidate], instance: Option<u32>) -> Vec<u32> {
 }
 
 /// The candidates behind peers that answer, or all if none does.
-fn reachable(candidates: &[Candidate], sight: &Sight) -> Vec<Candidate> {
+fn reachable(candidates: &[Candidate], sight: &NetworkView) -> Vec<Candidate> {
     let answering: Vec<Candidate> = candidates
         .iter()
         .filter(|candidate| !sight.unreachable.contains(&candidate.node))

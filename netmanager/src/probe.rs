@@ -3,7 +3,7 @@
 //! ```text
 //!  Targets --watch--> [loop] --echo through the tunnel--> node endpoints of the peers
 //!                       |  \--ICMPv6 echo--> each probing backend
-//!                       '--watch--> Observed: round-trip times, unreachable peers, reached backends
+//!                       '--watch--> ProbeResults: round-trip times, unreachable peers, reached backends
 //! ```
 //!
 //! All probes use the node endpoint's address, so they take the same path as traffic. The loop also answers other
@@ -32,11 +32,11 @@ pub mod mtu;
 pub mod reach;
 pub mod rtt;
 
-use coordinate::Place;
+use coordinate::Vivaldi;
 pub use echo::ECHO_PORT;
 use echo::{Echo, Kind};
-use reach::{Outcome, Reaches};
-use rtt::{Answered, Interest, Rtts};
+use reach::{BackendProbes, Outcome};
+use rtt::{Interest, ReplyEffect, Rtts};
 
 /// The sleep while nothing is due; a message wakes the loop.
 const FAR: Duration = Duration::from_secs(1 << 32);
@@ -51,7 +51,7 @@ pub struct Targets {
 
 /// Published only when it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
+pub struct ProbeResults {
     /// Smoothed round-trip time of each peer that answers, microseconds.
     pub rtt_us: BTreeMap<u32, u32>,
     /// The peers whose last probes failed.
@@ -74,7 +74,7 @@ pub struct ProbeError {
 #[derive(Debug)]
 pub struct Probes {
     targets: watch::Sender<Targets>,
-    observed: watch::Receiver<Observed>,
+    observed: watch::Receiver<ProbeResults>,
     task: JoinHandle<()>,
 }
 
@@ -95,15 +95,15 @@ impl Probes {
             .await
             .map_err(|source| ProbeError { local, source })?;
         let (targets, wanted) = watch::channel(Targets::default());
-        let (found, observed) = watch::channel(Observed::default());
+        let (found, observed) = watch::channel(ProbeResults::default());
         let prober = Prober {
             mesh,
             from,
             socket,
             began: Instant::now(),
             rtts: Rtts::new(u64::from(node)),
-            place: Place::new(u64::from(node)),
-            reaches: Reaches::default(),
+            place: Vivaldi::new(u64::from(node)),
+            reaches: BackendProbes::default(),
             tries: JoinSet::new(),
         };
         let task = tokio::spawn(prober.run(wanted, found, shutdown));
@@ -125,7 +125,7 @@ impl Probes {
 
     /// Subscribes to the results.
     #[must_use]
-    pub fn observed(&self) -> watch::Receiver<Observed> {
+    pub fn observed(&self) -> watch::Receiver<ProbeResults> {
         self.observed.clone()
     }
 }
@@ -150,8 +150,8 @@ struct Prober {
     socket: UdpSocket,
     began: Instant,
     rtts: Rtts,
-    place: Place,
-    reaches: Reaches,
+    place: Vivaldi,
+    reaches: BackendProbes,
     tries: JoinSet<(InstanceRef, Ipv6Addr, Outcome)>,
 }
 
@@ -159,7 +159,7 @@ impl Prober {
     async fn run(
         mut self,
         mut targets: watch::Receiver<Targets>,
-        observed: watch::Sender<Observed>,
+        observed: watch::Sender<ProbeResults>,
         shutdown: CancellationToken,
     ) {
         let mut message = [0; echo::LEN + 1];
@@ -259,17 +259,17 @@ impl Prober {
             Kind::Answer => {
                 let answered = self.rtts.answered(node, echo.sequence, self.now());
                 let rtt_us = self.rtts.smoothed_us(node);
-                let Some(rtt_us) = rtt_us.filter(|_| answered != Answered::Late) else {
+                let Some(rtt_us) = rtt_us.filter(|_| answered != ReplyEffect::Late) else {
                     return false;
                 };
                 let moved = self.place.learn(&echo.from, rtt_us);
-                moved || answered == Answered::Changed
+                moved || answered == ReplyEffect::Changed
             }
         }
     }
 
-    fn publish(&self, observed: &watch::Sender<Observed>) {
-        let now = Observed {
+    fn publish(&self, observed: &watch::Sender<ProbeResults>) {
+        let now = ProbeResults {
             rtt_us: self.rtts.rtt_us(),
             unreachable: self.rtts.unreachable(),
             reached: self.reaches.reached(),

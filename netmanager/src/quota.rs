@@ -21,7 +21,7 @@ use ebpf_common::layout::{ACCOUNT_KINDS, Account, Settled};
 pub type Counts = BTreeMap<(u32, usize), u64>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Books {
+pub struct QuotaLedger {
     settled: BTreeMap<u32, Settled>,
     /// The accounts at the start of the walk.
     before: BTreeMap<u32, Account>,
@@ -31,7 +31,7 @@ pub struct Books {
     collected: Counts,
 }
 
-impl Books {
+impl QuotaLedger {
     /// Goes on with the corrections that are in the kernel.
     #[must_use]
     pub fn new(settled: BTreeMap<u32, Settled>) -> Self {

@@ -56,7 +56,7 @@ const BETWEEN_BURSTS: Duration = Duration::from_millis(10);
 
 /// The state needed to find the flows of dead backends.
 #[derive(Clone, Debug, Default)]
-pub struct Deaths {
+pub struct DeadBackends {
     /// Counts deaths; an increment starts the rounds.
     pub count: u64,
     /// The kernel's array of backends.
@@ -86,7 +86,7 @@ enum TickleError {
 /// Runs until the sender of `deaths` is dropped. Publishes the last handled count to `ended`.
 pub async fn follow(
     [mut connections, mut datagrams]: [FlowTable; 2],
-    mut deaths: watch::Receiver<Arc<Deaths>>,
+    mut deaths: watch::Receiver<Arc<DeadBackends>>,
     ended: watch::Sender<u64>,
 ) {
     while deaths.changed().await.is_ok() {
@@ -110,8 +110,8 @@ pub async fn follow(
 }
 
 /// One walk over the connections; how many there were to end.
-async fn round(flows: &mut FlowTable, deaths: &Deaths) -> Result<usize, TickleError> {
-    let mut door = Door::open()?;
+async fn round(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize, TickleError> {
+    let mut door = FrameSender::open()?;
     flows.rewind();
     loop {
         let page = flows.next_page()?;
@@ -128,8 +128,8 @@ async fn round(flows: &mut FlowTable, deaths: &Deaths) -> Result<usize, TickleEr
 }
 
 /// The walk over the datagrams' flows; how many clients were told.
-async fn tell_all(flows: &mut FlowTable, deaths: &Deaths) -> Result<usize, TickleError> {
-    let mut door = Door::open()?;
+async fn tell_all(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize, TickleError> {
+    let mut door = FrameSender::open()?;
     flows.rewind();
     loop {
         let page = flows.next_page()?;
@@ -152,13 +152,13 @@ async fn tell_all(flows: &mut FlowTable, deaths: &Deaths) -> Result<usize, Tickl
 }
 
 /// A paced packet socket that sends on the host side of the pods' links.
-struct Door {
+struct FrameSender {
     socket: OwnedFd,
     links: BTreeMap<u32, LinkAddr>,
     sent: usize,
 }
 
-impl Door {
+impl FrameSender {
     fn open() -> Result<Self, TickleError> {
         let socket = socket(
             AddressFamily::Packet,
@@ -189,7 +189,7 @@ impl Door {
 }
 
 /// The endpoint that waits for a dead backend, if this is its half of a flow of datagrams.
-fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a Deaths) -> Option<&'a Endpoint> {
+fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&'a Endpoint> {
     let is_flow = key.proto == PROTO_UDP
         && key.direction == FLOW_FORWARD
         && flow.flags & FLOW_HAIRPIN == 0
@@ -201,7 +201,7 @@ fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a Deaths) -> Option<&'a End
 }
 
 /// The same of an established connection.
-fn to_tickle<'a>(key: &FlowKey, flow: &Flow, deaths: &'a Deaths) -> Option<&'a Endpoint> {
+fn to_tickle<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&'a Endpoint> {
     let is_connection = key.proto == PROTO_TCP
         && key.direction == FLOW_FORWARD
         && flow.flags & FLOW_ESTABLISHED != 0
@@ -258,7 +258,7 @@ mod tests {
             flags: FLOW_ESTABLISHED,
             ..Flow::default()
         };
-        let deaths = |flags, generation| Deaths {
+        let deaths = |flags, generation| DeadBackends {
             following: BTreeSet::new(),
             count: 1,
             backends: BTreeMap::from([(
@@ -324,7 +324,7 @@ mod tests {
             generation,
             ..Backend::default()
         };
-        let deaths = Deaths {
+        let deaths = DeadBackends {
             count: 1,
             backends: BTreeMap::from([(1, backend(0, 4)), (2, backend(BACKEND_LIVE, 4))]),
             endpoints: BTreeMap::from([(7, Endpoint::default())]),

@@ -40,7 +40,7 @@ pub(crate) use tun::without_link_local;
 
 pub use keeper::{Options as KeeperOptions, keep};
 pub use supervisor::{Launch, Supervisor, SupervisorError};
-pub use uapi::{DoorError, socket_path};
+pub use uapi::{UapiError, socket_path};
 
 /// The default log filter. gotatun's device logs an error for every packet to a peer whose endpoint is still unknown.
 pub const LOG: &str = "info,gotatun=error,gotatun::device=off";
@@ -103,7 +103,7 @@ pub enum TunnelError {
     },
     /// The UAPI socket cannot be bound.
     #[error(transparent)]
-    Door(#[from] DoorError),
+    Door(#[from] UapiError),
     /// Something that it needs from the system was refused.
     #[error("failed to {action}")]
     System {
@@ -188,7 +188,7 @@ fn lock(options: &Options) -> Result<File, TunnelError> {
 async fn carry(options: &Options, key: &PrivateKey) -> Result<(), TunnelError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(system("handle SIGTERM"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("handle SIGINT"))?;
-    let door = uapi::Door::open(&options.name).await?;
+    let door = uapi::UapiListener::open(&options.name).await?;
     let mut tun = tun::open(&options.name, options.mtu)
         .map_err(system(format!("make the TUN device {}", options.name)))?;
     let (client, server) = UapiServer::new();

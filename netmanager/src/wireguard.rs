@@ -132,10 +132,7 @@ impl From<PeerReport> for PresentPeer {
 pub enum TunnelsError {
     /// The name cannot be one of an interface.
     #[error("tunnel device name {name:?}: {reason}")]
-    Name {
-        name: String,
-        reason: String,
-    },
+    Name { name: String, reason: String },
     /// The node's key cannot be had.
     #[error(transparent)]
     Key(#[from] KeyError),

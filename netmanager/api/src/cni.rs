@@ -99,13 +99,9 @@ pub enum Request {
         host_ifindex: u32,
     },
     /// Forgets the attachment; succeeds when there is none.
-    Release {
-        key: AttachmentKey,
-    },
+    Release { key: AttachmentKey },
     /// Checks that the attachment is published and its programs are attached.
-    Check {
-        key: AttachmentKey,
-    },
+    Check { key: AttachmentKey },
     /// Releases every attachment of `network` that is not in `keep`.
     Gc {
         /// `name` of the network configuration.

@@ -42,12 +42,12 @@ pub struct Coordinate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Conditions {
-    pub nodes: Vec<NodePlace>,
+    pub nodes: Vec<NodeCoordinate>,
     pub loads: Vec<BackendLoad>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodePlace {
+pub struct NodeCoordinate {
     pub node: u32,
     pub coordinate: Coordinate,
 }
@@ -64,7 +64,7 @@ impl Conditions {
     /// Merges both; `other` wins conflicts.
     #[must_use]
     pub fn joined(self, other: Self) -> Self {
-        let nodes: BTreeMap<u32, NodePlace> = self
+        let nodes: BTreeMap<u32, NodeCoordinate> = self
             .nodes
             .into_iter()
             .chain(other.nodes)
@@ -84,7 +84,7 @@ impl Conditions {
 
     /// Keeps only the nodes and backends in `concern`.
     #[must_use]
-    pub fn of(mut self, concern: &Concern) -> Self {
+    pub fn of(mut self, concern: &ConditionsFilter) -> Self {
         self.nodes
             .retain(|place| concern.nodes.contains(&place.node));
         self.loads
@@ -95,12 +95,12 @@ impl Conditions {
 
 /// The nodes and backends that a receiver's tables refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Concern {
+pub struct ConditionsFilter {
     pub nodes: BTreeSet<u32>,
     pub backends: BTreeSet<Ipv6Addr>,
 }
 
-impl Concern {
+impl ConditionsFilter {
     /// The peers and backends of a table.
     #[must_use]
     pub fn of(table: &crate::table::Table) -> Self {
@@ -133,6 +133,6 @@ mod tests {
         let both = loads(&[load(1, 10), load(3, 30)]).joined(loads(&[load(2, 20), load(1, 15)]));
         assert_eq!(both, loads(&[load(1, 15), load(2, 20), load(3, 30)]));
         assert_eq!(both.clone().joined(Conditions::default()), both);
-        assert_eq!(both.of(&Concern::default()), Conditions::default());
+        assert_eq!(both.of(&ConditionsFilter::default()), Conditions::default());
     }
 }

@@ -13,11 +13,11 @@
 //! because it would skip verification. This module does *not* issue certificates.
 
 mod access;
+mod certificate;
 pub mod files;
-mod held;
+mod reload;
 mod request;
 mod revoked;
-mod shown;
 mod verify;
 
 use std::{collections::BTreeSet, fmt, fs, io, path::Path, str::FromStr, sync::Arc};
@@ -32,12 +32,12 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 pub use self::{
     access::Access,
+    certificate::{BACKDATED, CertificateInfo, RevocationKey, VerifiedStream},
     request::KeyRequest,
     revoked::{Revoked, RevokedList},
-    shown::{BACKDATED, Guarded, Mark, Shown},
 };
 use self::{
-    held::{Held, Introducing},
+    reload::{FullChainResolver, ReloadingCredentials},
     verify::{Chain, ClientCheck, PinCheck, ServerCheck},
 };
 
@@ -117,10 +117,7 @@ pub enum IdentityError {
     },
     /// A private key that others may read.
     #[error("{path} is readable by others (mode {mode:o}): chmod 600 {path}")]
-    KeyMode {
-        path: String,
-        mode: u32,
-    },
+    KeyMode { path: String, mode: u32 },
     /// TLS refuses the key or the certificates.
     #[error("the key and certificates do not serve for TLS")]
     Tls(#[source] rustls::Error),
@@ -128,10 +125,7 @@ pub enum IdentityError {
     #[error(
         "the new certificate is {is}, this is {was}: start another process for another identity"
     )]
-    Changed {
-        was: String,
-        is: String,
-    },
+    Changed { was: String, is: String },
     /// The new credentials fail verification against their own CAs.
     #[error("the own authorities (ca.crt) do not vouch for the new certificate")]
     Own(#[source] rustls::Error),
@@ -249,7 +243,7 @@ impl Identity {
 #[derive(Debug)]
 pub struct Credentials {
     pub identity: Identity,
-    held: Arc<Held>,
+    held: Arc<ReloadingCredentials>,
     revoked: RevokedList,
 }
 
@@ -259,7 +253,7 @@ impl Credentials {
     /// # Errors
     /// When a file is missing, not PEM, or the key is readable by others, or not the certificate's.
     pub fn load(dir: &Path) -> Result<Self, IdentityError> {
-        let held = Arc::new(Held::load(dir)?);
+        let held = Arc::new(ReloadingCredentials::load(dir)?);
         Ok(Self {
             identity: held.identity(),
             revoked: RevokedList::of(held.clone()),
@@ -282,7 +276,7 @@ impl Credentials {
 
     /// This process's current certificate.
     #[must_use]
-    pub fn shown(&self) -> Shown {
+    pub fn shown(&self) -> CertificateInfo {
         self.held.current().shown().clone()
     }
 
@@ -316,7 +310,7 @@ impl Credentials {
     }
 
     /// Server configuration for mutual TLS. A client needs an unrevoked certificate from this mesh's CA with one
-    /// identity of this mesh. The caller must check the role, using [`Shown::of_certificate`] on the peer's first
+    /// identity of this mesh. The caller must check the role, using [`CertificateInfo::of_certificate`] on the peer's first
     /// certificate.
     ///
     /// # Errors
@@ -362,7 +356,7 @@ impl Credentials {
             .with_safe_default_protocol_versions()
             .map_err(IdentityError::Tls)?
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(Introducing(self.held.clone())));
+            .with_cert_resolver(Arc::new(FullChainResolver(self.held.clone())));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();

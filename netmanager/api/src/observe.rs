@@ -2,7 +2,7 @@
 //!
 //! It uses a root-only unix socket next to the CNI socket. A connection carries one request and its replies, each a
 //! line of JSON. A trace is one line, plus one per observed hop if it probes. Flow events stream until the client
-//! leaves. A slow reader gets [`Said::Cut`] and is disconnected.
+//! leaves. A slow reader gets [`ObserveReply::Cut`] and is disconnected.
 
 use std::{
     fmt,
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 mod trace;
 
-pub use trace::{Backend, Outcome, Trace, TraceRequest, Way};
+pub use trace::{Backend, BackendRoute, Outcome, Trace, TraceRequest};
 
 pub const DEFAULT_SOCKET: &str = "/run/weft/observe.sock";
 /// The longest line either side accepts, bytes.
@@ -136,7 +136,7 @@ impl Verdict {
 
 /// One end of a packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct FlowAddress {
     /// For an ICMP echo, the identifier takes the place of the requester's port.
     pub address: SocketAddr,
     /// The pod of this node that has the address.
@@ -144,7 +144,7 @@ pub struct Place {
     pub pod: Option<String>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FlowAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_address(f, self.address)?;
         match &self.pod {
@@ -176,9 +176,9 @@ pub struct FlowEvent {
     /// `TCP`, `UDP`, `ICMP`, or a number.
     pub protocol: String,
     /// The source; for a flow, the client.
-    pub from: Place,
+    pub from: FlowAddress,
     /// The destination; for a flow, the VIP.
-    pub to: Place,
+    pub to: FlowAddress,
     /// The VIP's service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
@@ -248,7 +248,7 @@ impl fmt::Display for FlowEvent {
 /// One reply line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Said {
+pub enum ObserveReply {
     /// Starts the stream and gives the effective sampling.
     Following {
         /// One flow in so many.
@@ -283,7 +283,7 @@ pub enum Said {
     },
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for ObserveReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Following {

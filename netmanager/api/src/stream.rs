@@ -41,9 +41,7 @@ pub enum FromNode {
         endpoints: Vec<Endpoint>,
     },
     /// The kernel now matches the table of this revision.
-    Applied {
-        revision: Revision,
-    },
+    Applied { revision: Revision },
     /// Measurements, every second or on a change.
     Measured(Measured),
 }
@@ -147,12 +145,12 @@ pub use generated::{node_door_client::NodeDoorClient, node_door_server};
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conditions::{BackendLoad, NodePlace};
+    use crate::conditions::{BackendLoad, NodeCoordinate};
 
     #[test]
     fn every_message_of_an_agent_reads_back() {
         let conditions = Conditions {
-            nodes: vec![NodePlace {
+            nodes: vec![NodeCoordinate {
                 node: 7,
                 coordinate: Coordinate {
                     at_us: [1, -2, 3],

@@ -10,10 +10,10 @@ use std::{collections::BTreeMap, fmt::Debug, path::Path};
 use ebpf_common::addr::Policy;
 use netmanager_api::{
     cni::{AttachmentKey, PodRef, Refused, Reply, Request, Reserve, Reserved},
-    conditions::{BackendLoad, Conditions, Coordinate, NodePlace},
+    conditions::{BackendLoad, Conditions, Coordinate, NodeCoordinate},
     observe::{
-        Backend as TraceBackend, Filter, FlowEvent, FlowsRequest, Outcome, Place, Request as Ask,
-        Said, Trace, TraceRequest, Verdict, Way,
+        Backend as TraceBackend, BackendRoute, Filter, FlowAddress, FlowEvent, FlowsRequest,
+        ObserveReply, Outcome, Request as Ask, Trace, TraceRequest, Verdict,
     },
     stream::{DrainingFlows, Endpoint, FromNode, Hello, InstanceRef, Measured, Pods, ToNode},
     table::{
@@ -150,7 +150,7 @@ fn the_table_is_written_as_before() {
     service.backends[0].ports = Some(own);
     golden("to_node_table_callers", &ToNode::Table(Box::new(told)));
     let conditions = Conditions {
-        nodes: vec![NodePlace {
+        nodes: vec![NodeCoordinate {
             node: 2,
             coordinate: coordinate(),
         }],
@@ -293,7 +293,7 @@ fn the_observe_door_speaks_as_before() {
         probe: true,
     };
     golden("observe_trace", &Ask::Trace(trace));
-    let place = |address: &str, pod: Option<&str>| Place {
+    let place = |address: &str, pod: Option<&str>| FlowAddress {
         address: address.parse().unwrap(),
         pod: pod.map(str::to_owned),
     };
@@ -313,30 +313,30 @@ fn the_observe_door_speaks_as_before() {
         age_s: Some(7),
         probe: true,
     };
-    golden("observed_flow", &Said::Flow(Box::new(event)));
-    let following = Said::Following {
+    golden("observed_flow", &ObserveReply::Flow(Box::new(event)));
+    let following = ObserveReply::Following {
         sample_every: 10,
         per_second: 500,
     };
     golden("observed_following", &following);
-    let lost = Said::Lost {
+    let lost = ObserveReply::Lost {
         limited: 3,
         full: 1,
     };
     golden("observed_lost", &lost);
     golden(
         "observed_cut",
-        &Said::Cut {
+        &ObserveReply::Cut {
             why: "too slow".into(),
         },
     );
-    let probed = Said::Probed {
+    let probed = ObserveReply::Probed {
         answered: true,
         note: "the probe's end was seen".into(),
     };
     golden("observed_probed", &probed);
     let message = "only root may use the observe door".into();
-    golden("observed_refused", &Said::Refused { message });
+    golden("observed_refused", &ObserveReply::Refused { message });
     let backend = |way| TraceBackend {
         index: 4,
         address: "10.16.0.39:8080".parse().unwrap(),
@@ -357,8 +357,8 @@ fn the_observe_door_speaks_as_before() {
         (
             "observed_trace_existing",
             Outcome::Existing {
-                backend: backend(Way::Local { endpoint: 7 }),
-                anew: Some(backend(Way::Nowhere)),
+                backend: backend(BackendRoute::Local { endpoint: 7 }),
+                anew: Some(backend(BackendRoute::Nowhere)),
             },
         ),
         (
@@ -366,13 +366,13 @@ fn the_observe_door_speaks_as_before() {
             Outcome::Opens {
                 slot: 2,
                 of: 3,
-                backend: backend(Way::Tunnel { mtu: 1_420 }),
+                backend: backend(BackendRoute::Tunnel { mtu: 1_420 }),
             },
         ),
         (
             "observed_trace_depends",
             Outcome::Depends {
-                backends: vec![backend(Way::Tunnel { mtu: 1_420 })],
+                backends: vec![backend(BackendRoute::Tunnel { mtu: 1_420 })],
             },
         ),
     ];
@@ -387,6 +387,6 @@ fn the_observe_door_speaks_as_before() {
             policy: Some("balanced".into()),
             outcome,
         };
-        golden(name, &Said::Trace(Box::new(trace)));
+        golden(name, &ObserveReply::Trace(Box::new(trace)));
     }
 }

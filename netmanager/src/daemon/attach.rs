@@ -14,9 +14,9 @@ use super::{
 use crate::{
     attachments::{AttachError, Attachment, Attachments},
     datapath::{Datapath, Hook},
-    door::pending_releases,
     follow::chain,
     links::Link,
+    socket::pending_releases,
 };
 
 /// CNI error codes (spec 1.1, section 5); 100 and up are ours.

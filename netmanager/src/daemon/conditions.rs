@@ -9,7 +9,7 @@ use netmanager_api::{
 };
 
 use super::{monotonic, node::Node};
-use crate::{policy::Sight, probe::coordinate::estimate_us};
+use crate::{policy::NetworkView, probe::coordinate::estimate_us};
 
 /// Minimum interval between `least_loaded` steps. Shorter than the repeat interval, because a repeat may arrive early.
 const ROUND: Duration = REPEAT.saturating_sub(Duration::from_secs(1));
@@ -20,13 +20,13 @@ const STICKY_RATIO: u32 = 8;
 
 /// Times may come from any monotonic clock.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Told {
+pub(super) struct ConditionsCache {
     conditions: Conditions,
     heard: Duration,
     stepped: Option<Duration>,
 }
 
-impl Told {
+impl ConditionsCache {
     /// Stores conditions received at `now`.
     pub(super) fn hear(&mut self, conditions: Conditions, now: Duration) {
         self.conditions = conditions;
@@ -43,7 +43,12 @@ impl Told {
     }
 
     /// Fills `sight` with the unexpired loads and with distances estimated from `own`.
-    pub(super) fn show(&mut self, own: Option<&Coordinate>, sight: &mut Sight, now: Duration) {
+    pub(super) fn show(
+        &mut self,
+        own: Option<&Coordinate>,
+        sight: &mut NetworkView,
+        now: Duration,
+    ) {
         if self.is_stale(now) {
             self.conditions = Conditions::default();
         }
@@ -100,7 +105,7 @@ impl Node {
         }
     }
 
-    async fn see(&mut self, sight: Sight) {
+    async fn see(&mut self, sight: NetworkView) {
         if sight != self.sight {
             self.sight = sight;
             self.reconcile().await;
@@ -117,7 +122,7 @@ fn weighs(table: &Table) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::conditions::{BackendLoad, NodePlace};
+    use netmanager_api::conditions::{BackendLoad, NodeCoordinate};
 
     use super::*;
 
@@ -131,7 +136,7 @@ mod tests {
 
     fn conditions(far: i32, percent: u16) -> Conditions {
         Conditions {
-            nodes: vec![NodePlace {
+            nodes: vec![NodeCoordinate {
                 node: 7,
                 coordinate: place(far),
             }],
@@ -144,7 +149,7 @@ mod tests {
 
     #[test]
     fn what_was_told_counts_until_it_is_stale() {
-        let (mut told, mut sight) = (Told::default(), Sight::default());
+        let (mut told, mut sight) = (ConditionsCache::default(), NetworkView::default());
         told.hear(conditions(20_000, 40), Duration::from_secs(100));
         told.show(Some(&place(0)), &mut sight, Duration::from_secs(101));
         assert_eq!(sight.load, BTreeMap::from([(5, 40)]));
@@ -158,7 +163,7 @@ mod tests {
 
     #[test]
     fn an_estimate_needs_two_places_and_does_not_follow_noise() {
-        let (mut told, mut sight) = (Told::default(), Sight::default());
+        let (mut told, mut sight) = (ConditionsCache::default(), NetworkView::default());
         let mut estimate = |own: Option<i32>, far| {
             told.hear(conditions(far, 40), Duration::ZERO);
             let own = own.map(place);
@@ -174,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_step_needs_a_load_and_a_rest() {
-        let mut told = Told::default();
+        let mut told = ConditionsCache::default();
         assert!(!told.step(Duration::ZERO));
         told.hear(conditions(0, 40), Duration::ZERO);
         assert!(told.step(Duration::ZERO));

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::SystemTime};
 
 use ebpf_common::{addr::NODE_ENDPOINT, layout::Endpoint};
-use netmanager_api::observe::{Outcome, Trace, TraceRequest, Way, is_named};
+use netmanager_api::observe::{BackendRoute, Outcome, Trace, TraceRequest, is_named};
 
 use super::node::Node;
 use crate::{
     follow::chain,
-    observe::{Ask, NODE, Names, Plan, Traced, pod_name, trace},
+    observe::{DaemonQuery, NODE, Names, Plan, TraceWithProbe, pod_name, trace},
 };
 
 /// A probe that names no source port takes one from here on: above the ports that stacks take by themselves
@@ -17,12 +17,12 @@ const PROBE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 impl Node {
     /// Answers one query; the requester may be gone.
-    pub(super) fn explain(&mut self, ask: Ask) {
+    pub(super) fn explain(&mut self, ask: DaemonQuery) {
         match ask {
-            Ask::Names(reply) => {
+            DaemonQuery::Names(reply) => {
                 let _ = reply.send(self.names());
             }
-            Ask::Trace(request, reply) => {
+            DaemonQuery::Trace(request, reply) => {
                 let _ = reply.send(self.trace(request));
             }
         }
@@ -45,7 +45,7 @@ impl Node {
         names
     }
 
-    fn trace(&mut self, mut request: TraceRequest) -> Result<Traced, String> {
+    fn trace(&mut self, mut request: TraceRequest) -> Result<TraceWithProbe, String> {
         let names = self.names();
         let config = self
             .planner
@@ -61,7 +61,7 @@ impl Node {
             request.sport.get_or_insert_with(any_port);
         }
         let live = self.parts.datapath.live().map_err(|error| chain(&error))?;
-        let asker = trace::Asker {
+        let asker = trace::TraceContext {
             config: &config,
             endpoint: &endpoint,
             names: &names,
@@ -74,7 +74,7 @@ impl Node {
             to: trace.to,
             elsewhere: elsewhere(&trace),
         });
-        Ok(Traced { trace, probe })
+        Ok(TraceWithProbe { trace, probe })
     }
 
     /// The endpoint of a pod, by its name or the last part of it, and its network namespace.
@@ -129,7 +129,7 @@ impl Node {
 fn elsewhere(trace: &Trace) -> Option<String> {
     match &trace.outcome {
         Outcome::Opens { backend, .. } | Outcome::Existing { backend, .. } => match backend.way {
-            Way::Tunnel { .. } => Some(backend.node.clone()),
+            BackendRoute::Tunnel { .. } => Some(backend.node.clone()),
             _ => None,
         },
         _ => None,

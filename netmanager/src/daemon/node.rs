@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings, conditions::Told, monotonic, paths::Paths, prefixes::without_ipv4,
-    tunnels::Carrier, wall_ms,
+    DaemonError, Settings, conditions::ConditionsCache, monotonic, paths::Paths,
+    prefixes::without_ipv4, tunnels::TunnelHandle, wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -26,16 +26,16 @@ use crate::{
     follow::{Outbox, chain},
     guard,
     janitor::{Census, Janitor, Limits},
-    links::{Links, LinksError, NodeWish},
+    links::{Links, LinksError, NodeEndpointSpec},
     metrics::Gauges,
     observe::Names,
     plan::{Inputs, KernelState, NodeEndpoint, Op, Planner, Shortage, TunnelDevice},
-    policy::Sight,
-    probe::{Observed, Probes},
-    quota::Books,
+    policy::NetworkView,
+    probe::{ProbeResults, Probes},
+    quota::QuotaLedger,
     routes::Collision,
     store::{Store, StoreError},
-    tickle::Deaths,
+    tickle::DeadBackends,
     tunnel::mtu_over,
 };
 
@@ -55,10 +55,10 @@ pub(super) struct Parts {
     pub(super) tables: watch::Sender<Option<Arc<Table>>>,
     pub(super) mtu: u32,
     pub(super) underlay: Vec<IpAddr>,
-    pub(super) tunnel: Carrier,
+    pub(super) tunnel: TunnelHandle,
     pub(super) outbox: watch::Sender<Outbox>,
     pub(super) gauges: watch::Sender<Gauges>,
-    pub(super) deaths: watch::Sender<Arc<Deaths>>,
+    pub(super) deaths: watch::Sender<Arc<DeadBackends>>,
     pub(super) ended: watch::Receiver<u64>,
     pub(super) shutdown: CancellationToken,
     pub(super) settings: Settings,
@@ -86,21 +86,21 @@ pub(super) struct Node {
     endpoint: Option<NodeEndpoint>,
     /// The prefixes whose guards are noted on disk.
     guarded: Vec<IpNet>,
-    pub(super) sight: Sight,
+    pub(super) sight: NetworkView,
     pub(super) reached: BTreeSet<InstanceRef>,
     /// This node's network coordinate.
     pub(super) coordinate: Option<Coordinate>,
     /// Loads and coordinates from the agent.
-    pub(super) told: Told,
-    pub(super) probes: Option<(Probes, watch::Receiver<Observed>)>,
+    pub(super) told: ConditionsCache,
+    pub(super) probes: Option<(Probes, watch::Receiver<ProbeResults>)>,
     pub(super) paths: Paths,
     pub(super) janitor: Janitor<FlowTable>,
     pub(super) accounts: FlowAccounts,
-    pub(super) books: Books,
+    pub(super) books: QuotaLedger,
     /// Endpoints that are near their quota.
     pub(super) pressed: BTreeSet<u32>,
     /// Notifies the task that ends the flows of dead backends.
-    pub(super) deaths: watch::Sender<Arc<Deaths>>,
+    pub(super) deaths: watch::Sender<Arc<DeadBackends>>,
     pub(super) ended: watch::Receiver<u64>,
     /// Result of the last full sweep that began after the table arrived.
     pub(super) census: Option<Census>,
@@ -176,10 +176,10 @@ impl Node {
             sight: parts.store.load(SIGHT_FILE)?.unwrap_or_default(),
             reached: BTreeSet::new(),
             coordinate: None,
-            told: Told::default(),
+            told: ConditionsCache::default(),
             probes: None,
             paths: Paths::new(parts.datapath.peers()?)?,
-            books: Books::new(accounts.settled()?),
+            books: QuotaLedger::new(accounts.settled()?),
             pressed: BTreeSet::new(),
             deaths: parts.deaths.clone(),
             ended: parts.ended.clone(),
@@ -417,7 +417,7 @@ impl Node {
             self.parts.store.save(ATTACHMENTS_FILE, &self.attachments)?;
         }
         let (name, peer) = self.parts.settings.endpoint_names.clone();
-        let wish = NodeWish {
+        let wish = NodeEndpointSpec {
             name,
             peer,
             mtu: self.parts.mtu,

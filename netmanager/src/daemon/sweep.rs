@@ -12,14 +12,14 @@ use crate::{
     datapath::DatapathError,
     follow::chain,
     janitor::{Census, Facts},
-    tickle::Deaths,
+    tickle::DeadBackends,
 };
 
 /// Pages of 1,024 flows per tick, which bounds CPU use. Full maps of the default size take fourteen sweeps, or four
-/// when the sweep is urgent.
+/// while a backend drains or an endpoint is near its quota.
 const PAGES: usize = 16;
 const PAGES_WHILE_AWAITED: usize = 64;
-/// Ticks between sweeps unless one is urgent.
+/// Ticks between sweeps, unless a backend drains or an endpoint is near its quota.
 const SWEEP_TICKS: u64 = 5;
 
 impl Node {
@@ -91,7 +91,7 @@ impl Node {
             (key.proto == PROTO_UDP && vip.flags & VIP_FOLLOW != 0)
                 .then_some((key.addr, key.port_be))
         };
-        self.deaths.send_replace(Arc::new(Deaths {
+        self.deaths.send_replace(Arc::new(DeadBackends {
             count: before + 1,
             following: have
                 .vips

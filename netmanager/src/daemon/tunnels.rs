@@ -1,6 +1,6 @@
 //! Reconciles the tunnel device and its peers with the table, in its own task because that may block.
 //!
-//! A peer is configured before any VIP points to it and stays until none does ([`Carrier::carry`]), so no new flow
+//! A peer is configured before any VIP points to it and stays until none does ([`TunnelHandle::carry`]), so no new flow
 //! meets an unconfigured tunnel. During a renewal ([`generation`]) the node has two devices, and one of them sends.
 
 use std::{
@@ -93,7 +93,7 @@ impl TunnelSettings {
 
 /// The devices and peers that the keeper has configured.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Carried {
+pub(super) struct TunnelStatus {
     /// The device that sends, once it exists.
     pub(super) device: Option<Device>,
     /// The newest device, which is advertised to peers.
@@ -105,15 +105,15 @@ pub(super) struct Carried {
 }
 
 /// The daemon's handle to the keeper task.
-pub(super) struct Carrier {
+pub(super) struct TunnelHandle {
     wanted: watch::Sender<Option<Arc<Table>>>,
     mtu: watch::Sender<u16>,
-    carried: watch::Receiver<Carried>,
+    carried: watch::Receiver<TunnelStatus>,
     /// Peers whose configuration timed out; they are not awaited again.
     late: Vec<Peer>,
 }
 
-impl Carrier {
+impl TunnelHandle {
     /// The device, once it exists.
     pub(super) fn device(&self) -> Option<Device> {
         self.carried.borrow().device.clone()
@@ -130,7 +130,7 @@ impl Carrier {
     }
 
     /// Subscribes to changes of the device and its peers.
-    pub(super) fn watch(&self) -> watch::Receiver<Carried> {
+    pub(super) fn watch(&self) -> watch::Receiver<TunnelStatus> {
         self.carried.clone()
     }
 
@@ -155,7 +155,7 @@ impl Carrier {
         both.peers.extend(leaving);
         self.wanted.send_replace(Some(Arc::new(both)));
         let is_there =
-            |carried: &Carried| table.peers.iter().all(|peer| carried.peers.contains(peer));
+            |carried: &TunnelStatus| table.peers.iter().all(|peer| carried.peers.contains(peer));
         let waited = timeout(PATIENCE, self.carried.wait_for(is_there)).await;
         if !matches!(waited, Ok(Ok(_))) {
             tracing::warn!("going on although the tunnel does not know every peer yet");
@@ -185,7 +185,7 @@ pub(super) fn spawn(
     store: Arc<Store>,
     mtu: u16,
     shutdown: CancellationToken,
-) -> Result<Carrier, DaemonError> {
+) -> Result<TunnelHandle, DaemonError> {
     let generations: Generations = store.load(GENERATIONS_FILE)?.unwrap_or_default();
     let (own, state) = (settings.tunnel.clone(), settings.state.clone());
     let open = move |generation, is_eager, mtu| {
@@ -206,7 +206,7 @@ pub(super) fn spawn(
     };
     let (wanted, wanting) = watch::channel(None);
     let (mtu, mtus) = watch::channel(mtu);
-    let (sender, carried) = watch::channel(Carried::default());
+    let (sender, carried) = watch::channel(TunnelStatus::default());
     let keeper = Keeper {
         tunnels,
         next,
@@ -221,7 +221,7 @@ pub(super) fn spawn(
         trouble: None,
     };
     tasks.spawn(keeper.run(wanting, mtus, shutdown));
-    Ok(Carrier {
+    Ok(TunnelHandle {
         wanted,
         mtu,
         carried,
@@ -247,7 +247,7 @@ struct Keeper<T> {
     heard: Option<(u64, Instant)>,
     /// Stays true once the device was needed.
     is_needed: bool,
-    carried: watch::Sender<Carried>,
+    carried: watch::Sender<TunnelStatus>,
     trouble: Option<String>,
 }
 
@@ -302,7 +302,7 @@ impl<T: Tunnels> Keeper<T> {
     ) -> Result<Vec<String>, TunnelsError> {
         let device = self.tunnels.ensure().await?;
         let mut wrong = Vec::new();
-        let mut carried = Carried {
+        let mut carried = TunnelStatus {
             ifindexes: vec![device.ifindex],
             announced: Some(device.clone()),
             device: Some(device),
@@ -365,7 +365,7 @@ impl<T: Tunnels> Keeper<T> {
     async fn go_on(
         &mut self,
         wanted: &BTreeMap<PublicKey, WantedPeer>,
-        carried: &mut Carried,
+        carried: &mut TunnelStatus,
     ) -> Result<(), TunnelsError> {
         let Some(next) = &mut self.next else {
             return Ok(());
@@ -402,7 +402,7 @@ impl<T: Tunnels> Keeper<T> {
     }
 
     /// Removes the old device once it is idle.
-    async fn finish(&mut self, carried: &mut Carried) -> Result<(), TunnelsError> {
+    async fn finish(&mut self, carried: &mut TunnelStatus) -> Result<(), TunnelsError> {
         self.tunnels.remove().await?;
         if let Some(next) = self.next.take() {
             self.tunnels = next;

@@ -32,7 +32,7 @@ use nix::net::if_::if_indextoname;
 use super::{
     Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook, LogCounters, Peers,
     Reasons, bpffs,
-    live::Live,
+    live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
     splice,
     stem::{self, PROGRAMS},
@@ -224,8 +224,8 @@ impl BpfDatapath {
     ///
     /// # Errors
     /// When they cannot be opened.
-    pub fn live(&self) -> Result<Live, DatapathError> {
-        Live::open(&self.maps)
+    pub fn live(&self) -> Result<LiveMaps, DatapathError> {
+        LiveMaps::open(&self.maps)
     }
 
     /// Zeroes the counters of reassigned `VIP_COUNTS` elements and backend indexes.

@@ -11,7 +11,7 @@ use super::{
     DatapathError, Sizes,
     batch::Batch,
     object::{callers, entries},
-    places::{FLOWS_DIRECT, Places},
+    places::{DirectFlows, FLOWS_DIRECT},
 };
 
 mod flows;
@@ -129,7 +129,7 @@ pub(super) fn check_room((layout, maps): (u32, &Path), sizes: &Sizes) -> Result<
         backends.2 = backends.2.max(used);
     }
     if layout != 1 && maps.join(FLOWS_DIRECT).exists() {
-        let places = Places::open(&maps.join(FLOWS_DIRECT))?;
+        let places = DirectFlows::open(&maps.join(FLOWS_DIRECT))?;
         if entries(FLOWS_DIRECT, sizes) != Some(places.len()) {
             flows.2 += places.all().count() as u32;
         }

@@ -32,14 +32,14 @@ impl Direct {
         endpoints: &Batch<u32, Raw<Endpoint>>,
         local: &Batch<Raw<Addr>, Raw<Endpoint>>,
     ) -> Result<(), DatapathError> {
-        let mut links = Places::new();
+        let mut links = EndpointSlots::new();
         endpoints.each(|ifindex, endpoint| {
             if endpoint.0.is_at(ifindex) {
                 links.take(direct_link(ifindex), &endpoint.0);
             }
         })?;
         links.write(&self.links)?;
-        let mut places = Places::new();
+        let mut places = EndpointSlots::new();
         local.each(|address, endpoint| {
             if endpoint.0.has(&address.0) {
                 places.take(address.0.direct(), &endpoint.0);
@@ -119,9 +119,9 @@ fn write(
 }
 
 /// The desired slot contents. The first endpoint wins a collision.
-struct Places(Vec<Endpoint>);
+struct EndpointSlots(Vec<Endpoint>);
 
-impl Places {
+impl EndpointSlots {
     fn new() -> Self {
         Self(vec![Endpoint::default(); DIRECT_PLACES as usize])
     }
@@ -221,7 +221,7 @@ mod tests {
     fn of_two_that_would_stand_at_one_place_the_first_does() {
         let first = endpoint(Addr::from_v4(5), 1);
         let second = endpoint(Addr::from_v4(5 + DIRECT_PLACES / 2), 2);
-        let mut places = Places::new();
+        let mut places = EndpointSlots::new();
         for endpoint in [&first, &second] {
             places.take(endpoint.addr4.direct(), endpoint);
         }

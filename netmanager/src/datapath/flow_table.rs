@@ -8,7 +8,7 @@ use nix::time::{ClockId, clock_gettime};
 use super::{
     DatapathError,
     batch::Batch,
-    places::{FLOWS_DIRECT, Places},
+    places::{DirectFlows, FLOWS_DIRECT},
     raw::Raw,
 };
 use crate::janitor::{FlowSource, Page};
@@ -20,8 +20,8 @@ const STEP: usize = 1_024;
 pub struct FlowTable {
     map: Batch<Raw<FlowKey>, Raw<Flow>>,
     /// Only connections have direct slots.
-    places: Option<Places>,
-    at: At,
+    places: Option<DirectFlows>,
+    at: FlowCursor,
     /// The slots to which the hash map entries seen in this walk belong.
     needed: Vec<bool>,
     /// Start of the walk over the hash map, seconds of kernel monotonic time.
@@ -30,7 +30,7 @@ pub struct FlowTable {
 
 /// The position of a walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum FlowCursor {
     /// At this direct slot.
     Place(u32),
     /// After this batch token of the hash map; `None` is its start.
@@ -43,7 +43,7 @@ impl FlowTable {
     /// # Errors
     /// When they cannot be opened.
     pub fn connections(maps: &Path) -> Result<Self, DatapathError> {
-        let places = Places::open(&maps.join(FLOWS_DIRECT))?;
+        let places = DirectFlows::open(&maps.join(FLOWS_DIRECT))?;
         Self::new("FLOWS", maps, Some(places))
     }
 
@@ -52,11 +52,15 @@ impl FlowTable {
         Self::new("FLOWS_LRU", maps, None)
     }
 
-    fn new(name: &'static str, maps: &Path, places: Option<Places>) -> Result<Self, DatapathError> {
+    fn new(
+        name: &'static str,
+        maps: &Path,
+        places: Option<DirectFlows>,
+    ) -> Result<Self, DatapathError> {
         Ok(Self {
             map: Batch::open(name, &maps.join(name))?,
             places,
-            at: At::Place(0),
+            at: FlowCursor::Place(0),
             needed: Vec::new(),
             since_s: 0,
         })
@@ -82,7 +86,7 @@ impl FlowTable {
             flows.extend(places.entries(to).into_iter().flatten());
             to += 1;
         }
-        self.at = At::Place(to);
+        self.at = FlowCursor::Place(to);
         Some(Page {
             flows,
             map: FLOWS_DIRECT,
@@ -94,11 +98,11 @@ impl FlowTable {
         if at.is_none() {
             self.since_s = now_s();
             self.needed.clear();
-            let count = self.places.as_ref().map_or(0, Places::len);
+            let count = self.places.as_ref().map_or(0, DirectFlows::len);
             self.needed.resize(count as usize, false);
         }
         // A read error restarts the walk.
-        self.at = At::Place(0);
+        self.at = FlowCursor::Place(0);
         let (entries, next) = self.map.page(at)?;
         let flows: Vec<(FlowKey, Flow)> = entries
             .into_iter()
@@ -110,7 +114,7 @@ impl FlowTable {
             }
         }
         match (next, &self.places) {
-            (Some(_), _) => self.at = At::Entry(next),
+            (Some(_), _) => self.at = FlowCursor::Entry(next),
             (None, Some(places)) => {
                 let is_needed = |place| self.needed.get(place as usize).is_none_or(|is| *is);
                 places.spare_flows(self.since_s, is_needed);
@@ -128,11 +132,11 @@ impl FlowTable {
 impl FlowSource for FlowTable {
     fn next_page(&mut self) -> Result<Page, DatapathError> {
         match self.at {
-            At::Place(from) => match self.places_page(from) {
+            FlowCursor::Place(from) => match self.places_page(from) {
                 Some(page) => Ok(page),
                 None => self.entries_page(None),
             },
-            At::Entry(at) => self.entries_page(at),
+            FlowCursor::Entry(at) => self.entries_page(at),
         }
     }
 
@@ -149,7 +153,7 @@ impl FlowSource for FlowTable {
     }
 
     fn rewind(&mut self) {
-        self.at = At::Place(0);
+        self.at = FlowCursor::Place(0);
     }
 }
 

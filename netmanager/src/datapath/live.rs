@@ -8,10 +8,10 @@ use ebpf_common::layout::{
 };
 
 use super::{DatapathError, FlowTable, object::open_map, raw::Raw};
-use crate::observe::trace::{Maps, Place, Word};
+use crate::observe::trace::{AddressInfo, Maps, Word};
 
 /// Treats an unreadable element as absent.
-pub struct Live {
+pub struct LiveMaps {
     vips: HashMap<MapData, Raw<VipKey>, Raw<Vip>>,
     callers: HashMap<MapData, Raw<CallerKey>, u32>,
     slots: Array<MapData, u32>,
@@ -23,7 +23,7 @@ pub struct Live {
     datagrams: FlowTable,
 }
 
-impl Live {
+impl LiveMaps {
     /// Opens the maps that are pinned in `maps`.
     pub(super) fn open(maps: &Path) -> Result<Self, DatapathError> {
         Ok(Self {
@@ -40,7 +40,7 @@ impl Live {
     }
 }
 
-impl Maps for Live {
+impl Maps for LiveMaps {
     fn vip(&self, key: &VipKey) -> Option<Vip> {
         self.vips.get(&Raw(*key), 0).ok().map(|vip| vip.0)
     }
@@ -58,10 +58,10 @@ impl Maps for Live {
         self.backends.get(&index, 0).ok().map(|backend| backend.0)
     }
 
-    fn place(&self, address: &Addr) -> Place {
+    fn place(&self, address: &Addr) -> AddressInfo {
         let endpoint = self.local.get(&Raw(*address), 0).ok();
         let peer = self.peers.get(&Raw(address.of_peer()), 0).ok();
-        Place {
+        AddressInfo {
             endpoint: endpoint.map(|endpoint| endpoint.0.number),
             path_mtu: peer.map(|peer| peer.0.mtu),
         }

@@ -24,18 +24,18 @@ const TRIES: usize = 8;
 
 /// The direct-mapped connection slots.
 #[derive(Debug)]
-pub struct Places {
+pub struct DirectFlows {
     memory: NonNull<Connection>,
     count: u32,
     bytes: NonZeroUsize,
 }
 
 // SAFETY: the memory is shared with the kernel's CPUs anyway: it is only read volatile and changed by atomic operations.
-unsafe impl Send for Places {}
+unsafe impl Send for DirectFlows {}
 // SAFETY: as above.
-unsafe impl Sync for Places {}
+unsafe impl Sync for DirectFlows {}
 
-impl Places {
+impl DirectFlows {
     /// Opens the map that is pinned at `path`.
     pub(super) fn open(path: &Path) -> Result<Self, DatapathError> {
         let data =
@@ -225,7 +225,7 @@ impl Places {
     }
 }
 
-impl Drop for Places {
+impl Drop for DirectFlows {
     fn drop(&mut self) {
         // SAFETY: this mapping, of which nothing is borrowed any more.
         if let Err(error) = unsafe { munmap(self.memory.cast(), self.bytes.get()) } {
@@ -234,7 +234,7 @@ impl Drop for Places {
     }
 }
 
-/// See [`Places::entries`].
+/// See [`DirectFlows::entries`].
 fn entries(connection: &Connection) -> [(FlowKey, Flow); 2] {
     let Connection {
         forward, reverse, ..

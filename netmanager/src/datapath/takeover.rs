@@ -43,7 +43,7 @@ use super::{
         MAPS, OBJECT, OBJECT_1, entries, load, load_program, map_error, open_map, program,
         program_error,
     },
-    places::{FLOWS_DIRECT, Places},
+    places::{DirectFlows, FLOWS_DIRECT},
     raw::Raw,
     running, splice,
     stem::{self, PROGRAMS},
@@ -189,7 +189,7 @@ pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), 
                     .map_err(|source| map_error(FLOWS_DIRECT, "be asked", source))?;
                 let used = running::maps(bpffs)?;
                 if !used.contains(&places.id()) {
-                    let places = Places::open(&own.maps.join(FLOWS_DIRECT))?;
+                    let places = DirectFlows::open(&own.maps.join(FLOWS_DIRECT))?;
                     // The running version does not use the direct slots, so they are stale. If nothing runs, that is
                     // unknown.
                     if !used.is_empty() {
@@ -319,7 +319,7 @@ fn prepare(
     let mut object = load(object, &next.maps, bpffs, sizes)?;
     if !is_asked {
         // All connections are brought to `FLOWS`.
-        Places::open(&places)?.ask_flows(now_s());
+        DirectFlows::open(&places)?.ask_flows(now_s());
     }
     for hook in Hook::ALL {
         load_program(&mut object, hook.names().1)?;

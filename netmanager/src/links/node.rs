@@ -40,7 +40,7 @@ const GATEWAY4: Ipv4Addr = Ipv4Addr::new(169, 254, 87, 70);
 const GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x5746);
 /// The desired configuration of the node endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeWish {
+pub struct NodeEndpointSpec {
     /// The end with the addresses.
     pub name: String,
     /// The end with the program.
@@ -55,7 +55,7 @@ pub struct NodeWish {
     pub addr4: Option<Ipv4Addr>,
 }
 
-impl NodeWish {
+impl NodeEndpointSpec {
     /// The mesh's prefixes.
     #[must_use]
     pub fn prefixes(&self) -> Vec<IpNet> {
@@ -70,7 +70,7 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses. Partial changes stay, and another call resumes.
-    pub async fn ensure_node(&self, wish: &NodeWish) -> Result<NodeEndpoint, LinksError> {
+    pub async fn ensure_node(&self, wish: &NodeEndpointSpec) -> Result<NodeEndpoint, LinksError> {
         self.ensure_guards(&wish.prefixes()).await?;
         let (own, peer) = self.ensure_pair(wish).await?;
         loosen_reverse_path(&wish.name);
@@ -86,7 +86,7 @@ impl Links {
         })
     }
 
-    async fn ensure_pair(&self, wish: &NodeWish) -> Result<(Link, Link), LinksError> {
+    async fn ensure_pair(&self, wish: &NodeEndpointSpec) -> Result<(Link, Link), LinksError> {
         if self.by_name(&wish.name).await?.is_none() {
             let result = self
                 .handle
@@ -124,7 +124,11 @@ impl Links {
         Ok((own, peer))
     }
 
-    async fn ensure_addresses(&self, ifindex: u32, wish: &NodeWish) -> Result<(), LinksError> {
+    async fn ensure_addresses(
+        &self,
+        ifindex: u32,
+        wish: &NodeEndpointSpec,
+    ) -> Result<(), LinksError> {
         let present: Vec<_> = self
             .handle
             .address()
@@ -183,7 +187,7 @@ impl Links {
         &self,
         ifindex: u32,
         gateway_mac: [u8; 6],
-        wish: &NodeWish,
+        wish: &NodeEndpointSpec,
     ) -> Result<(), LinksError> {
         let routes6 = RouteMessageBuilder::<Ipv6Addr>::new()
             .destination_prefix(wish.mesh6.network(), wish.mesh6.prefix_len())

@@ -10,14 +10,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use netmanager_api::observe::{FlowsRequest, Said};
+use netmanager_api::observe::{FlowsRequest, ObserveReply};
 use tokio::{
     io::unix::AsyncFd,
     sync::{broadcast, mpsc, oneshot},
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Ask, Names, told::told};
+use super::{DaemonQuery, Names, event::flow_event};
 use crate::{
     daemon::monotonic,
     datapath::{DatapathError, FlowLog, LogCounters, LogCounts},
@@ -35,38 +35,41 @@ const LOST_EVERY: Duration = Duration::from_secs(1);
 
 /// A command from the server to the reader.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum ReaderCommand {
     /// Subscribes and enables sampling.
-    Join(FlowsRequest, oneshot::Sender<Result<Joined, String>>),
+    Join(
+        FlowsRequest,
+        oneshot::Sender<Result<FlowSubscription, String>>,
+    ),
     /// Subscribes without sampling, for probe events.
-    Listen(oneshot::Sender<broadcast::Receiver<Arc<Said>>>),
+    Listen(oneshot::Sender<broadcast::Receiver<Arc<ObserveReply>>>),
     /// Unsubscribes.
     Leave(u64),
 }
 
 /// Unsubscribes on drop.
 #[derive(Debug)]
-pub(super) struct Joined {
-    pub(super) messages: broadcast::Receiver<Arc<Said>>,
+pub(super) struct FlowSubscription {
+    pub(super) messages: broadcast::Receiver<Arc<ObserveReply>>,
     /// The effective sampling.
-    pub(super) following: Said,
+    pub(super) following: ObserveReply,
     number: u64,
-    orders: mpsc::UnboundedSender<Order>,
+    orders: mpsc::UnboundedSender<ReaderCommand>,
 }
 
-impl Drop for Joined {
+impl Drop for FlowSubscription {
     fn drop(&mut self) {
         // Fails only where the reader is gone, and its sample with it.
-        let _ = self.orders.send(Order::Leave(self.number));
+        let _ = self.orders.send(ReaderCommand::Leave(self.number));
     }
 }
 
 pub(super) struct Reader {
     log: AsyncFd<FlowLog>,
     counters: LogCounters,
-    asks: mpsc::Sender<Ask>,
-    told: broadcast::Sender<Arc<Said>>,
-    orders: mpsc::UnboundedSender<Order>,
+    asks: mpsc::Sender<DaemonQuery>,
+    told: broadcast::Sender<Arc<ObserveReply>>,
+    orders: mpsc::UnboundedSender<ReaderCommand>,
     followers: BTreeMap<u64, FlowsRequest>,
     next: u64,
     lost: LogCounts,
@@ -80,8 +83,8 @@ impl Reader {
     pub(super) fn new(
         log: FlowLog,
         counters: LogCounters,
-        asks: mpsc::Sender<Ask>,
-        orders: mpsc::UnboundedSender<Order>,
+        asks: mpsc::Sender<DaemonQuery>,
+        orders: mpsc::UnboundedSender<ReaderCommand>,
     ) -> io::Result<Self> {
         let lost = counters.read().unwrap_or_default();
         let mut reader = Self {
@@ -102,7 +105,7 @@ impl Reader {
     }
 
     /// Runs until the server is gone.
-    pub(super) async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
+    pub(super) async fn run(mut self, mut orders: mpsc::UnboundedReceiver<ReaderCommand>) {
         let mut ticks = interval(LOST_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -148,7 +151,9 @@ impl Reader {
             // Fails only if there is no subscriber.
             let _ = self
                 .told
-                .send(Arc::new(Said::Flow(Box::new(told(event, &names, time_ms)))));
+                .send(Arc::new(ObserveReply::Flow(Box::new(flow_event(
+                    event, &names, time_ms,
+                )))));
         }
     }
 
@@ -162,21 +167,23 @@ impl Reader {
         );
         self.lost = now;
         if limited + full > 0 {
-            let _ = self.told.send(Arc::new(Said::Lost { limited, full }));
+            let _ = self
+                .told
+                .send(Arc::new(ObserveReply::Lost { limited, full }));
         }
     }
 
-    fn obey(&mut self, order: Order) {
+    fn obey(&mut self, order: ReaderCommand) {
         match order {
-            Order::Join(wish, reply) => {
+            ReaderCommand::Join(wish, reply) => {
                 let joined = self.join(wish);
                 // If the client is gone, dropping the subscription ends it.
                 let _ = reply.send(joined);
             }
-            Order::Listen(reply) => {
+            ReaderCommand::Listen(reply) => {
                 let _ = reply.send(self.told.subscribe());
             }
-            Order::Leave(number) => {
+            ReaderCommand::Leave(number) => {
                 self.followers.remove(&number);
                 if let Err(error) = self.sample() {
                     tracing::warn!(error = chain(&error), "failed to set the flow log's sample");
@@ -185,7 +192,7 @@ impl Reader {
         }
     }
 
-    fn join(&mut self, wish: FlowsRequest) -> Result<Joined, String> {
+    fn join(&mut self, wish: FlowsRequest) -> Result<FlowSubscription, String> {
         if self.followers.len() >= MAX_FOLLOWERS {
             return Err(format!(
                 "{MAX_FOLLOWERS} clients follow the flows of this node already: end one of them"
@@ -203,9 +210,9 @@ impl Reader {
             self.followers.remove(&self.next);
             chain(&error)
         })?;
-        Ok(Joined {
+        Ok(FlowSubscription {
             messages: self.told.subscribe(),
-            following: Said::Following {
+            following: ObserveReply::Following {
                 sample_every,
                 per_second,
             },
@@ -226,9 +233,9 @@ impl Reader {
 }
 
 /// Fetches the names from the daemon; empty if it has stopped.
-pub(super) async fn names(asks: &mpsc::Sender<Ask>) -> Arc<Names> {
+pub(super) async fn names(asks: &mpsc::Sender<DaemonQuery>) -> Arc<Names> {
     let (sender, receiver) = oneshot::channel();
-    match asks.send(Ask::Names(sender)).await {
+    match asks.send(DaemonQuery::Names(sender)).await {
         Ok(()) => receiver.await.unwrap_or_default(),
         Err(_) => Arc::default(),
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use ebpf_common::layout::{Addr, PROTO_ICMP6, VIP_ITSELF_PORT, VipKey};
 use netmanager_api::table::Table;
 
-use super::told::ip;
+use super::event::ip;
 use crate::{
     attachments::{Attachment, Attachments},
     plan::KernelState,

@@ -27,7 +27,7 @@ use nix::{
 
 /// A trace, and the probe that was asked for.
 #[derive(Clone, Debug)]
-pub struct Traced {
+pub struct TraceWithProbe {
     pub trace: Trace,
     pub probe: Option<Plan>,
 }

@@ -16,9 +16,9 @@ use ebpf_common::{
     pick,
     reason::Reason,
 };
-use netmanager_api::observe::{Backend, Outcome, Trace, TraceRequest, Way};
+use netmanager_api::observe::{Backend, BackendRoute, Outcome, Trace, TraceRequest};
 
-use super::{Names, told::ip};
+use super::{Names, event::ip};
 
 /// The maps as a trace needs them; `None` where there is no such element.
 pub trait Maps {
@@ -29,7 +29,7 @@ pub trait Maps {
     /// An element of `BACKENDS`.
     fn backend(&self, index: u32) -> Option<layout::Backend>;
     /// Looks an endpoint's address up in `LOCAL` and `PEERS`.
-    fn place(&self, address: &Addr) -> Place;
+    fn place(&self, address: &Addr) -> AddressInfo;
     /// A flow's entry, in the table that counts.
     fn flow(&self, key: &FlowKey) -> Option<Flow>;
 }
@@ -44,7 +44,7 @@ pub enum Word {
 
 /// The entries of `LOCAL` and `PEERS` for an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct AddressInfo {
     /// The number of the local endpoint that has it.
     pub endpoint: Option<u32>,
     /// The path MTU to its node in bytes, if measured below the tunnel's MTU.
@@ -53,7 +53,7 @@ pub struct Place {
 
 /// The sender and its node's configuration.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a> {
+pub struct TraceContext<'a> {
     pub config: &'a Config,
     /// The sender.
     pub endpoint: &'a Endpoint,
@@ -64,8 +64,12 @@ pub struct Asker<'a> {
 ///
 /// # Errors
 /// When the request contradicts itself; the message names the field, the value and the way out.
-pub fn trace(maps: &impl Maps, asker: Asker<'_>, request: &TraceRequest) -> Result<Trace, String> {
-    let question = Question::of(asker, request)?;
+pub fn trace(
+    maps: &impl Maps,
+    asker: TraceContext<'_>,
+    request: &TraceRequest,
+) -> Result<Trace, String> {
+    let question = TracePacket::of(asker, request)?;
     let tracer = Tracer { maps, asker };
     let policy = policy_of(asker.config, &question.key.dst);
     let known = tracer.itself(&question.key.dst);
@@ -82,7 +86,7 @@ pub fn trace(maps: &impl Maps, asker: Asker<'_>, request: &TraceRequest) -> Resu
             .and_then(|vip| asker.names.vips.get(&vip.counter))
             .map(|vip| vip.service.to_string()),
         policy: match policy {
-            Named::Vip(policy) => Some(policy.name().to_owned()),
+            DestinationKind::Vip(policy) => Some(policy.name().to_owned()),
             _ => None,
         },
         outcome,
@@ -91,20 +95,20 @@ pub fn trace(maps: &impl Maps, asker: Asker<'_>, request: &TraceRequest) -> Resu
 
 /// The kind of a destination address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Named {
+enum DestinationKind {
     Vip(Policy),
     Endpoint,
     Foreign,
 }
 
 /// A validated request.
-struct Question {
+struct TracePacket {
     key: FlowKey,
     has_port: bool,
 }
 
-impl Question {
-    fn of(asker: Asker<'_>, request: &TraceRequest) -> Result<Self, String> {
+impl TracePacket {
+    fn of(asker: TraceContext<'_>, request: &TraceRequest) -> Result<Self, String> {
         let is_v4 = request.to.is_ipv4();
         let icmp = if is_v4 { PROTO_ICMP } else { PROTO_ICMP6 };
         let (proto, port) = match (request.protocol.as_str(), request.port) {
@@ -157,15 +161,15 @@ impl Question {
 
 struct Tracer<'a, M> {
     maps: &'a M,
-    asker: Asker<'a>,
+    asker: TraceContext<'a>,
 }
 
 impl<M: Maps> Tracer<'_, M> {
-    fn outcome(&self, question: &Question, policy: Named) -> Result<Outcome, Reason> {
+    fn outcome(&self, question: &TracePacket, policy: DestinationKind) -> Result<Outcome, Reason> {
         let policy = match policy {
-            Named::Foreign => return Err(Reason::NotMesh),
-            Named::Endpoint => return Err(Reason::DirectEndpoint),
-            Named::Vip(policy) => policy,
+            DestinationKind::Foreign => return Err(Reason::NotMesh),
+            DestinationKind::Endpoint => return Err(Reason::DirectEndpoint),
+            DestinationKind::Vip(policy) => policy,
         };
         let key = &question.key;
         let flow = question
@@ -333,9 +337,11 @@ impl<M: Maps> Tracer<'_, M> {
         let place = self.maps.place(&address);
         let path = place.path_mtu.filter(|mtu| *mtu >= PATH_FLOOR);
         let way = match place.endpoint {
-            Some(endpoint) => Way::Local { endpoint },
-            None if entry.node == config.node || config.tunnel_ifindex == 0 => Way::Nowhere,
-            None => Way::Tunnel {
+            Some(endpoint) => BackendRoute::Local { endpoint },
+            None if entry.node == config.node || config.tunnel_ifindex == 0 => {
+                BackendRoute::Nowhere
+            }
+            None => BackendRoute::Tunnel {
                 mtu: config.tunnel_mtu.min(path.unwrap_or(u32::MAX)),
             },
         };
@@ -357,20 +363,20 @@ impl<M: Maps> Tracer<'_, M> {
     }
 }
 
-fn policy_of(config: &Config, address: &Addr) -> Named {
+fn policy_of(config: &Config, address: &Addr) -> DestinationKind {
     if address.is_v4() {
         let mesh = Mesh4::new(u32::from_be(config.mesh4.v4_be()), config.mesh4_len as u8);
         match mesh.and_then(|mesh| mesh.decode(u32::from_be(address.v4_be()))) {
-            Some(Name4::Vip { policy, .. }) => Named::Vip(policy),
-            Some(Name4::Endpoint { .. }) => Named::Endpoint,
-            None => Named::Foreign,
+            Some(Name4::Vip { policy, .. }) => DestinationKind::Vip(policy),
+            Some(Name4::Endpoint { .. }) => DestinationKind::Endpoint,
+            None => DestinationKind::Foreign,
         }
     } else {
         let mesh = Mesh6::new(config.mesh6.to_bits());
         match mesh.and_then(|mesh| mesh.decode(address.to_bits())) {
-            Some(Name6::Vip { policy, .. }) => Named::Vip(policy),
-            Some(Name6::Endpoint { .. }) => Named::Endpoint,
-            None => Named::Foreign,
+            Some(Name6::Vip { policy, .. }) => DestinationKind::Vip(policy),
+            Some(Name6::Endpoint { .. }) => DestinationKind::Endpoint,
+            None => DestinationKind::Foreign,
         }
     }
 }
@@ -381,7 +387,7 @@ fn is_over(flow: &Flow) -> bool {
     flow.flags & FLOW_RST != 0 || flow.flags & BOTH == BOTH
 }
 
-fn refused(reason: Reason, question: &Question) -> Outcome {
+fn refused(reason: Reason, question: &TracePacket) -> Outcome {
     let why = match reason {
         Reason::NotLinked => {
             "no service that the sender may call has this address: link the services, or grant access"

@@ -14,7 +14,7 @@ use ebpf_common::layout::{self, Addr, PROTO_ICMP6, VIP_ITSELF_PORT, VipKey};
 #[derive(Clone, Debug)]
 pub(super) struct Counters {
     capacity: u32,
-    held: BTreeMap<Addr, Held>,
+    held: BTreeMap<Addr, CounterAllocation>,
     /// Idle elements, oldest first.
     idle: BTreeSet<(Duration, Addr)>,
     /// The lowest element never allocated. VIPs without an element share element 0.
@@ -23,7 +23,7 @@ pub(super) struct Counters {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct CounterAllocation {
     index: u32,
     idle_since: Option<Duration>,
 }
@@ -45,7 +45,7 @@ impl Counters {
         let mut counters = Self::new(capacity);
         for (key, vip) in vips {
             if is_vip6(key) && vip.counter != 0 {
-                let held = Held {
+                let held = CounterAllocation {
                     index: vip.counter,
                     idle_since: None,
                 };
@@ -72,7 +72,7 @@ impl Counters {
         } else {
             return 0;
         };
-        let held = Held {
+        let held = CounterAllocation {
             index,
             idle_since: None,
         };

@@ -12,7 +12,7 @@ use ebpf_common::layout::{
 };
 use netmanager_api::table::{self, BackendState, Protocol, Table};
 
-use crate::policy::{self, Candidate, Chosen, Sight, View, Wanted};
+use crate::policy::{self, Candidate, NetworkView, PolicyState, View, VipPolicy};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Inputs<'a> {
@@ -21,7 +21,7 @@ pub struct Inputs<'a> {
     pub node: &'a NodeEndpoint,
     pub pods: &'a [PodEndpoint],
     /// Reachability, distance and load as seen from this node.
-    pub sight: &'a Sight,
+    pub sight: &'a NetworkView,
     /// The tunnel device, while there is one.
     pub tunnel: Option<TunnelDevice>,
     /// Limit of TCP connections per pod; the UDP limit is half of it. 0 is unlimited.
@@ -164,9 +164,9 @@ pub(super) fn families(
     vip: &table::Vip,
     candidates: &[(Candidate, bool)],
     inputs: &Inputs<'_>,
-    chosen: &mut Chosen,
+    chosen: &mut PolicyState,
 ) -> Vec<(Addr, Vec<u32>)> {
-    let wanted = Wanted {
+    let wanted = VipPolicy {
         policy: vip.policy.0,
         instance: vip.instance,
     };
@@ -174,7 +174,7 @@ pub(super) fn families(
         here: inputs.table.node.number,
         sight: inputs.sight,
     };
-    let slots = |choose: &dyn Fn(bool) -> bool, chosen: &mut Chosen| {
+    let slots = |choose: &dyn Fn(bool) -> bool, chosen: &mut PolicyState| {
         let candidates: Vec<Candidate> = candidates
             .iter()
             .filter(|(_, has4)| choose(*has4))

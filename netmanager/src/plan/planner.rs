@@ -18,16 +18,16 @@ use std::{
 use ebpf_common::layout::{Addr, TargetKey, VipKey};
 use netmanager_api::table::Table;
 
-use self::{callers::Residents, moved::Moved};
+use self::{callers::CallerIndex, moved::NetworkChanges};
 use super::{
-    Inputs, KernelState, Op, Touched,
+    DirtyKeys, Inputs, KernelState, Op,
     counters::Counters,
     desired, diff,
     indexes::Indexes,
     room::{Capacity, Shortage},
     runs::Runs,
 };
-use crate::policy::{Chosen, Sight};
+use crate::policy::{NetworkView, PolicyState};
 
 mod callers;
 mod moved;
@@ -46,20 +46,20 @@ pub struct Planner {
     have: KernelState,
     want: KernelState,
     /// Keys at which `have` and `want` may differ; `None` means all.
-    touched: Option<Touched>,
+    touched: Option<DirtyKeys>,
     /// By number.
-    services: BTreeMap<u32, Planned>,
+    services: BTreeMap<u32, ServiceAllocation>,
     /// The inputs of the last plan.
-    last: Option<(Arc<Table>, Sight)>,
+    last: Option<(Arc<Table>, NetworkView)>,
     /// Carbon intensity of each node's power, gCO2e/kWh, as the last table says.
     carbon: BTreeMap<u32, u32>,
     /// This node's endpoints, indexed by the names that links and grants use.
-    residents: Residents,
+    residents: CallerIndex,
 }
 
 /// A service's entries in the maps.
 #[derive(Clone, Debug, Default)]
-struct Planned {
+struct ServiceAllocation {
     /// Its position in the last table.
     at: usize,
     vips: BTreeSet<VipKey>,
@@ -72,7 +72,7 @@ struct Planned {
     /// The indexes of its backends, and whether it lists each as ready.
     backends: BTreeMap<u32, bool>,
     /// Its policies' previous choices.
-    chosen: Chosen,
+    chosen: PolicyState,
     /// Some entries did not fit, so it is replanned.
     is_short: bool,
 }
@@ -88,7 +88,7 @@ impl Planner {
                 indexes.bury(index, now);
             }
         }
-        let mut services: BTreeMap<u32, Planned> = BTreeMap::new();
+        let mut services: BTreeMap<u32, ServiceAllocation> = BTreeMap::new();
         let mut runs = Runs::new(capacity.slots);
         for (key, vip) in &have.vips {
             let planned = services.entry(vip.service).or_default();
@@ -122,11 +122,11 @@ impl Planner {
             given: Vec::new(),
             want: have.clone(),
             have,
-            touched: Some(Touched::default()),
+            touched: Some(DirtyKeys::default()),
             services,
             last: None,
             carbon: BTreeMap::new(),
-            residents: Residents::default(),
+            residents: CallerIndex::default(),
         }
     }
 
@@ -161,8 +161,8 @@ impl Planner {
         self.plan_endpoints(inputs);
         let last = self.last.take();
         let mut moved = match &last {
-            Some((_, sight)) => Moved::between(sight, inputs.sight),
-            None => Moved::default(),
+            Some((_, sight)) => NetworkChanges::between(sight, inputs.sight),
+            None => NetworkChanges::default(),
         };
         let carbon = desired::carbon(inputs.table);
         super::merge(&self.carbon, &carbon, |node, _, _| {
@@ -171,7 +171,7 @@ impl Planner {
         self.carbon = carbon;
         let is_same_node =
             matches!(&last, Some((table, _)) if table.node.number == inputs.table.node.number);
-        let residents = Residents::of(inputs.pods);
+        let residents = CallerIndex::of(inputs.pods);
         let is_other_crowd = self.residents != residents;
         self.residents = residents;
         let mut before = std::mem::take(&mut self.services);
@@ -233,7 +233,7 @@ impl Planner {
         for op in ops {
             self.have.apply(op);
         }
-        self.touched = Some(Touched::default());
+        self.touched = Some(DirtyKeys::default());
     }
 
     /// Takes the maps' actual contents after a partly failed write.
@@ -242,7 +242,7 @@ impl Planner {
         self.touched = None;
     }
 
-    fn touch(&mut self, note: impl FnOnce(&mut Touched) -> bool) {
+    fn touch(&mut self, note: impl FnOnce(&mut DirtyKeys) -> bool) {
         if let Some(touched) = &mut self.touched {
             note(touched);
         }

@@ -18,7 +18,7 @@ pub const RUN_REST: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(super) struct Runs {
-    taken: BTreeMap<u32, Taken>,
+    taken: BTreeMap<u32, RunAllocation>,
     /// Free slots: lengths by first slot, and the same by length.
     holes: BTreeMap<u32, u32>,
     by_length: BTreeSet<(u32, u32)>,
@@ -27,7 +27,7 @@ pub(super) struct Runs {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct RunAllocation {
     length: u32,
     /// Number of services that refer to it.
     holders: u32,
@@ -60,7 +60,8 @@ impl Runs {
         self.fill(start);
         self.free(start, base - start);
         self.free(base + length, start + room - base - length);
-        self.taken.insert(base, Taken { length, holders: 1 });
+        self.taken
+            .insert(base, RunAllocation { length, holders: 1 });
         true
     }
 
@@ -74,7 +75,8 @@ impl Runs {
         };
         self.fill(base);
         self.free(base + length, room - length);
-        self.taken.insert(base, Taken { length, holders: 1 });
+        self.taken
+            .insert(base, RunAllocation { length, holders: 1 });
         Some(base)
     }
 

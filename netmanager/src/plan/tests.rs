@@ -16,7 +16,7 @@ use netmanager_api::table::{self, BackendState, PolicyName, Protocol, Revision, 
 use proptest::prelude::*;
 
 use super::*;
-use crate::policy::Sight;
+use crate::policy::NetworkView;
 
 mod endpoints;
 
@@ -98,7 +98,7 @@ fn planner(capacity: Capacity) -> Planner {
 
 /// Plans a table and does all its writes.
 fn plan(table: &Table, planner: &mut Planner, now: Duration) -> Result<KernelState, Shortage> {
-    let planned = plan_seen(table, &Sight::default(), planner, now);
+    let planned = plan_seen(table, &NetworkView::default(), planner, now);
     let writes = planner.writes();
     planner.wrote(&writes);
     planned.map(|()| planner.have().clone())
@@ -107,7 +107,7 @@ fn plan(table: &Table, planner: &mut Planner, now: Duration) -> Result<KernelSta
 /// Plans a table without writing.
 fn plan_seen(
     table: &Table,
-    sight: &Sight,
+    sight: &NetworkView,
     planner: &mut Planner,
     now: Duration,
 ) -> Result<(), Shortage> {
@@ -118,7 +118,7 @@ fn plan_seen(
 fn plan_for(
     table: &Table,
     pods: &[PodEndpoint],
-    sight: &Sight,
+    sight: &NetworkView,
     planner: &mut Planner,
     now: Duration,
 ) -> Result<(), Shortage> {
@@ -298,7 +298,7 @@ fn a_restarted_daemon_gives_the_same_indexes_and_runs() {
     ]);
     let before = plan(&table, &mut planner, NOW).unwrap();
     let mut adopted = Planner::adopt(CAPACITY, before, NOW);
-    plan_seen(&table, &Sight::default(), &mut adopted, NOW).unwrap();
+    plan_seen(&table, &NetworkView::default(), &mut adopted, NOW).unwrap();
     assert_eq!(adopted.writes(), []);
 }
 
@@ -607,7 +607,7 @@ proptest! {
             if step.is_restart {
                 planner = Planner::adopt(capacity, kernel.clone(), now);
             }
-            let sight = Sight { unreachable: step.unreachable.clone(), ..Sight::default() };
+            let sight = NetworkView { unreachable: step.unreachable.clone(), ..NetworkView::default() };
             let table = step.table();
             let pods: Vec<PodEndpoint> = step.pods.iter().copied().map(pod).collect();
             prop_assert_eq!(plan_for(&table, &pods, &sight, &mut planner, now), Ok(()));
@@ -712,10 +712,10 @@ fn only_what_changed_is_written() {
     plan(&two, &mut planner, NOW).unwrap();
     let mut same = two.clone();
     same.revision.index += 1;
-    plan_seen(&same, &Sight::default(), &mut planner, NOW).unwrap();
+    plan_seen(&same, &NetworkView::default(), &mut planner, NOW).unwrap();
     assert_eq!(planner.writes(), []);
     let one = table(vec![backend(0, BackendState::Ready)]);
-    plan_seen(&one, &Sight::default(), &mut planner, NOW).unwrap();
+    plan_seen(&one, &NetworkView::default(), &mut planner, NOW).unwrap();
     let writes = planner.writes();
     assert_eq!(
         writes.len(),
@@ -752,22 +752,22 @@ fn a_service_is_planned_anew_where_what_its_policy_follows_changed() {
             .into();
         table
     };
-    let loaded = Sight {
+    let loaded = NetworkView {
         load: [(on(2, 0).addr6.to_bits(), 90)].into(),
-        ..Sight::default()
+        ..NetworkView::default()
     };
-    let weighed = Sight {
+    let weighed = NetworkView {
         load: [(on(2, 0), 90), (on(3, 1), 20)]
             .map(|(backend, load)| (backend.addr6.to_bits(), load))
             .into(),
         round: 1,
-        ..Sight::default()
+        ..NetworkView::default()
     };
-    let estimated = Sight {
+    let estimated = NetworkView {
         estimated_us: [(2, 1_000), (3, 30_000)].into(),
-        ..Sight::default()
+        ..NetworkView::default()
     };
-    let nothing = Sight::default();
+    let nothing = NetworkView::default();
     for (policy, follows) in [
         (Policy::Balanced, [false, false, false, false]),
         (Policy::Closest, [false, false, true, false]),

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Candidate, Chosen, View, near};
+use super::{Candidate, PolicyState, View, near};
 
 /// A node enters the choice at this distance, microseconds: what a person does not notice in an answer ...
 pub const BOUND_US: u32 = 50_000;
@@ -20,7 +20,7 @@ const LEAST: f64 = 1.0 / 32.0;
 pub(super) fn cleanest(
     usable: &[Candidate],
     view: View<'_>,
-    chosen: &mut Chosen,
+    chosen: &mut PolicyState,
 ) -> (Vec<Candidate>, Vec<f64>) {
     let within = within(usable, view, chosen);
     let known: Vec<u32> = within
@@ -43,7 +43,7 @@ pub(super) fn cleanest(
         .unzip()
 }
 
-fn within(usable: &[Candidate], view: View<'_>, chosen: &mut Chosen) -> Vec<Candidate> {
+fn within(usable: &[Candidate], view: View<'_>, chosen: &mut PolicyState) -> Vec<Candidate> {
     let known = near::distances(usable, view);
     if known.keys().all(|node| *node == view.here) {
         chosen.within.clear();

@@ -81,12 +81,12 @@ impl Walk {
 
 /// The last table and what it was built of: most plans change no backend of a sticky VIP.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Cached {
+pub(super) struct MaglevCache {
     entries: Vec<Entry>,
     table: Vec<u16>,
 }
 
-impl Cached {
+impl MaglevCache {
     /// The backend indexes of a sticky VIP's places.
     pub(super) fn slots(&mut self, candidates: &[Candidate]) -> Vec<u32> {
         let entries: Vec<Entry> = candidates
@@ -175,7 +175,7 @@ mod tests {
             ..Candidate::default()
         };
         let (two, three) = ([1, 2].map(candidate), [1, 2, 3].map(candidate));
-        let mut cached = Cached::default();
+        let mut cached = MaglevCache::default();
         let first = cached.slots(&two);
         assert_eq!(cached.slots(&two), first);
         assert!(cached.slots(&three).contains(&13));

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Candidate, Chosen, View, load};
+use super::{Candidate, PolicyState, View, load};
 
 /// The narrowest band, microseconds: below it, a difference is noise of the scheduler.
 pub const MIN_BAND_US: u32 = 1_000;
@@ -23,7 +23,11 @@ pub const BAND_RATIO: u32 = 10;
 pub(super) type Bands = Vec<BTreeSet<u32>>;
 
 /// The backends that receive traffic.
-pub(super) fn closest(usable: &[Candidate], view: View<'_>, chosen: &mut Chosen) -> Vec<Candidate> {
+pub(super) fn closest(
+    usable: &[Candidate],
+    view: View<'_>,
+    chosen: &mut PolicyState,
+) -> Vec<Candidate> {
     load::note_saturated(usable, &mut chosen.saturated);
     let known = distances(usable, view);
     if known.is_empty() {

@@ -11,24 +11,24 @@ fn candidate(instance: u32, node: u32) -> Candidate {
     }
 }
 
-fn pick(policy: Policy, candidates: &[Candidate], sight: &Sight) -> Vec<u32> {
-    let wanted = Wanted {
+fn pick(policy: Policy, candidates: &[Candidate], sight: &NetworkView) -> Vec<u32> {
+    let wanted = VipPolicy {
         policy,
         instance: None,
     };
-    slots(wanted, candidates, from(sight), &mut Chosen::default())
+    slots(wanted, candidates, from(sight), &mut PolicyState::default())
 }
 
 /// As node 1 sees it.
-fn from(sight: &Sight) -> View<'_> {
+fn from(sight: &NetworkView) -> View<'_> {
     View { here: 1, sight }
 }
 
-fn sight(rtt: &[(u32, u32)], unreachable: &[u32]) -> Sight {
-    Sight {
+fn sight(rtt: &[(u32, u32)], unreachable: &[u32]) -> NetworkView {
+    NetworkView {
         rtt_us: rtt.iter().copied().collect(),
         unreachable: unreachable.iter().copied().collect(),
-        ..Sight::default()
+        ..NetworkView::default()
     }
 }
 
@@ -37,7 +37,7 @@ fn equal_policies_give_one_slot_each() {
     let three = [candidate(0, 1), candidate(1, 2), candidate(2, 3)];
     for policy in [Policy::Balanced, Policy::LeastLoaded, Policy::Greenest] {
         assert_eq!(
-            pick(policy, &three, &Sight::default()),
+            pick(policy, &three, &NetworkView::default()),
             [100, 101, 102],
             "{policy:?}"
         );
@@ -93,8 +93,8 @@ fn closest_takes_all_within_the_band_and_all_when_nothing_is_measured() {
 #[test]
 fn jitter_at_the_edge_of_the_band_moves_nothing() {
     let two = [candidate(0, 2), candidate(1, 3)];
-    let mut chosen = Chosen::default();
-    let wanted = Wanted {
+    let mut chosen = PolicyState::default();
+    let wanted = VipPolicy {
         policy: Policy::Closest,
         instance: None,
     };
@@ -121,7 +121,7 @@ fn instance_is_that_instance_in_its_newest_epoch_or_nobody() {
         epoch: 2,
         ..candidate(4, 3)
     };
-    let wanted = |instance| Wanted {
+    let wanted = |instance| VipPolicy {
         policy: Policy::Instance,
         instance,
     };
@@ -130,7 +130,7 @@ fn instance_is_that_instance_in_its_newest_epoch_or_nobody() {
             wanted(instance),
             &[old, new],
             from(&sight(&[], &[3])),
-            &mut Chosen::default(),
+            &mut PolicyState::default(),
         )
     };
     assert_eq!(
@@ -145,7 +145,7 @@ fn instance_is_that_instance_in_its_newest_epoch_or_nobody() {
 #[test]
 fn sticky_is_a_full_table_of_the_backends() {
     let three = [candidate(0, 1), candidate(1, 2), candidate(2, 3)];
-    let slots = pick(Policy::Sticky, &three, &Sight::default());
+    let slots = pick(Policy::Sticky, &three, &NetworkView::default());
     assert_eq!(slots.len(), maglev::SLOTS);
     for index in [100, 101, 102] {
         assert!(slots.contains(&index));
@@ -167,7 +167,7 @@ fn closest_takes_an_estimate_where_nothing_is_measured() {
 }
 
 /// Four nodes at 1, 1.5, 20 and 80 ms, two backends each.
-fn far_and_near() -> (Vec<Candidate>, Sight) {
+fn far_and_near() -> (Vec<Candidate>, NetworkView) {
     let candidates = (0..8)
         .map(|number| candidate(number, 2 + number / 2))
         .collect();
@@ -178,12 +178,12 @@ fn far_and_near() -> (Vec<Candidate>, Sight) {
 #[test]
 fn closest_overflows_to_the_next_band_while_the_near_one_is_saturated_or_silent() {
     let (mut candidates, mut sight) = far_and_near();
-    let mut chosen = Chosen::default();
-    let wanted = Wanted {
+    let mut chosen = PolicyState::default();
+    let wanted = VipPolicy {
         policy: Policy::Closest,
         instance: None,
     };
-    let mut closest = |candidates: &[Candidate], sight: &Sight| {
+    let mut closest = |candidates: &[Candidate], sight: &NetworkView| {
         slots(wanted, candidates, from(sight), &mut chosen)
     };
     let near = [100, 101, 102, 103];
@@ -214,25 +214,25 @@ fn least_loaded_gives_more_slots_to_the_idle() {
     for (it, load) in candidates.iter_mut().zip([90, 30, 30]) {
         it.load = Some(load);
     }
-    let mut chosen = Chosen::default();
-    let wanted = Wanted {
+    let mut chosen = PolicyState::default();
+    let wanted = VipPolicy {
         policy: Policy::LeastLoaded,
         instance: None,
     };
     let mut slots = Vec::new();
     for round in 1..=8 {
-        let sight = Sight {
+        let sight = NetworkView {
             round,
-            ..Sight::default()
+            ..NetworkView::default()
         };
         slots = super::slots(wanted, &candidates, from(&sight), &mut chosen);
     }
     let of = |index| slots.iter().filter(|slot| **slot == index).count();
     assert!(of(100) >= 1 && 2 * of(100) < of(101), "{slots:?}");
     assert!(of(101).abs_diff(of(102)) <= 1, "{slots:?}");
-    let sight = Sight {
+    let sight = NetworkView {
         round: 9,
-        ..Sight::default()
+        ..NetworkView::default()
     };
     candidates.iter_mut().for_each(|it| it.load = None);
     let equal = super::slots(wanted, &candidates, from(&sight), &mut chosen);
@@ -321,8 +321,8 @@ fn greenest_does_not_follow_jitter_at_the_bound() {
         carbon_g_kwh: Some(carbon),
         ..candidate(number, node)
     });
-    let mut chosen = Chosen::default();
-    let wanted = Wanted {
+    let mut chosen = PolicyState::default();
+    let wanted = VipPolicy {
         policy: Policy::Greenest,
         instance: None,
     };
@@ -357,8 +357,8 @@ mod jitter {
                 .map(|number| candidate(number, number + 2))
                 .collect();
             let width = near::MIN_BAND_US.max(truth.iter().min().unwrap() / near::BAND_RATIO);
-            let wanted = Wanted { policy: Policy::Closest, instance: None };
-            let mut chosen = Chosen::default();
+            let wanted = VipPolicy { policy: Policy::Closest, instance: None };
+            let mut chosen = PolicyState::default();
             let mut moves = vec![0; truth.len()];
             let mut before: Option<Vec<u32>> = None;
             for row in &noise {

@@ -34,7 +34,7 @@ pub const TOO_VAGUE_PERMILLE: u16 = 500;
 
 /// This node's coordinate and its error.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Place {
+pub struct Vivaldi {
     now: Point,
     /// Usual error of an estimate, 0 to 1.
     error: f64,
@@ -71,7 +71,7 @@ fn length(vector: [f64; 3]) -> f64 {
     vector.iter().map(|part| part * part).sum::<f64>().sqrt()
 }
 
-impl Place {
+impl Vivaldi {
     /// The state before any reply.
     #[must_use]
     pub fn new(seed: u64) -> Self {

@@ -43,7 +43,7 @@ const FIRST: Duration = Duration::from_millis(20);
 
 /// A probe to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Padded {
+pub struct MtuProbe {
     pub node: u32,
     /// Echoed by the reply.
     pub sequence: u64,
@@ -130,7 +130,7 @@ impl Paths {
     }
 
     /// Notes what was lost by `now` and returns the probes that are due.
-    pub fn tick(&mut self, now: Duration) -> Vec<Padded> {
+    pub fn tick(&mut self, now: Duration) -> Vec<MtuProbe> {
         let (rest, most) = (self.rest(), self.most);
         let mut probes = Vec::new();
         for (node, path) in &mut self.peers {
@@ -147,7 +147,7 @@ impl Paths {
                 size: path.size(now, most),
             };
             path.open = Some(open);
-            probes.push(Padded {
+            probes.push(MtuProbe {
                 node: *node,
                 sequence: open.sequence,
                 size: open.size,

@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The tries of all probing backends.
 #[derive(Clone, Debug, Default)]
-pub struct Reaches {
+pub struct BackendProbes {
     targets: BTreeMap<InstanceRef, Target>,
 }
 
@@ -47,7 +47,7 @@ enum State {
     Reached,
 }
 
-impl Reaches {
+impl BackendProbes {
     /// Tries exactly `targets` from now on; one that is unchanged keeps its result.
     pub fn set(&mut self, targets: &BTreeMap<InstanceRef, Ipv6Addr>, now: Duration) {
         self.targets
@@ -60,7 +60,7 @@ impl Reaches {
         }
     }
 
-    /// The next deadline for [`Reaches::tick`].
+    /// The next deadline for [`BackendProbes::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         if self.trying() >= AT_ONCE {
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_backend_is_tried_until_it_is_reached_and_then_no_more() {
-        let mut reaches = Reaches::default();
+        let mut reaches = BackendProbes::default();
         let targets = BTreeMap::from([(instance(0), at(80))]);
         reaches.set(&targets, Duration::ZERO);
         let mut now = Duration::ZERO;
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_backend_that_moves_is_tried_anew_and_the_old_try_counts_for_nothing() {
-        let mut reaches = Reaches::default();
+        let mut reaches = BackendProbes::default();
         reaches.set(&BTreeMap::from([(instance(0), at(80))]), Duration::ZERO);
         reaches.tick(Duration::ZERO);
         reaches.set(&BTreeMap::from([(instance(0), at(81))]), Duration::ZERO);
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_crowd_is_tried_a_few_at_a_time() {
-        let mut reaches = Reaches::default();
+        let mut reaches = BackendProbes::default();
         let targets = (0..100).map(|number| (instance(number), at(80))).collect();
         reaches.set(&targets, Duration::ZERO);
         let first = reaches.tick(Duration::ZERO);

@@ -66,7 +66,7 @@ pub enum Interest {
 
 /// A probe to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct RttProbe {
     pub node: u32,
     /// Echoed by the reply.
     pub sequence: u64,
@@ -74,7 +74,7 @@ pub struct Ask {
 
 /// The effect of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answered {
+pub enum ReplyEffect {
     /// The probe had timed out or was never sent.
     Late,
     /// The time that is reported stays.
@@ -240,7 +240,7 @@ impl Rtts {
     }
 
     /// Records timeouts and returns the due probes: peers in use first, then the oldest.
-    pub fn tick(&mut self, now: Duration) -> Vec<Ask> {
+    pub fn tick(&mut self, now: Duration) -> Vec<RttProbe> {
         let mut due = Vec::new();
         for (node, peer) in &mut self.peers {
             if peer.open.is_some_and(|(_, sent)| now >= sent + TIMEOUT) {
@@ -273,7 +273,7 @@ impl Rtts {
             let jitter = mix(self.seed ^ u64::from(node) ^ (self.sequence << 32));
             peer.open = Some((self.sequence, now));
             peer.due = now + interval + share(interval / JITTER, jitter);
-            asks.push(Ask {
+            asks.push(RttProbe {
                 node,
                 sequence: self.sequence,
             });
@@ -282,15 +282,15 @@ impl Rtts {
     }
 
     /// Notes an answer of `node`.
-    pub fn answered(&mut self, node: u32, sequence: u64, now: Duration) -> Answered {
+    pub fn answered(&mut self, node: u32, sequence: u64, now: Duration) -> ReplyEffect {
         let Some(peer) = self.peers.get_mut(&node) else {
-            return Answered::Late;
+            return ReplyEffect::Late;
         };
         let Some((_, sent)) = peer
             .open
             .take_if(|(open, sent)| *open == sequence && now < *sent + TIMEOUT)
         else {
-            return Answered::Late;
+            return ReplyEffect::Late;
         };
         peer.misses = 0;
         let sample = u32::try_from(now.saturating_sub(sent).as_micros())
@@ -298,15 +298,15 @@ impl Rtts {
         let smoothed = peer.smooth(sample);
         peer.smoothed_us = Some(smoothed);
         if peer.samples < self.pace.samples(peer.interest) {
-            return Answered::Same;
+            return ReplyEffect::Same;
         }
         if let Some(reported) = peer.reported_us
             && smoothed.abs_diff(reported) <= STICKY_US.max(reported / STICKY_RATIO)
         {
-            return Answered::Same;
+            return ReplyEffect::Same;
         }
         peer.reported_us = Some(smoothed);
-        Answered::Changed
+        ReplyEffect::Changed
     }
 
     /// The smoothed time of one that answered often enough, microseconds.

@@ -10,13 +10,13 @@ fn account(kind: usize, opened: u64, closed: u64) -> BTreeMap<u32, Account> {
     BTreeMap::from([(7, account)])
 }
 
-fn used(books: &Books, counted: &BTreeMap<u32, Account>, kind: usize) -> u64 {
+fn used(books: &QuotaLedger, counted: &BTreeMap<u32, Account>, kind: usize) -> u64 {
     books.used(counted, 7, kind)
 }
 
 #[test]
 fn what_the_janitor_collects_is_gone_at_once_and_once() {
-    let mut books = Books::default();
+    let mut books = QuotaLedger::default();
     let counted = account(ACCOUNT_TCP, 10, 4);
     books.begin(counted.clone());
     let removed = Counts::from([((7, ACCOUNT_TCP), 2)]);
@@ -30,7 +30,7 @@ fn what_the_janitor_collects_is_gone_at_once_and_once() {
 
 #[test]
 fn what_the_map_evicted_is_found_missing_by_a_walk() {
-    let mut books = Books::default();
+    let mut books = QuotaLedger::default();
     let counted = account(ACCOUNT_DATAGRAM, 1000, 0);
     books.begin(counted.clone());
     let found = Counts::from([((7, ACCOUNT_DATAGRAM), 300)]);
@@ -43,7 +43,7 @@ fn what_the_map_evicted_is_found_missing_by_a_walk() {
 
 #[test]
 fn flows_that_a_take_over_brought_are_counted_by_the_first_walk() {
-    let mut books = Books::default();
+    let mut books = QuotaLedger::default();
     // Five of ten were closed before it.
     let counted = account(ACCOUNT_TCP, 0, 5);
     books.begin(counted.clone());
@@ -57,7 +57,7 @@ fn flows_that_a_take_over_brought_are_counted_by_the_first_walk() {
 
 #[test]
 fn an_account_goes_when_its_endpoint_and_its_flows_are_gone() {
-    let mut books = Books::default();
+    let mut books = QuotaLedger::default();
     let counted = account(ACCOUNT_TCP, 10, 9);
     let nobody = BTreeSet::new();
     assert_eq!(books.close(&counted, &nobody), [0; 0]);
@@ -68,7 +68,7 @@ fn an_account_goes_when_its_endpoint_and_its_flows_are_gone() {
 
 #[test]
 fn an_endpoint_is_pressed_from_half_of_its_datagrams_on() {
-    let books = Books::default();
+    let books = QuotaLedger::default();
     for (kind, opened, quota, want) in [
         (ACCOUNT_DATAGRAM, 25, 100, true),
         (ACCOUNT_DATAGRAM, 24, 100, false),
@@ -108,7 +108,7 @@ proptest! {
             seen += u64::from(*same_second && *visited);
         }
         let kind = ACCOUNT_DATAGRAM;
-        let mut books = Books::default();
+        let mut books = QuotaLedger::default();
         books.begin(account(kind, old.len() as u64, 0));
         books.collect(&Counts::from([((7, kind), collected)]));
         let after = account(kind, (old.len() + new.len()) as u64, closed + closed_new);

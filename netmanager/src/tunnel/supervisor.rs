@@ -80,9 +80,7 @@ pub enum SupervisorError {
     },
     /// It does not end.
     #[error("tunnel {name} does not end on SIGTERM")]
-    Stuck {
-        name: String,
-    },
+    Stuck { name: String },
 }
 
 /// Keeps one tunnel alive.
@@ -91,17 +89,17 @@ pub struct Supervisor {
     launch: Launch,
     child: Option<Child>,
     started: Option<Instant>,
-    rest: Rest,
+    rest: RestartBackoff,
 }
 
 /// The delay before the next start.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Rest {
+struct RestartBackoff {
     failures: u32,
     until: Option<Instant>,
 }
 
-impl Rest {
+impl RestartBackoff {
     /// Notes that a tunnel ended at `now` after it lived for `lived`.
     fn ended(&mut self, lived: Duration, now: Instant) {
         if lived >= STEADY {
@@ -130,7 +128,7 @@ impl Supervisor {
             launch,
             child: None,
             started: None,
-            rest: Rest::default(),
+            rest: RestartBackoff::default(),
         }
     }
 
@@ -375,7 +373,7 @@ mod tests {
     #[test]
     fn a_tunnel_that_keeps_dying_is_started_ever_more_rarely_and_a_steady_one_at_once() {
         let now = Instant::now();
-        let mut rest = Rest::default();
+        let mut rest = RestartBackoff::default();
         assert_eq!(rest.left(now), None);
         let mut rests = Vec::new();
         for _ in 0..8 {
@@ -385,7 +383,7 @@ mod tests {
         assert_eq!(rests, [200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
         assert_eq!(rest.left(now + MAX_REST), None);
         rest.ended(STEADY, now);
-        assert_eq!(rest, Rest::default());
+        assert_eq!(rest, RestartBackoff::default());
     }
 
     fn supervisor(program: &str, state: &Path) -> Supervisor {

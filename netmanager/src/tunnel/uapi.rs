@@ -42,7 +42,7 @@ pub fn socket_path(name: &str) -> PathBuf {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum DoorError {
+pub enum UapiError {
     /// Another tunnel answers there, maybe of another network namespace: the folder is shared.
     #[error("another tunnel answers at {}: choose another device name", .0.display())]
     Taken(PathBuf),
@@ -56,17 +56,17 @@ pub enum DoorError {
 }
 
 /// Removes its socket on drop.
-pub(super) struct Door {
+pub(super) struct UapiListener {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Door {
+impl UapiListener {
     /// Binds the socket of `name`; one that a dead process left is replaced.
-    pub(super) async fn open(name: &str) -> Result<Self, DoorError> {
+    pub(super) async fn open(name: &str) -> Result<Self, UapiError> {
         let path = socket_path(name);
         if UnixStream::connect(&path).await.is_ok() {
-            return Err(DoorError::Taken(path));
+            return Err(UapiError::Taken(path));
         }
         let bind = || {
             std::fs::DirBuilder::new()
@@ -83,7 +83,7 @@ impl Door {
         };
         match bind() {
             Ok(listener) => Ok(Self { listener, path }),
-            Err(source) => Err(DoorError::Io { path, source }),
+            Err(source) => Err(UapiError::Io { path, source }),
         }
     }
 
@@ -114,7 +114,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for UapiListener {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.path);
     }

@@ -6,7 +6,7 @@
 //!
 //! A packet too large for the underlay path is dropped, not fragmented: DF is set and the kernel's path MTU is ignored.
 //! The path probes rely on this. Only packets within the size that every path must carry may be fragmented, for
-//! underlays narrower than the IPv6 minimum plus tunnel overhead ([`Pieces`]).
+//! underlays narrower than the IPv6 minimum plus tunnel overhead ([`FragmentationMode`]).
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -89,7 +89,7 @@ impl UdpTransportFactory for Udp {
         let tx = UdpTx {
             socket: socket.clone(),
             segments: Arc::new(AtomicBool::new(true)),
-            pieces: Arc::new(Pieces::default()),
+            pieces: Arc::new(FragmentationMode::default()),
         };
         tx.pieces.set(&tx.socket, false);
         Ok((tx, UdpRx { socket }))
@@ -110,7 +110,7 @@ pub(super) struct UdpTx {
     socket: UdpSocket,
     /// Whether runs may be sent; cleared when the kernel or the device refuses them.
     segments: Arc<AtomicBool>,
-    pieces: Arc<Pieces>,
+    pieces: Arc<FragmentationMode>,
 }
 
 /// UDP bytes that fit every link with IPv6 whole: nothing has to be done for them.
@@ -122,11 +122,11 @@ const FLOOR: usize = PATH_FLOOR as usize + 32;
 /// socket is told when that changes; a packet of another task that is sent meanwhile is lost or fragmented, and
 /// either is repaired.
 #[derive(Default)]
-struct Pieces {
+struct FragmentationMode {
     allowed: AtomicBool,
 }
 
-impl Pieces {
+impl FragmentationMode {
     /// Prepares the socket for packets of `len` bytes.
     fn prepare(&self, socket: &UdpSocket, len: usize) {
         if len <= ALWAYS_FITS {

@@ -23,8 +23,8 @@ use super::{
     peers::{PresentPeer, WantedPeer},
 };
 
-type Present = BTreeMap<PublicKey, PeerReport>;
-type Wanted = BTreeMap<PublicKey, WantedPeer>;
+type PeerReports = BTreeMap<PublicKey, PeerReport>;
+type WantedPeers = BTreeMap<PublicKey, WantedPeer>;
 
 /// The node's devices; persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ fn node_of<'a>(allowed: impl IntoIterator<Item = &'a IpNet>) -> Option<IpNet> {
         .copied()
 }
 
-fn by_node(present: &Present) -> BTreeMap<IpNet, (&PublicKey, &PeerReport)> {
+fn by_node(present: &PeerReports) -> BTreeMap<IpNet, (&PublicKey, &PeerReport)> {
     present
         .iter()
         .filter_map(|(key, peer)| Some((node_of(&peer.allowed)?, (key, peer))))
@@ -58,7 +58,7 @@ fn is_alive(peer: &PeerReport) -> bool {
 
 /// Whether a living peer of a device is wanted under another key: it has begun a generation.
 #[must_use]
-pub fn has_moved(present: &Present, wanted: &Wanted) -> bool {
+pub fn has_moved(present: &PeerReports, wanted: &WantedPeers) -> bool {
     let nodes = by_node(present);
     wanted.iter().any(|(key, peer)| {
         node_of(&peer.allowed)
@@ -69,7 +69,7 @@ pub fn has_moved(present: &Present, wanted: &Wanted) -> bool {
 
 /// The old device's peers during a renewal: existing ones keep their keys, new ones are added, unwanted ones removed.
 #[must_use]
-pub fn held(present: &Present, wanted: &Wanted) -> Wanted {
+pub fn held(present: &PeerReports, wanted: &WantedPeers) -> WantedPeers {
     let nodes = by_node(present);
     wanted
         .iter()
@@ -95,7 +95,7 @@ const SETTLED: Duration = Duration::from_millis(2_500);
 
 /// Whether the next device may send: every peer that lives on the old one has answered there, and not just now.
 #[must_use]
-pub fn is_ready(old: &Present, next: &Present) -> bool {
+pub fn is_ready(old: &PeerReports, next: &PeerReports) -> bool {
     let there = by_node(next);
     by_node(old)
         .into_iter()
@@ -109,7 +109,7 @@ pub fn is_ready(old: &Present, next: &Present) -> bool {
 
 /// Bytes that came in by a device.
 #[must_use]
-pub fn received(present: &Present) -> u64 {
+pub fn received(present: &PeerReports) -> u64 {
     present.values().map(|peer| peer.rx_bytes).sum()
 }
 
@@ -123,7 +123,7 @@ mod tests {
         format!("fd12:3456:789a:0:0:{node}::/96").parse().unwrap()
     }
 
-    fn present(peers: &[(u8, u32, Option<Duration>)]) -> Present {
+    fn present(peers: &[(u8, u32, Option<Duration>)]) -> PeerReports {
         peers
             .iter()
             .map(|&(key, node, handshake_age)| {
@@ -139,7 +139,7 @@ mod tests {
             .collect()
     }
 
-    fn wanted(peers: &[(u8, u32)]) -> Wanted {
+    fn wanted(peers: &[(u8, u32)]) -> WantedPeers {
         peers
             .iter()
             .map(|&(key, node)| {
@@ -164,7 +164,7 @@ mod tests {
             assert_eq!(has_moved(&device, &table), want, "{age:?}");
         }
         assert!(!has_moved(&present(&[(9, 1, YOUNG)]), &table));
-        assert!(!has_moved(&Present::new(), &table));
+        assert!(!has_moved(&PeerReports::new(), &table));
     }
 
     #[test]

@@ -61,15 +61,10 @@ pub enum KeyError {
     },
     /// Others than the owner may read it.
     #[error("private key {} has mode {mode:o}: set it to 600", path.display())]
-    Exposed {
-        path: PathBuf,
-        mode: u32,
-    },
+    Exposed { path: PathBuf, mode: u32 },
     /// Its content is no key.
     #[error("private key {} is not 32 bytes of base64: remove the file to be given a new key", path.display())]
-    Malformed {
-        path: PathBuf,
-    },
+    Malformed { path: PathBuf },
 }
 
 /// A private key; it has no text form, so that no log can hold it.

@@ -19,7 +19,9 @@ use std::{
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
 
-use super::{IdentityError, Shown, check_key_mode, file_error, held::Current, provider};
+use super::{
+    CertificateInfo, IdentityError, check_key_mode, file_error, provider, reload::LoadedCredentials,
+};
 
 const CHAIN: &str = "tls.crt";
 const KEY: &str = "tls.key";
@@ -60,8 +62,8 @@ impl Files {
     ///
     /// # Errors
     /// When verification fails.
-    pub fn check(&self) -> Result<Shown, IdentityError> {
-        let current = Current::of(self.clone(), Path::new(""))?;
+    pub fn check(&self) -> Result<CertificateInfo, IdentityError> {
+        let current = LoadedCredentials::of(self.clone(), Path::new(""))?;
         current.check().cloned()
     }
 
@@ -89,7 +91,7 @@ impl Files {
             match write_beside(path.clone(), content, mode) {
                 Ok(fresh) => written.push(fresh),
                 Err(error) => {
-                    written.into_iter().for_each(Fresh::discard);
+                    written.into_iter().for_each(StagedFile::discard);
                     return Err(unwritten(&path, error));
                 }
             }
@@ -124,7 +126,7 @@ pub(super) fn mend(dir: &Path) -> Result<(), IdentityError> {
         return Ok(());
     }
     check_key_mode(&beside)?;
-    let fresh = Fresh {
+    let fresh = StagedFile {
         written: beside,
         path: key.clone(),
     };
@@ -161,12 +163,12 @@ pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 
 /// A temporary file that is written but not yet renamed to its destination.
 #[derive(Debug)]
-pub struct Fresh {
+pub struct StagedFile {
     written: PathBuf,
     path: PathBuf,
 }
 
-impl Fresh {
+impl StagedFile {
     /// Atomically replaces the destination.
     ///
     /// # Errors
@@ -194,7 +196,7 @@ fn beside(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<Fresh> {
+pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<StagedFile> {
     let written = beside(&path);
     // A file left by a crash may have another mode.
     match fs::remove_file(&written) {
@@ -202,12 +204,12 @@ pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<Fres
         _ => {}
     }
     write_new(&written, content, mode)?;
-    Ok(Fresh { written, path })
+    Ok(StagedFile { written, path })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::held::tests::Authority, *};
+    use super::{super::reload::tests::Authority, *};
     use crate::identity::Credentials;
 
     fn files(authority: &Authority) -> Files {

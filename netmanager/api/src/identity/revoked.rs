@@ -15,7 +15,7 @@ use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{IdentityError, Mark, Shown, held::Held};
+use super::{CertificateInfo, IdentityError, RevocationKey, reload::ReloadingCredentials};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
@@ -31,7 +31,7 @@ pub struct Revoked {
 impl Revoked {
     /// Whether this certificate or one of its signers is revoked.
     #[must_use]
-    pub fn holds(&self, shown: &Shown) -> bool {
+    pub fn holds(&self, shown: &CertificateInfo) -> bool {
         // Fast path: this runs on every read.
         if self.is_empty() {
             return false;
@@ -40,9 +40,9 @@ impl Revoked {
         all.any(|it| self.names(&it.identity.holder(), &it.fingerprint, it.issued_ms))
     }
 
-    /// The same, by its [`Shown::marks`].
+    /// The same, by its [`CertificateInfo::marks`].
     #[must_use]
-    pub fn holds_any(&self, marks: &[Mark]) -> bool {
+    pub fn holds_any(&self, marks: &[RevocationKey]) -> bool {
         let mut marks = marks.iter();
         marks.any(|it| self.names(&it.holder, &it.fingerprint, it.issued_ms))
     }
@@ -93,11 +93,11 @@ impl Revoked {
 pub struct RevokedList {
     revoked: Arc<watch::Sender<Revoked>>,
     /// Source of the trusted CAs; `None` without credentials.
-    held: Option<Arc<Held>>,
+    held: Option<Arc<ReloadingCredentials>>,
 }
 
 impl RevokedList {
-    pub(super) fn of(held: Arc<Held>) -> Self {
+    pub(super) fn of(held: Arc<ReloadingCredentials>) -> Self {
         Self {
             revoked: Arc::default(),
             held: Some(held),
@@ -105,7 +105,7 @@ impl RevokedList {
     }
 
     /// False if the CAs have changed since generation `asked` and `shown` no longer chains to one.
-    pub(super) fn has_an_authority_for(&self, shown: &Shown, asked: &mut u64) -> bool {
+    pub(super) fn has_an_authority_for(&self, shown: &CertificateInfo, asked: &mut u64) -> bool {
         let held = self.held.as_ref();
         held.is_none_or(|held| held.vouches_for(shown, asked))
     }
@@ -122,13 +122,13 @@ impl RevokedList {
     ///
     /// # Errors
     /// When the chain is rejected.
-    pub fn accept(&self, chain: &[CertificateDer<'_>]) -> Result<Shown, IdentityError> {
+    pub fn accept(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateInfo, IdentityError> {
         let held = self.held.as_ref();
         let held = held.ok_or_else(|| IdentityError::Authority("there is none".to_owned()))?;
         held.current()
             .vouch_for(chain)
             .map_err(IdentityError::Own)?;
-        let shown = Shown::of_chain(chain)?;
+        let shown = CertificateInfo::of_chain(chain)?;
         if self.holds(&shown) {
             let revoked = rustls::CertificateError::Revoked.into();
             return Err(IdentityError::Own(revoked));
@@ -152,7 +152,7 @@ impl RevokedList {
     }
 
     #[must_use]
-    pub fn holds(&self, shown: &Shown) -> bool {
+    pub fn holds(&self, shown: &CertificateInfo) -> bool {
         self.revoked.borrow().holds(shown)
     }
 }
@@ -161,8 +161,8 @@ impl RevokedList {
 mod tests {
     use super::*;
 
-    fn shown(identity: &str, issued_ms: u64) -> Shown {
-        Shown {
+    fn shown(identity: &str, issued_ms: u64) -> CertificateInfo {
+        CertificateInfo {
             identity: identity.parse().unwrap(),
             fingerprint: format!("{issued_ms:064x}"),
             issued_ms,
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn what_a_revoked_one_has_signed_is_revoked_with_it() {
         let signer = shown("weft://m/lead/a", 5);
-        let signed = Shown {
+        let signed = CertificateInfo {
             signers: vec![signer.clone()],
             ..shown("weft://m/agent/edge", 9)
         };

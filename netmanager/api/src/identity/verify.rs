@@ -24,7 +24,9 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::{RevokedList, Role, Shown, fingerprint, held::Held, provider};
+use super::{
+    CertificateInfo, RevokedList, Role, fingerprint, provider, reload::ReloadingCredentials,
+};
 
 /// Verifies with `by` a certificate that came with the intermediates `others`. The CA may sign any role, a lead only
 /// agents and nodes.
@@ -49,7 +51,8 @@ fn check_signer(
     others: &[CertificateDer<'_>],
 ) -> Result<(), Error> {
     let shown = |certificate| {
-        Shown::of_certificate(certificate).map_err(|error| Error::General(error.to_string()))
+        CertificateInfo::of_certificate(certificate)
+            .map_err(|error| Error::General(error.to_string()))
     };
     let [signer] = others else {
         let count = others.len();
@@ -79,9 +82,10 @@ impl Check {
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-    ) -> Result<Shown, Error> {
+    ) -> Result<CertificateInfo, Error> {
         let chain: Vec<_> = [certificate].into_iter().chain(others).cloned().collect();
-        let shown = Shown::of_chain(&chain).map_err(|error| Error::General(error.to_string()))?;
+        let shown =
+            CertificateInfo::of_chain(&chain).map_err(|error| Error::General(error.to_string()))?;
         let identity = &shown.identity;
         if let Some(own) = &self.mesh
             && identity.mesh != *own
@@ -98,7 +102,7 @@ impl Check {
 }
 
 fn refused(certificate: &CertificateDer<'_>, error: &Error) {
-    let claims = match Shown::of_certificate(certificate) {
+    let claims = match CertificateInfo::of_certificate(certificate) {
         Ok(shown) => shown.identity.to_string(),
         Err(error) => error.to_string(),
     };
@@ -107,12 +111,12 @@ fn refused(certificate: &CertificateDer<'_>, error: &Error) {
 
 /// Accepts a client whose certificate is of this mesh's CA, names one identity of this mesh and is not revoked.
 pub(super) struct ClientCheck {
-    held: Arc<Held>,
+    held: Arc<ReloadingCredentials>,
     check: Check,
 }
 
 impl ClientCheck {
-    pub(super) fn new(held: Arc<Held>, mesh: String, revoked: RevokedList) -> Self {
+    pub(super) fn new(held: Arc<ReloadingCredentials>, mesh: String, revoked: RevokedList) -> Self {
         let mesh = Some(mesh);
         Self {
             held,
@@ -183,7 +187,7 @@ impl ClientCertVerifier for ClientCheck {
 /// The CAs that a server is verified against.
 pub(super) enum Chain {
     /// The process's current, reloadable CAs.
-    Held(Arc<Held>),
+    Held(Arc<ReloadingCredentials>),
     Fixed(Arc<WebPkiServerVerifier>),
 }
 

@@ -7,11 +7,11 @@ fn event() -> FlowEvent {
         verdict: Verdict::Opened,
         reason: None,
         protocol: "TCP".into(),
-        from: Place {
+        from: FlowAddress {
             address: "10.16.0.2:40000".parse().unwrap(),
             pod: Some("shop/client-1".into()),
         },
-        to: Place {
+        to: FlowAddress {
             address: "10.24.0.5:80".parse().unwrap(),
             pod: None,
         },
@@ -35,7 +35,7 @@ fn an_event_is_one_line_for_people() {
         verdict: Verdict::Refused,
         reason: Some("not_linked".into()),
         protocol: "ICMP".into(),
-        to: Place {
+        to: FlowAddress {
             address: "10.24.0.6:0".parse().unwrap(),
             pod: None,
         },

@@ -93,18 +93,16 @@ pub struct Backend {
     /// `cluster/node` of its node, else its number.
     pub node: String,
     /// The route to it.
-    pub way: Way,
+    pub way: BackendRoute,
     /// Its share of new flows, in thousandths.
     pub share: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
-pub enum Way {
+pub enum BackendRoute {
     /// An endpoint of this node: handed to its veth.
-    Local {
-        endpoint: u32,
-    },
+    Local { endpoint: u32 },
     /// Through the tunnel.
     Tunnel {
         /// The largest packet that goes through, bytes.
@@ -114,7 +112,7 @@ pub enum Way {
     Nowhere,
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for BackendRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local { endpoint } => write!(f, "local endpoint {endpoint}, no tunnel"),

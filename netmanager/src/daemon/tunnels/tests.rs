@@ -92,7 +92,7 @@ async fn a_peer_is_carried_before_the_maps_change_and_one_that_leaves_until_they
     let applied = fake.0.clone();
     let (wanted, wanting) = watch::channel(None);
     let (mtu, mtus) = watch::channel(1_420);
-    let (sender, carried) = watch::channel(Carried::default());
+    let (sender, carried) = watch::channel(TunnelStatus::default());
     let folder = tempfile::tempdir().unwrap();
     let keeper = Keeper {
         tunnels: fake,
@@ -109,7 +109,7 @@ async fn a_peer_is_carried_before_the_maps_change_and_one_that_leaves_until_they
     };
     let shutdown = CancellationToken::new();
     let kept = tokio::spawn(keeper.run(wanting, mtus, shutdown.clone()));
-    let mut carrier = Carrier {
+    let mut carrier = TunnelHandle {
         wanted,
         mtu,
         carried,
@@ -143,8 +143,8 @@ async fn a_peer_is_carried_before_the_maps_change_and_one_that_leaves_until_they
 async fn a_tunnel_that_does_not_answer_is_waited_for_once() {
     let (wanted, wanting) = watch::channel(None);
     let (mtu, mtus) = watch::channel(1_420);
-    let (sender, carried) = watch::channel(Carried::default());
-    let mut carrier = Carrier {
+    let (sender, carried) = watch::channel(TunnelStatus::default());
+    let mut carrier = TunnelHandle {
         wanted,
         mtu,
         carried,

@@ -20,7 +20,7 @@ use crate::datapath::{
     DatapathError,
     batch::Batch,
     object::map_error,
-    places::{FLOWS_DIRECT, Places},
+    places::{DirectFlows, FLOWS_DIRECT},
     raw::bytes_of,
 };
 
@@ -60,10 +60,10 @@ pub(in crate::datapath) fn flows(
 ) -> Result<Box<dyn Flows>, DatapathError> {
     let ((from_layout, from), (to_layout, to)) = (from, to);
     Ok(match (from_layout, to_layout) {
-        (1, 1) => Box::new(Carrier::<FLOW_1, FLOW_1>::alike(names, from, to)?),
-        (1, _) => Box::new(Carrier::<FLOW_1, FLOW>::up(from, to)?),
-        (_, 1) => Box::new(Carrier::<FLOW, FLOW_1>::down(from, to)?),
-        _ => Box::new(Carrier::<FLOW, FLOW>::alike(names, from, to)?),
+        (1, 1) => Box::new(FlowMigration::<FLOW_1, FLOW_1>::alike(names, from, to)?),
+        (1, _) => Box::new(FlowMigration::<FLOW_1, FLOW>::up(from, to)?),
+        (_, 1) => Box::new(FlowMigration::<FLOW, FLOW_1>::down(from, to)?),
+        _ => Box::new(FlowMigration::<FLOW, FLOW>::alike(names, from, to)?),
     })
 }
 
@@ -71,7 +71,7 @@ pub(in crate::datapath) fn flows(
 pub(in crate::datapath) type Key = [u8; KEY];
 
 /// Pairs in the order in which they are passed; a key belongs to the first that takes it.
-struct Carrier<const S: usize, const T: usize> {
+struct FlowMigration<const S: usize, const T: usize> {
     pairs: Vec<Pair<S, T>>,
 }
 
@@ -82,7 +82,7 @@ struct Pair<const S: usize, const T: usize> {
     is_guest: bool,
     from: Batch<Key, [u8; S]>,
     /// Direct slots that also belong to the source.
-    places: Option<Places>,
+    places: Option<DirectFlows>,
     /// Evictable connections found in those slots, with their time of last use.
     unqueued: Vec<(u64, Key)>,
     to: Batch<Key, [u8; T]>,
@@ -94,9 +94,9 @@ struct Pair<const S: usize, const T: usize> {
 }
 
 /// The keys seen in a pass, each with its target map.
-type Met = HashMap<Key, &'static str>;
+type FlowTargets = HashMap<Key, &'static str>;
 
-impl<const S: usize, const T: usize> Carrier<S, T> {
+impl<const S: usize, const T: usize> FlowMigration<S, T> {
     fn alike(names: &[&'static str], from: &Path, to: &Path) -> Result<Self, DatapathError> {
         let pair = |&name: &&'static str| Pair::open((name, from), (name, to), |_, _| true);
         let mut pairs: Vec<Pair<S, T>> = names.iter().map(pair).collect::<Result<_, _>>()?;
@@ -109,7 +109,7 @@ impl<const S: usize, const T: usize> Carrier<S, T> {
 }
 
 /// The direct slots of `from`, unless `to` shares them.
-fn left_behind(from: &Path, to: &Path) -> Result<Option<Places>, DatapathError> {
+fn left_behind(from: &Path, to: &Path) -> Result<Option<DirectFlows>, DatapathError> {
     let (from, to) = (from.join(FLOWS_DIRECT), to.join(FLOWS_DIRECT));
     if !from.exists() {
         return Ok(None);
@@ -122,10 +122,10 @@ fn left_behind(from: &Path, to: &Path) -> Result<Option<Places>, DatapathError> 
     if to.exists() && id(&from)? == id(&to)? {
         return Ok(None);
     }
-    Places::open(&from).map(Some)
+    DirectFlows::open(&from).map(Some)
 }
 
-impl Carrier<FLOW_1, FLOW> {
+impl FlowMigration<FLOW_1, FLOW> {
     /// From layout 1 to 2.
     fn up(from: &Path, to: &Path) -> Result<Self, DatapathError> {
         let [established, recent] = FLOWS;
@@ -143,7 +143,7 @@ impl Carrier<FLOW_1, FLOW> {
     }
 }
 
-impl Carrier<FLOW, FLOW_1> {
+impl FlowMigration<FLOW, FLOW_1> {
     /// From layout 2 to 1.
     fn down(from: &Path, to: &Path) -> Result<Self, DatapathError> {
         let [established, recent] = FLOWS;
@@ -201,9 +201,9 @@ fn is_settled(flags: u32) -> bool {
     flags & layout::FLOW_ESTABLISHED != 0 && flags & layout::FLOW_RST == 0 && flags & BOTH != BOTH
 }
 
-impl<const S: usize, const T: usize> Flows for Carrier<S, T> {
+impl<const S: usize, const T: usize> Flows for FlowMigration<S, T> {
     fn pass(&mut self, pass: Pass) -> Result<usize, DatapathError> {
-        let mut met = Met::new();
+        let mut met = FlowTargets::new();
         for pair in &mut self.pairs {
             pair.meet(&mut met)?;
             if pass != Pass::Late {
@@ -256,7 +256,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
     }
 
     /// Collects the entries that no earlier pair has claimed.
-    fn meet(&mut self, met: &mut Met) -> Result<(), DatapathError> {
+    fn meet(&mut self, met: &mut FlowTargets) -> Result<(), DatapathError> {
         let others = met.values().filter(|to| **to == self.to.name()).count();
         let (mut keys, mut values) = (Vec::new(), Vec::new());
         let mut unqueued = Vec::new();
@@ -268,7 +268,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
             }
         };
         self.from.each(&mut look)?;
-        for (key, mut flow) in self.places.iter().flat_map(Places::all) {
+        for (key, mut flow) in self.places.iter().flat_map(DirectFlows::all) {
             // A connection in a direct slot needs no queue entry.
             flow.flags &= !layout::FLOW_QUEUED;
             if key.direction == FLOW_FORWARD && !is_settled(flow.flags) {
@@ -286,7 +286,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
     }
 
     /// Writes the collected entries to the copy, which is not in use yet.
-    fn copy(&mut self, pass: Pass, met: &Met) -> Result<(), DatapathError> {
+    fn copy(&mut self, pass: Pass, met: &FlowTargets) -> Result<(), DatapathError> {
         // First, so that there is room.
         self.drop_gone(met)?;
         match pass {
@@ -300,7 +300,7 @@ impl<const S: usize, const T: usize> Pair<S, T> {
     }
 
     /// Removes copied entries that have vanished or now belong in another map.
-    fn drop_gone(&self, met: &Met) -> Result<(), DatapathError> {
+    fn drop_gone(&self, met: &FlowTargets) -> Result<(), DatapathError> {
         let is_here = |key: &&Key| met.get(*key) == Some(&self.to.name());
         for gone in self.copied.keys().filter(|key| !is_here(key)) {
             self.to.remove(gone)?;

@@ -13,7 +13,7 @@ struct FakeMaps {
     slots: Vec<u32>,
     targets: BTreeMap<TargetKey, u32>,
     backends: BTreeMap<u32, layout::Backend>,
-    places: BTreeMap<Addr, Place>,
+    places: BTreeMap<Addr, AddressInfo>,
     flows: BTreeMap<FlowKey, Flow>,
 }
 
@@ -31,7 +31,7 @@ impl Maps for FakeMaps {
     fn backend(&self, index: u32) -> Option<layout::Backend> {
         self.backends.get(&index).copied()
     }
-    fn place(&self, address: &Addr) -> Place {
+    fn place(&self, address: &Addr) -> AddressInfo {
         self.places.get(address).copied().unwrap_or_default()
     }
     fn flow(&self, key: &FlowKey) -> Option<Flow> {
@@ -79,12 +79,12 @@ fn maps() -> FakeMaps {
         };
         maps.backends.insert(index.into(), backend);
     }
-    let here = Place {
+    let here = AddressInfo {
         endpoint: Some(9),
         path_mtu: None,
     };
     maps.places.insert(v4(10, 16, 0, 31), here);
-    let narrow = Place {
+    let narrow = AddressInfo {
         endpoint: None,
         path_mtu: Some(1_300),
     };
@@ -139,7 +139,7 @@ fn ask(maps: &FakeMaps, change: impl FnOnce(&mut TraceRequest)) -> Result<Trace,
         probe: false,
     };
     change(&mut request);
-    let asker = Asker {
+    let asker = TraceContext {
         config: &config,
         endpoint: &endpoint,
         names: &names,
@@ -206,8 +206,8 @@ fn without_a_source_port_the_shares_are_told_and_the_dead_ones_share_goes_to_the
     };
     let shares: Vec<_> = backends.iter().map(|b| (b.index, b.share)).collect();
     assert_eq!(shares, [(1, 666), (2, 333)], "the slot of 3 falls to 1");
-    assert_eq!(backends[0].way, Way::Local { endpoint: 9 });
-    assert_eq!(backends[1].way, Way::Tunnel { mtu: 1_300 });
+    assert_eq!(backends[0].way, BackendRoute::Local { endpoint: 9 });
+    assert_eq!(backends[1].way, BackendRoute::Tunnel { mtu: 1_300 });
     assert_eq!(
         (backends[1].node.as_str(), backends[1].instance),
         ("edge/n2", Some(6))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ebpf_common::{addr::NODE_ENDPOINT, layout::CallerKey};
 use netmanager_api::table::{Callers, Service};
 
-use super::{Planned, Planner};
+use super::{Planner, ServiceAllocation};
 use crate::{
     janitor::Permits,
     plan::{PodEndpoint, Shortage},
@@ -18,12 +18,12 @@ const MAY_CALL: u32 = 1;
 
 /// This node's endpoints, indexed by the names that links and grants use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Residents {
+pub(super) struct CallerIndex {
     services: BTreeMap<String, Vec<u32>>,
     namespaces: BTreeMap<String, Vec<u32>>,
 }
 
-impl Residents {
+impl CallerIndex {
     pub(super) fn of(pods: &[PodEndpoint]) -> Self {
         let mut residents = Self::default();
         for pod in pods {
@@ -74,7 +74,7 @@ impl Planner {
     pub(super) fn plan_callers(
         &mut self,
         service: &Service,
-        planned: &mut Planned,
+        planned: &mut ServiceAllocation,
     ) -> Option<Shortage> {
         let callers = service.callers.as_ref();
         let wanted = callers.map_or_else(BTreeSet::new, |callers| self.residents.named(callers));

@@ -6,12 +6,12 @@ use netmanager_api::table::Service;
 
 use crate::{
     plan::merge,
-    policy::{self, Follows, Sight},
+    policy::{self, NetworkView, PolicyInputs},
 };
 
 /// The nodes and backends whose state changed.
 #[derive(Debug, Default)]
-pub(super) struct Moved {
+pub(super) struct NetworkChanges {
     /// Nodes whose reachability changed.
     reach: BTreeSet<u32>,
     /// Nodes whose distance changed.
@@ -22,8 +22,8 @@ pub(super) struct Moved {
     load: BTreeSet<u128>,
 }
 
-impl Moved {
-    pub(super) fn between(before: &Sight, now: &Sight) -> Self {
+impl NetworkChanges {
+    pub(super) fn between(before: &NetworkView, now: &NetworkView) -> Self {
         let mut moved = Self {
             reach: before
                 .unreachable
@@ -55,7 +55,7 @@ impl Moved {
             .vips
             .iter()
             .map(|vip| policy::follows(vip.policy.0))
-            .fold(Follows::default(), Follows::or);
+            .fold(PolicyInputs::default(), PolicyInputs::or);
         let is_any = !self.reach.is_empty()
             || follows.distance && !self.distance.is_empty()
             || follows.carbon && !self.carbon.is_empty()

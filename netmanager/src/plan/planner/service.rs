@@ -9,8 +9,8 @@ use ebpf_common::layout::{self, Addr, BACKEND_TARGETS, VIP_CALLERS, VipKey};
 use netmanager_api::table::{self, Service};
 
 use super::{
-    Planned, Planner,
-    targets::{self, Served},
+    Planner, ServiceAllocation,
+    targets::{self, PortGroup},
 };
 use crate::{
     plan::{Inputs, Shortage, desired},
@@ -30,7 +30,7 @@ impl Planner {
         &mut self,
         service: &Service,
         inputs: &Inputs<'_>,
-        planned: &mut Planned,
+        planned: &mut ServiceAllocation,
         now: Duration,
     ) -> Option<Shortage> {
         let (mut candidates, mut shortage) = self.hold_backends(service, planned, now);
@@ -75,9 +75,9 @@ impl Planner {
     fn plan_address(
         &mut self,
         (service, vip): (&Service, &table::Vip),
-        served: &Served<'_>,
+        served: &PortGroup<'_>,
         (address, slots): (Addr, Vec<u32>),
-        planned: &Planned,
+        planned: &ServiceAllocation,
         wanted: &mut Entries,
     ) -> Option<Shortage> {
         let slot_count = slots.len() as u32;
@@ -127,7 +127,7 @@ impl Planner {
     fn hold_backends(
         &mut self,
         service: &Service,
-        planned: &mut Planned,
+        planned: &mut ServiceAllocation,
         now: Duration,
     ) -> (Vec<(Candidate, bool)>, Option<Shortage>) {
         let mut held: BTreeMap<u32, layout::Backend> = BTreeMap::new();
@@ -203,7 +203,7 @@ impl Planner {
     }
 
     /// Leaves the entries of one VIP address as they are.
-    fn keep(&self, address: Addr, planned: &Planned, wanted: &mut Entries) {
+    fn keep(&self, address: Addr, planned: &ServiceAllocation, wanted: &mut Entries) {
         for key in planned.vips.iter().filter(|key| key.addr == address) {
             wanted.vips.insert(*key);
             if let Some(vip) = self.want.vips.get(key).filter(|vip| vip.slot_count > 0) {
@@ -291,7 +291,7 @@ impl Planner {
     }
 
     /// Takes a service out of the maps.
-    pub(super) fn forget(&mut self, number: u32, planned: &Planned, now: Duration) {
+    pub(super) fn forget(&mut self, number: u32, planned: &ServiceAllocation, now: Duration) {
         self.drop_vips(number, planned.vips.iter(), now);
         self.drop_callers(number, planned.callers.iter());
         self.drop_targets(planned.targets.iter());

@@ -5,31 +5,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use ebpf_common::layout::{self, BACKEND_TARGETS, TargetKey};
 use netmanager_api::table::{Backend, BackendState, Port, Service};
 
-use super::{Planned, Planner};
+use super::{Planner, ServiceAllocation};
 use crate::{
     plan::{Shortage, desired},
     policy::Candidate,
 };
 
 /// A candidate, and whether it has an IPv4 address.
-type Reachable = (Candidate, bool);
+type PortCandidate = (Candidate, bool);
 
 /// The declared ports that the same candidates serve.
-pub(super) struct Served<'a> {
+pub(super) struct PortGroup<'a> {
     /// Whether these are all candidates, for whom the VIP itself answers.
     pub(super) is_whole: bool,
     pub(super) ports: Vec<&'a Port>,
-    pub(super) candidates: Vec<Reachable>,
+    pub(super) candidates: Vec<PortCandidate>,
 }
 
 /// The ports that every candidate serves, and each other port with those that serve it.
 pub(super) fn by_candidates(
     service: &Service,
-    candidates: Vec<Reachable>,
-) -> (Served<'_>, Vec<Served<'_>>) {
+    candidates: Vec<PortCandidate>,
+) -> (PortGroup<'_>, Vec<PortGroup<'_>>) {
     let own = |backend: &'_ Backend| Some((backend.addr6.to_bits(), backend.ports.clone()?));
     let own: BTreeMap<u128, Vec<Port>> = service.backends.iter().filter_map(own).collect();
-    let serves = |(candidate, _): &Reachable, port: &Port| {
+    let serves = |(candidate, _): &PortCandidate, port: &Port| {
         let own = own.get(&candidate.identity);
         own.is_none_or(|own| target(own, port).is_some())
     };
@@ -41,14 +41,14 @@ pub(super) fn by_candidates(
         let some = candidates
             .iter()
             .filter(|candidate| serves(candidate, port));
-        Served {
+        PortGroup {
             is_whole: false,
             ports: vec![port],
             candidates: some.copied().collect(),
         }
     });
     let others = others.collect();
-    let whole = Served {
+    let whole = PortGroup {
         is_whole: true,
         ports,
         candidates,
@@ -67,7 +67,7 @@ impl Planner {
     pub(super) fn plan_targets(
         &mut self,
         service: &Service,
-        planned: &mut Planned,
+        planned: &mut ServiceAllocation,
     ) -> Option<Shortage> {
         let mut shortage = None;
         let mut targets = BTreeSet::new();

@@ -20,7 +20,7 @@ fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
     ];
     let mut called_by = |callers: Option<table::Callers>, pods: &[PodEndpoint]| -> Vec<u32> {
         table.services[0].callers = callers;
-        plan_for(&table, pods, &Sight::default(), &mut planner, NOW).unwrap();
+        plan_for(&table, pods, &NetworkView::default(), &mut planner, NOW).unwrap();
         let writes = planner.writes();
         planner.wrote(&writes);
         let may = permitted(planner.have()).into_iter();
@@ -56,7 +56,7 @@ fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
         };
         table.services[0].callers = named(&[], &["default"], false);
         let mut planner = Planner::adopt(capacity, KernelState::default(), NOW);
-        plan_for(&table, &pods, &Sight::default(), &mut planner, NOW).unwrap_err()
+        plan_for(&table, &pods, &NetworkView::default(), &mut planner, NOW).unwrap_err()
     };
     assert!(error.to_string().contains("--vips"), "{error}");
 }

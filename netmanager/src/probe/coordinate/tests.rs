@@ -2,7 +2,7 @@ use super::*;
 
 /// A mesh whose true round-trip times are known.
 struct World {
-    places: Vec<Place>,
+    places: Vec<Vivaldi>,
     /// The peers that each node probes.
     neighbours: Vec<[usize; NEIGHBOURS]>,
     rtt_us: Vec<Vec<u32>>,
@@ -16,7 +16,9 @@ impl World {
     /// Nodes in a few cities, each with its own access latency.
     fn new(nodes: usize, seed: u64) -> Self {
         let mut world = Self {
-            places: (0..nodes).map(|at| Place::new(seed ^ at as u64)).collect(),
+            places: (0..nodes)
+                .map(|at| Vivaldi::new(seed ^ at as u64))
+                .collect(),
             neighbours: vec![[0; NEIGHBOURS]; nodes],
             rtt_us: vec![vec![0; nodes]; nodes],
             random: seed,
@@ -138,7 +140,7 @@ fn nodes_that_come_find_their_place_and_move_the_others_little() {
     world.run(40 * NEIGHBOURS);
     let before = at(&world.errors(None), 50);
     for node in (0..120).step_by(5) {
-        world.places[node] = Place::new(1_000 + node as u64);
+        world.places[node] = Vivaldi::new(1_000 + node as u64);
     }
     world.run(2 * NEIGHBOURS);
     for node in (0..120).step_by(5) {
@@ -189,7 +191,7 @@ fn a_vague_place_estimates_nothing_and_a_wild_one_is_survived() {
         height_us: u32::MAX,
         error_permille: 0,
     };
-    let mut place = Place::new(1);
+    let mut place = Vivaldi::new(1);
     for _ in 0..100 {
         place.learn(&wild, 1);
         place.learn(&here, 0);

@@ -18,7 +18,7 @@ fn in_use(nodes: impl IntoIterator<Item = u32>) -> BTreeMap<u32, Interest> {
 }
 
 /// Lets time come to the next question and returns it with its time; questions before it are missed.
-fn next_ask(rtts: &mut Rtts) -> (Ask, Duration) {
+fn next_ask(rtts: &mut Rtts) -> (RttProbe, Duration) {
     loop {
         let now = rtts.next().unwrap();
         if let Some(ask) = rtts.tick(now).first() {
@@ -120,11 +120,11 @@ fn late_foreign_and_repeated_answers_count_for_nothing() {
         (ask.node, ask.sequence + 1, soon),
         (ask.node, ask.sequence, now + TIMEOUT),
     ] {
-        assert_eq!(rtts.answered(node, sequence, at), Answered::Late);
+        assert_eq!(rtts.answered(node, sequence, at), ReplyEffect::Late);
     }
     let answered = |rtts: &mut Rtts| rtts.answered(ask.node, ask.sequence, soon);
-    assert_eq!(answered(&mut rtts), Answered::Same);
-    assert_eq!(answered(&mut rtts), Answered::Late);
+    assert_eq!(answered(&mut rtts), ReplyEffect::Same);
+    assert_eq!(answered(&mut rtts), ReplyEffect::Late);
 }
 
 #[test]

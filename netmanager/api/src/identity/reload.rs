@@ -1,9 +1,9 @@
 //! A process's key, certificate and CAs, reloaded while it runs.
 //!
 //! ```text
-//!  DIR/tls.crt tls.key ca.crt --every few seconds--> the same twice? serves? --> Current
+//!  DIR/tls.crt tls.key ca.crt --every few seconds--> the same twice? valid? ---> LoadedCredentials
 //!                                                                  '--> every new handshake, both sides
-//!                                                                  '--> Guarded: who an authority that left vouched for
+//!                                                                  '--> VerifiedStream: closes if its CA left
 //! ```
 //!
 //! Certificate renewal and CA rotation thus need no restart and drop no connection. The files change one at a time, so
@@ -32,7 +32,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Identity, IdentityError, Shown, file_error,
+    CertificateInfo, Identity, IdentityError, file_error,
     files::{self, Files},
     fingerprint, provider, verify,
 };
@@ -46,10 +46,10 @@ const SOON_BY_LEAD: Duration = Duration::from_secs(7 * DAY.as_secs());
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The credentials that new handshakes use.
-pub(super) struct Current {
+pub(super) struct LoadedCredentials {
     files: Files,
     own: Arc<CertifiedKey>,
-    shown: Shown,
+    shown: CertificateInfo,
     /// Fingerprints.
     pub(super) authorities: Vec<String>,
     /// This process's chain, followed by the CA certificates.
@@ -58,7 +58,7 @@ pub(super) struct Current {
     pub(super) servers: Arc<WebPkiServerVerifier>,
 }
 
-impl Current {
+impl LoadedCredentials {
     pub(super) fn of(files: Files, dir: &Path) -> Result<Self, IdentityError> {
         let certificates = |name: &str, bytes: &[u8]| {
             CertificateDer::pem_slice_iter(bytes)
@@ -76,7 +76,7 @@ impl Current {
             introduction.push(certificate.clone());
             roots.add(certificate).map_err(IdentityError::Tls)?;
         }
-        let shown = Shown::of_chain(&chain)?;
+        let shown = CertificateInfo::of_chain(&chain)?;
         let own = CertifiedKey::from_der(chain, key, &provider()).map_err(IdentityError::Tls)?;
         let introducing = CertifiedKey::new(introduction, own.key.clone());
         let roots = Arc::new(roots);
@@ -110,7 +110,7 @@ impl Current {
         verify::vouched(certificate, others, by).map(drop)
     }
 
-    pub(super) fn shown(&self) -> &Shown {
+    pub(super) fn shown(&self) -> &CertificateInfo {
         &self.shown
     }
 
@@ -137,30 +137,30 @@ impl Current {
     }
 
     /// Verifies this process's certificate against its own CAs. Without that, no handshake would succeed.
-    pub(super) fn check(&self) -> Result<&Shown, IdentityError> {
+    pub(super) fn check(&self) -> Result<&CertificateInfo, IdentityError> {
         self.vouch_for(&self.own.cert).map_err(IdentityError::Own)?;
         Ok(&self.shown)
     }
 }
 
 /// The current credentials, read on every handshake.
-pub(super) struct Held {
+pub(super) struct ReloadingCredentials {
     dir: PathBuf,
-    current: RwLock<Arc<Current>>,
+    current: RwLock<Arc<LoadedCredentials>>,
     /// Number of reloads. Connections opened before a reload still use the old certificate.
     generation: AtomicU64,
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for ReloadingCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Held")
+        f.debug_struct("ReloadingCredentials")
             .field("dir", &self.dir)
             .finish_non_exhaustive()
     }
 }
 
 #[derive(Debug)]
-enum Look {
+enum ReloadOutcome {
     /// The files are unchanged, or changed only since the previous poll.
     Wait,
     Taken,
@@ -170,7 +170,7 @@ enum Look {
 
 /// Results of the previous polls.
 #[derive(Default)]
-struct Seen {
+struct ReloadHistory {
     /// New, and not yet seen twice.
     once: Option<Files>,
     /// Already rejected.
@@ -179,10 +179,10 @@ struct Seen {
     unread: Option<String>,
 }
 
-impl Held {
+impl ReloadingCredentials {
     pub(super) fn load(dir: &Path) -> Result<Self, IdentityError> {
         files::mend(dir)?;
-        let current = Current::of(Files::read(dir)?, dir)?;
+        let current = LoadedCredentials::of(Files::read(dir)?, dir)?;
         Ok(Self {
             dir: dir.to_owned(),
             current: RwLock::new(Arc::new(current)),
@@ -190,7 +190,7 @@ impl Held {
         })
     }
 
-    pub(super) fn current(&self) -> Arc<Current> {
+    pub(super) fn current(&self) -> Arc<LoadedCredentials> {
         self.current
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -206,7 +206,7 @@ impl Held {
     }
 
     /// False if the CAs have changed since generation `asked` and `shown` no longer chains to one.
-    pub(super) fn vouches_for(&self, shown: &Shown, asked: &mut u64) -> bool {
+    pub(super) fn vouches_for(&self, shown: &CertificateInfo, asked: &mut u64) -> bool {
         let generation = self.generation();
         if generation == *asked {
             return true;
@@ -217,12 +217,12 @@ impl Held {
 
     /// Reloads changed files until the task is dropped.
     pub(super) async fn follow(&self) {
-        let mut seen = Seen::default();
+        let mut seen = ReloadHistory::default();
         let mut complained: Option<Instant> = None;
         loop {
             match self.look(&mut seen) {
-                Look::Wait => {}
-                Look::Taken => {
+                ReloadOutcome::Wait => {}
+                ReloadOutcome::Taken => {
                     let current = self.current();
                     let expires = current.shown.expires_in();
                     tracing::info!(
@@ -232,7 +232,7 @@ impl Held {
                         "new credentials"
                     );
                 }
-                Look::Refused(error) => {
+                ReloadOutcome::Refused(error) => {
                     let error: &dyn std::error::Error = &error;
                     tracing::warn!(error, "the credentials in the folder are not taken");
                 }
@@ -255,36 +255,36 @@ impl Held {
         }
     }
 
-    fn look(&self, seen: &mut Seen) -> Look {
+    fn look(&self, seen: &mut ReloadHistory) -> ReloadOutcome {
         let files = match Files::read(&self.dir) {
             Ok(files) => files,
             Err(error) => {
                 seen.once = None;
                 let text = error.to_string();
                 return match seen.unread.replace(text.clone()) {
-                    Some(before) if before == text => Look::Wait,
-                    _ => Look::Refused(error),
+                    Some(before) if before == text => ReloadOutcome::Wait,
+                    _ => ReloadOutcome::Refused(error),
                 };
             }
         };
         seen.unread = None;
         if files == self.current().files {
-            *seen = Seen::default();
-            return Look::Wait;
+            *seen = ReloadHistory::default();
+            return ReloadOutcome::Wait;
         }
         if seen.refused.as_ref() == Some(&files) {
-            return Look::Wait;
+            return ReloadOutcome::Wait;
         }
         if seen.once.as_ref() != Some(&files) {
             seen.once = Some(files);
-            return Look::Wait;
+            return ReloadOutcome::Wait;
         }
         seen.once = None;
         match self.take(files.clone()) {
-            Ok(()) => Look::Taken,
+            Ok(()) => ReloadOutcome::Taken,
             Err(error) => {
                 seen.refused = Some(files);
-                Look::Refused(error)
+                ReloadOutcome::Refused(error)
             }
         }
     }
@@ -318,7 +318,7 @@ impl Held {
     }
 
     fn take(&self, files: Files) -> Result<(), IdentityError> {
-        let next = Current::of(files, &self.dir)?;
+        let next = LoadedCredentials::of(files, &self.dir)?;
         self.check_identity(&next.shown.identity)?;
         next.check()?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
@@ -327,13 +327,13 @@ impl Held {
     }
 }
 
-impl ResolvesServerCert for Held {
+impl ResolvesServerCert for ReloadingCredentials {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current().own.clone())
     }
 }
 
-impl ResolvesClientCert for Held {
+impl ResolvesClientCert for ReloadingCredentials {
     fn resolve(
         &self,
         _authorities: &[&[u8]],
@@ -349,9 +349,9 @@ impl ResolvesClientCert for Held {
 
 /// Presents the CA certificates after this process's chain.
 #[derive(Debug)]
-pub(super) struct Introducing(pub(super) Arc<Held>);
+pub(super) struct FullChainResolver(pub(super) Arc<ReloadingCredentials>);
 
-impl ResolvesServerCert for Introducing {
+impl ResolvesServerCert for FullChainResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.current().introducing.clone())
     }

@@ -79,12 +79,12 @@ impl Folder {
     }
 }
 
-fn shown((certificate, _): &(String, String)) -> Shown {
+fn shown((certificate, _): &(String, String)) -> CertificateInfo {
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
-    Shown::of_chain(&[der]).unwrap()
+    CertificateInfo::of_chain(&[der]).unwrap()
 }
 
-fn is_own(held: &Held, (certificate, _): &(String, String)) -> bool {
+fn is_own(held: &ReloadingCredentials, (certificate, _): &(String, String)) -> bool {
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
     held.current().own.cert == [der]
 }
@@ -94,26 +94,26 @@ fn what_is_new_is_taken_when_it_was_the_same_twice_and_half_of_it_is_not() {
     let ca = Authority::new();
     let (old, new) = (ca.issue("lead/a"), ca.issue("lead/a"));
     let folder = Folder::new(&old, &[&ca]);
-    let held = Held::load(folder.0.path()).unwrap();
-    let mut seen = Seen::default();
-    assert!(matches!(held.look(&mut seen), Look::Wait));
+    let held = ReloadingCredentials::load(folder.0.path()).unwrap();
+    let mut seen = ReloadHistory::default();
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
 
     folder.write("tls.crt", &new.0);
-    assert!(matches!(held.look(&mut seen), Look::Wait));
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
     // The key is still missing: rejected, and reported once.
     assert!(matches!(
         held.look(&mut seen),
-        Look::Refused(IdentityError::Tls(_))
+        ReloadOutcome::Refused(IdentityError::Tls(_))
     ));
-    assert!(matches!(held.look(&mut seen), Look::Wait));
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
     assert!(is_own(&held, &old));
 
     folder.write("tls.key", &new.1);
-    assert!(matches!(held.look(&mut seen), Look::Wait));
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
     assert!(is_own(&held, &old));
-    assert!(matches!(held.look(&mut seen), Look::Taken));
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Taken));
     assert!(is_own(&held, &new));
-    assert!(matches!(held.look(&mut seen), Look::Wait));
+    assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
 }
 
 #[test]
@@ -121,22 +121,22 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("lead/a");
     let folder = Folder::new(&own, &[&ca]);
-    let held = Held::load(folder.0.path()).unwrap();
-    let look_twice = |seen: &mut Seen| {
+    let held = ReloadingCredentials::load(folder.0.path()).unwrap();
+    let look_twice = |seen: &mut ReloadHistory| {
         let first = held.look(seen);
         match held.look(seen) {
-            Look::Wait => first,
+            ReloadOutcome::Wait => first,
             second => second,
         }
     };
-    let mut seen = Seen::default();
+    let mut seen = ReloadHistory::default();
     for (files, part) in [
         (ca.issue("lead/b"), "weft://m/lead/b"),
         (foreign.issue("lead/a"), "own authorities"),
     ] {
         folder.write("tls.crt", &files.0);
         folder.write("tls.key", &files.1);
-        let Look::Refused(error) = look_twice(&mut seen) else {
+        let ReloadOutcome::Refused(error) = look_twice(&mut seen) else {
             panic!("{part}");
         };
         assert!(error.to_string().contains(part), "{error}");
@@ -146,11 +146,14 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
     let refused = look_twice(&mut seen);
     assert!(matches!(
         refused,
-        Look::Refused(IdentityError::KeyMode { .. })
+        ReloadOutcome::Refused(IdentityError::KeyMode { .. })
     ));
     fs::remove_file(key).unwrap();
     let refused = look_twice(&mut seen);
-    assert!(matches!(refused, Look::Refused(IdentityError::File { .. })));
+    assert!(matches!(
+        refused,
+        ReloadOutcome::Refused(IdentityError::File { .. })
+    ));
     assert!(is_own(&held, &own));
 }
 
@@ -158,12 +161,12 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
 fn an_authority_that_left_vouches_for_nobody_any_more() {
     let (old, new) = (Authority::new(), Authority::new());
     let folder = Folder::new(&old.issue("lead/a"), &[&old]);
-    let held = Held::load(folder.0.path()).unwrap();
+    let held = ReloadingCredentials::load(folder.0.path()).unwrap();
     let (stays, leaves) = (shown(&new.issue("lead/b")), shown(&old.issue("lead/c")));
-    let mut seen = Seen::default();
+    let mut seen = ReloadHistory::default();
     let mut take = || {
-        assert!(matches!(held.look(&mut seen), Look::Wait));
-        assert!(matches!(held.look(&mut seen), Look::Taken));
+        assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
+        assert!(matches!(held.look(&mut seen), ReloadOutcome::Taken));
     };
     let [mut b, mut c] = [0; 2];
     folder.trust(&[&old, &new]);
@@ -171,11 +174,11 @@ fn an_authority_that_left_vouches_for_nobody_any_more() {
     assert!(held.vouches_for(&stays, &mut b) && held.vouches_for(&leaves, &mut c));
     // This process's certificate is still from the old CA.
     folder.trust(&[&new]);
-    let mut early = Seen::default();
+    let mut early = ReloadHistory::default();
     held.look(&mut early);
     assert!(matches!(
         held.look(&mut early),
-        Look::Refused(IdentityError::Own(_))
+        ReloadOutcome::Refused(IdentityError::Own(_))
     ));
     let own = new.issue("lead/a");
     folder.write("tls.crt", &own.0);
@@ -189,7 +192,7 @@ fn an_authority_that_left_vouches_for_nobody_any_more() {
 fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     let ca = Authority::new();
     let folder = Folder::new(&ca.issue("lead/b"), &[&ca]);
-    let held = Held::load(folder.0.path()).unwrap();
+    let held = ReloadingCredentials::load(folder.0.path()).unwrap();
     let chain = |who: &str, signers: &[&Authority]| {
         let own = signers.first().unwrap_or(&&ca).issue(who).0;
         let others: String = signers.iter().map(|it| it.certificate.as_str()).collect();
@@ -232,9 +235,9 @@ fn a_certificate_ends_with_who_signed_it() {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
         .map(Result::unwrap)
         .collect();
-    let shown = Shown::of_chain(&chain).unwrap();
+    let shown = CertificateInfo::of_chain(&chain).unwrap();
     assert_eq!(shown.signers.len(), 1);
     assert_eq!(shown.signers[0].identity.to_string(), "weft://m/lead/a");
-    let ends = |it: &CertificateDer<'_>| Shown::of_certificate(it).unwrap().expires_ms;
+    let ends = |it: &CertificateDer<'_>| CertificateInfo::of_certificate(it).unwrap().expires_ms;
     assert_eq!(shown.expires_ms, ends(&chain[0]).min(ends(&chain[1])));
 }

@@ -9,13 +9,13 @@ use ebpf_common::{
     },
     reason::Reason,
 };
-use netmanager_api::observe::{FlowEvent, Place, Verdict};
+use netmanager_api::observe::{FlowAddress, FlowEvent, Verdict};
 
 use super::Names;
 
 /// Resolves the names in `event`. A flow's end is reported from the client's side, whichever side ended it.
 #[must_use]
-pub fn told(event: &Event, names: &Names, time_ms: u64) -> FlowEvent {
+pub fn flow_event(event: &Event, names: &Names, time_ms: u64) -> FlowEvent {
     let verdict = match u32::from(event.kind) {
         EVENT_OPENED => Verdict::Opened,
         EVENT_ENDED => Verdict::Ended,
@@ -42,7 +42,7 @@ pub fn told(event: &Event, names: &Names, time_ms: u64) -> FlowEvent {
     };
     let vip = names.vips.get(&event.counter);
     let backend = names.backends.get(&event.backend);
-    let place = |address: SocketAddr| Place {
+    let place = |address: SocketAddr| FlowAddress {
         address,
         pod: names.pods.get(&address.ip()).cloned(),
     };

@@ -25,7 +25,7 @@ const UNDER_WAY: Duration = Duration::from_secs(10);
 
 /// Enough of a certificate to check later whether it is revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct RevocationKey {
     /// Its holder ([`Identity::holder`]).
     pub holder: String,
     /// The SHA-256 of its DER form, in hexadecimal digits.
@@ -36,7 +36,7 @@ pub struct Mark {
 
 /// A certificate's identity, fingerprint and validity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct CertificateInfo {
     pub identity: Identity,
     /// The SHA-256 of its DER form, in hexadecimal digits.
     pub fingerprint: String,
@@ -47,10 +47,10 @@ pub struct Shown {
     /// The presented chain, leaf first; empty unless it was presented on a connection.
     pub(super) chain: Vec<CertificateDer<'static>>,
     /// The presented intermediates. Revoking one revokes this certificate too.
-    pub(super) signers: Vec<Shown>,
+    pub(super) signers: Vec<CertificateInfo>,
 }
 
-impl Shown {
+impl CertificateInfo {
     /// Parses a certificate without verifying it.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ impl Shown {
     /// Parses a chain, leaf first. The earliest expiry in the chain applies.
     ///
     /// # Errors
-    /// As [`Shown::of_certificate`], and when there is none.
+    /// As [`CertificateInfo::of_certificate`], and when there is none.
     pub fn of_chain(chain: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
         let (own, others) = chain.split_first().ok_or(IdentityError::Count(0))?;
         let own = Self::of_certificate(own)?;
@@ -100,7 +100,7 @@ impl Shown {
     /// Reads the chain in a file, PEM.
     ///
     /// # Errors
-    /// As [`Shown::of_chain`], and when the file cannot be read.
+    /// As [`CertificateInfo::of_chain`], and when the file cannot be read.
     pub fn of_file(path: &Path) -> Result<Self, IdentityError> {
         Self::of_chain(&super::certificates(path)?)
     }
@@ -108,16 +108,16 @@ impl Shown {
     /// Parses the peer's chain.
     ///
     /// # Errors
-    /// As [`Shown::of_certificate`], and when it showed nothing.
+    /// As [`CertificateInfo::of_certificate`], and when it showed nothing.
     pub fn of_peer(session: &CommonState) -> Result<Self, IdentityError> {
         Self::of_chain(session.peer_certificates().unwrap_or_default())
     }
 
     /// The revocation keys of this certificate and its signers.
     #[must_use]
-    pub fn marks(&self) -> Vec<Mark> {
+    pub fn marks(&self) -> Vec<RevocationKey> {
         let all = std::iter::once(self).chain(&self.signers);
-        let mark = |shown: &Self| Mark {
+        let mark = |shown: &Self| RevocationKey {
             holder: shown.identity.holder(),
             fingerprint: shown.fingerprint.clone(),
             issued_ms: shown.issued_ms,
@@ -143,9 +143,9 @@ impl Shown {
 ///
 /// Every read checks this. Pings bound the delay to seconds, for clients and servers alike.
 #[derive(Debug)]
-pub struct Guarded<S> {
+pub struct VerifiedStream<S> {
     stream: S,
-    shown: Arc<Shown>,
+    shown: Arc<CertificateInfo>,
     revoked: RevokedList,
     /// The credentials' generation at the last successful verification.
     vouched: u64,
@@ -153,8 +153,8 @@ pub struct Guarded<S> {
     alone_since: Option<Instant>,
 }
 
-impl<S> Guarded<S> {
-    pub fn new(stream: S, shown: Arc<Shown>, revoked: RevokedList) -> Self {
+impl<S> VerifiedStream<S> {
+    pub fn new(stream: S, shown: Arc<CertificateInfo>, revoked: RevokedList) -> Self {
         Self {
             stream,
             shown,
@@ -165,7 +165,7 @@ impl<S> Guarded<S> {
     }
 
     #[must_use]
-    pub fn shown(&self) -> &Arc<Shown> {
+    pub fn shown(&self) -> &Arc<CertificateInfo> {
         &self.shown
     }
 
@@ -198,7 +198,7 @@ impl<S> Guarded<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for VerifiedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -209,7 +209,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for VerifiedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

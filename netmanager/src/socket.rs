@@ -27,10 +27,10 @@ const CODE_DECODE: u32 = 6;
 const CODE_FORBIDDEN: u32 = 101;
 
 /// A request and where its answer goes.
-pub type Asked = (Request, oneshot::Sender<Reply>);
+pub type CniCall = (Request, oneshot::Sender<Reply>);
 
 #[derive(Debug, thiserror::Error)]
-pub enum DoorError {
+pub enum NodeSocketError {
     /// Another process listens on the socket.
     #[error("another process serves the socket {0}: stop it, or choose another path with --socket")]
     InUse(PathBuf),
@@ -45,30 +45,30 @@ pub enum DoorError {
 }
 
 #[derive(Debug)]
-pub struct Door {
+pub struct NodeSocket {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Drop for Door {
+impl Drop for NodeSocket {
     fn drop(&mut self) {
         // A path that is gone already needs no removal.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Door {
+impl NodeSocket {
     /// Binds `path`, replacing a stale socket.
     ///
     /// # Errors
     /// When another process listens there, or binding fails.
-    pub async fn bind(path: &Path) -> Result<Self, DoorError> {
+    pub async fn bind(path: &Path) -> Result<Self, NodeSocketError> {
         let failed = |what| {
             let path = path.to_owned();
-            move |source| DoorError::Socket { what, path, source }
+            move |source| NodeSocketError::Socket { what, path, source }
         };
         if UnixStream::connect(path).await.is_ok() {
-            return Err(DoorError::InUse(path.to_owned()));
+            return Err(NodeSocketError::InUse(path.to_owned()));
         }
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent).map_err(failed("make the folder of"))?;
@@ -93,7 +93,7 @@ impl Door {
     }
 
     /// Serves until the daemon stops to listen.
-    pub async fn serve(self, daemon: mpsc::Sender<Asked>) {
+    pub async fn serve(self, daemon: mpsc::Sender<CniCall>) {
         let mut clients = JoinSet::new();
         while !daemon.is_closed() {
             tokio::select! {
@@ -113,7 +113,7 @@ impl Door {
     }
 }
 
-async fn serve_one(stream: UnixStream, daemon: mpsc::Sender<Asked>) {
+async fn serve_one(stream: UnixStream, daemon: mpsc::Sender<CniCall>) {
     let answered = timeout(PATIENCE * 3, async {
         let is_root = stream
             .peer_cred()
@@ -136,7 +136,7 @@ async fn serve_one(stream: UnixStream, daemon: mpsc::Sender<Asked>) {
     }
 }
 
-async fn answer(reader: tokio::net::unix::OwnedReadHalf, daemon: &mpsc::Sender<Asked>) -> Reply {
+async fn answer(reader: tokio::net::unix::OwnedReadHalf, daemon: &mpsc::Sender<CniCall>) -> Reply {
     let mut line = Vec::new();
     let mut reader = BufReader::new(reader.take(MAX_LINE as u64));
     match timeout(PATIENCE, reader.read_until(b'\n', &mut line)).await {
@@ -211,9 +211,12 @@ mod tests {
     async fn a_request_is_answered_and_nonsense_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run/cni.sock");
-        let door = Door::bind(&path).await.unwrap();
-        assert!(matches!(Door::bind(&path).await, Err(DoorError::InUse(_))));
-        let (sender, mut receiver) = mpsc::channel::<Asked>(1);
+        let door = NodeSocket::bind(&path).await.unwrap();
+        assert!(matches!(
+            NodeSocket::bind(&path).await,
+            Err(NodeSocketError::InUse(_))
+        ));
+        let (sender, mut receiver) = mpsc::channel::<CniCall>(1);
         let served = tokio::spawn(door.serve(sender));
         let daemon = tokio::spawn(async move {
             let (request, reply) = receiver.recv().await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use netmanager_api::observe::{FlowsRequest, MAX_LINE, Request, Said, TraceRequest};
+use netmanager_api::observe::{FlowsRequest, MAX_LINE, ObserveReply, Request, TraceRequest};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{
@@ -15,14 +15,14 @@ use tokio::{
 };
 
 use super::{
-    Ask,
-    follow::{Order, Reader},
+    DaemonQuery,
+    follow::{Reader, ReaderCommand},
     probe::{self, Plan},
 };
 use crate::{
     datapath::{FlowLog, LogCounters},
-    door::Door,
     follow::chain,
+    socket::NodeSocket,
 };
 
 /// Timeout for reading a request and for writing a reply.
@@ -33,7 +33,12 @@ const PROBE: Duration = Duration::from_secs(2);
 const MAX_CLIENTS: usize = 32;
 
 /// Serves until the daemon is gone, which aborts it.
-pub async fn serve(door: Door, log: FlowLog, counters: LogCounters, asks: mpsc::Sender<Ask>) {
+pub async fn serve(
+    door: NodeSocket,
+    log: FlowLog,
+    counters: LogCounters,
+    asks: mpsc::Sender<DaemonQuery>,
+) {
     let (orders, ordered) = mpsc::unbounded_channel();
     let reader = match Reader::new(log, counters, asks.clone(), orders.clone()) {
         Ok(reader) => reader,
@@ -67,8 +72,8 @@ pub async fn serve(door: Door, log: FlowLog, counters: LogCounters, asks: mpsc::
 
 async fn serve_one(
     stream: UnixStream,
-    orders: mpsc::UnboundedSender<Order>,
-    asks: mpsc::Sender<Ask>,
+    orders: mpsc::UnboundedSender<ReaderCommand>,
+    asks: mpsc::Sender<DaemonQuery>,
 ) {
     let is_root = stream
         .peer_cred()
@@ -79,11 +84,11 @@ async fn serve_one(
         match request(reader).await {
             Ok((Request::Flows(wish), gone)) => flows(&mut client, wish, gone, &orders).await,
             Ok((Request::Trace(wish), _)) => trace(&mut client, wish, &orders, &asks).await,
-            Err(message) => client.say(&Said::Refused { message }).await,
+            Err(message) => client.say(&ObserveReply::Refused { message }).await,
         }
     } else {
         let message = "only root may use the observe door".to_owned();
-        client.say(&Said::Refused { message }).await
+        client.say(&ObserveReply::Refused { message }).await
     };
     if let Err(error) = served {
         tracing::debug!(%error, "an observer went away");
@@ -110,7 +115,7 @@ struct Client {
 
 impl Client {
     /// Writes one line, with a timeout.
-    async fn say(&mut self, said: &Said) -> io::Result<()> {
+    async fn say(&mut self, said: &ObserveReply) -> io::Result<()> {
         let mut line = serde_json::to_vec(said).expect("every key is a string");
         line.push(b'\n');
         timeout(PATIENCE, self.writer.write_all(&line)).await?
@@ -118,7 +123,7 @@ impl Client {
 
     /// Sends the reason for the disconnect, if the socket has room.
     async fn cut(&mut self, why: String) -> io::Result<()> {
-        self.say(&Said::Cut { why }).await
+        self.say(&ObserveReply::Cut { why }).await
     }
 }
 
@@ -126,14 +131,14 @@ async fn flows(
     client: &mut Client,
     wish: FlowsRequest,
     mut gone: OwnedReadHalf,
-    orders: &mpsc::UnboundedSender<Order>,
+    orders: &mpsc::UnboundedSender<ReaderCommand>,
 ) -> io::Result<()> {
     let filter = wish.filter.clone();
     let (sender, receiver) = oneshot::channel();
-    let _ = orders.send(Order::Join(wish, sender));
+    let _ = orders.send(ReaderCommand::Join(wish, sender));
     let mut joined = match receiver.await {
         Ok(Ok(joined)) => joined,
-        Ok(Err(message)) => return client.say(&Said::Refused { message }).await,
+        Ok(Err(message)) => return client.say(&ObserveReply::Refused { message }).await,
         Err(_) => return client.cut("the flow log has ended".to_owned()).await,
     };
     client.say(&joined.following).await?;
@@ -147,7 +152,7 @@ async fn flows(
         match received {
             Ok(said) => {
                 let is_wanted = match &*said {
-                    Said::Flow(event) => filter.fits(event),
+                    ObserveReply::Flow(event) => filter.fits(event),
                     _ => true,
                 };
                 if is_wanted {
@@ -171,22 +176,24 @@ async fn flows(
 async fn trace(
     client: &mut Client,
     wish: TraceRequest,
-    orders: &mpsc::UnboundedSender<Order>,
-    asks: &mpsc::Sender<Ask>,
+    orders: &mpsc::UnboundedSender<ReaderCommand>,
+    asks: &mpsc::Sender<DaemonQuery>,
 ) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
-    let _ = asks.send(Ask::Trace(wish, sender)).await;
+    let _ = asks.send(DaemonQuery::Trace(wish, sender)).await;
     let stopping = || Err("the NetManager is stopping: try again".to_owned());
     let traced = match receiver.await.unwrap_or_else(|_| stopping()) {
         Ok(traced) => traced,
-        Err(message) => return client.say(&Said::Refused { message }).await,
+        Err(message) => return client.say(&ObserveReply::Refused { message }).await,
     };
-    client.say(&Said::Trace(Box::new(traced.trace))).await?;
+    client
+        .say(&ObserveReply::Trace(Box::new(traced.trace)))
+        .await?;
     let Some(plan) = traced.probe else {
         return Ok(());
     };
     let (sender, receiver) = oneshot::channel();
-    let _ = orders.send(Order::Listen(sender));
+    let _ = orders.send(ReaderCommand::Listen(sender));
     let Ok(events) = receiver.await else {
         return client.cut("the flow log has ended".to_owned()).await;
     };
@@ -198,7 +205,7 @@ async fn trace(
         Ok(()) => hops(client, events, &plan).await,
         Err(error) => {
             let message = chain(&error);
-            client.say(&Said::Refused { message }).await
+            client.say(&ObserveReply::Refused { message }).await
         }
     }
 }
@@ -206,7 +213,7 @@ async fn trace(
 /// Streams a probe's hops until its reply is seen or the timeout expires.
 async fn hops(
     client: &mut Client,
-    mut events: broadcast::Receiver<Arc<Said>>,
+    mut events: broadcast::Receiver<Arc<ObserveReply>>,
     plan: &Plan,
 ) -> io::Result<()> {
     let deadline = Instant::now() + PROBE;
@@ -214,7 +221,7 @@ async fn hops(
     while !answered {
         match timeout_at(deadline, events.recv()).await {
             Ok(Ok(said)) => {
-                if let Said::Flow(event) = &*said
+                if let ObserveReply::Flow(event) = &*said
                     && plan.is_seen_in(event)
                 {
                     client.say(&said).await?;
@@ -226,5 +233,5 @@ async fn hops(
         }
     }
     let note = plan.note(answered);
-    client.say(&Said::Probed { answered, note }).await
+    client.say(&ObserveReply::Probed { answered, note }).await
 }
