@@ -11,8 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
-    driver::{Ends, Inside},
-    lead::{Lines, connect},
+    driver::{CallChannels, InstanceAccess},
+    lead::{LeadConnector, connect},
 };
 
 /// Limit of concurrent calls; equal to a lead's limit.
@@ -21,14 +21,14 @@ const CALLS: usize = 64;
 const QUEUE: usize = 8;
 
 #[derive(Clone, Debug)]
-pub struct Switchboard {
-    inside: Arc<dyn Inside>,
+pub struct CallHandler {
+    inside: Arc<dyn InstanceAccess>,
     places: Arc<Semaphore>,
 }
 
-impl Switchboard {
+impl CallHandler {
     #[must_use]
-    pub fn new(inside: Arc<dyn Inside>) -> Self {
+    pub fn new(inside: Arc<dyn InstanceAccess>) -> Self {
         Self {
             inside,
             places: Arc::new(Semaphore::new(CALLS)),
@@ -36,7 +36,7 @@ impl Switchboard {
     }
 
     /// Serves a call from `lead` in a background task.
-    pub(crate) fn answer(&self, lead: SocketAddr, lines: Arc<dyn Lines>, call: Call) {
+    pub(crate) fn answer(&self, lead: SocketAddr, lines: Arc<dyn LeadConnector>, call: Call) {
         // The lead enforces the same limit and has already answered its caller.
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             tracing::warn!(%lead, "too many calls at once: one is not answered");
@@ -47,8 +47,8 @@ impl Switchboard {
 }
 
 async fn talk(
-    inside: Arc<dyn Inside>,
-    (lead, lines): (SocketAddr, Arc<dyn Lines>),
+    inside: Arc<dyn InstanceAccess>,
+    (lead, lines): (SocketAddr, Arc<dyn LeadConnector>),
     call: Call,
     _place: OwnedSemaphorePermit,
 ) {
@@ -71,7 +71,7 @@ async fn talk(
         }
     };
     let (said, from) = mpsc::channel(QUEUE);
-    let ends = Ends {
+    let ends = CallChannels {
         from,
         to: to.clone(),
     };

@@ -28,10 +28,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     admission::Admissions,
-    driver::{Attached, Capacity, Driver, NodePods, State, Statuses},
+    driver::{AttachedPods, Capacity, Driver, NodePods, State, Statuses},
     lease::Lease,
-    load::{Loads, Used},
-    nodes::{Known, Node, Nodes, Standing},
+    load::{CpuSample, Loads},
+    nodes::{LastNodeState, Node, NodeAvailability, Nodes},
     policy::Policy,
     reconcile::{Action, Contact, Ledger, Orders, Verdict, View, may_start, reconcile},
     report::report,
@@ -39,11 +39,11 @@ use crate::{
 
 /// Time that an agent without stored state waits for its nodes before its first report. Its lead stream is up
 /// meanwhile. A node backs off for up to 10 s, and its first attempt may still reach the agent's previous pod.
-const FIRST_WORDS: Duration = Duration::from_secs(25);
+const NODE_STARTUP_WAIT: Duration = Duration::from_secs(25);
 
 /// Session, lease and orders from the leads; persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Charge {
+pub struct LeadSession {
     pub session: Option<u64>,
     pub lease: Option<Duration>,
     /// The newest orders; `None` before the first.
@@ -58,10 +58,10 @@ pub struct Charge {
 
 /// The state loaded from disk at startup.
 #[derive(Clone, Debug, Default)]
-pub struct Kept {
-    pub charge: Charge,
+pub struct RestoredState {
+    pub charge: LeadSession,
     pub tables: BTreeMap<String, Table>,
-    pub known: BTreeMap<String, Known>,
+    pub known: BTreeMap<String, LastNodeState>,
     pub ledger: Ledger,
     /// Lease expiry; `None` if the lease expired while the agent was down.
     pub lease_ends: Option<Instant>,
@@ -75,7 +75,7 @@ pub struct Cluster {
     pub policy: Policy,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
-    charge: Charge,
+    charge: LeadSession,
     orders: Option<Orders>,
     /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
@@ -95,7 +95,11 @@ pub struct Cluster {
 
 impl Cluster {
     #[must_use]
-    pub fn new(capacity: BTreeMap<String, Requests>, mut kept: Kept, now: Instant) -> Self {
+    pub fn new(
+        capacity: BTreeMap<String, Requests>,
+        mut kept: RestoredState,
+        now: Instant,
+    ) -> Self {
         let nodes = capacity
             .into_iter()
             .map(|(name, capacity)| {
@@ -143,7 +147,7 @@ impl Cluster {
         self.nodes.retain(|name, _| capacity.contains_key(name));
         for (name, capacity) in capacity {
             let node = self.nodes.entry(name);
-            let node = node.or_insert_with(|| Node::new(capacity, Known::default(), now));
+            let node = node.or_insert_with(|| Node::new(capacity, LastNodeState::default(), now));
             node.capacity = capacity;
         }
     }
@@ -153,13 +157,13 @@ impl Cluster {
     #[must_use]
     pub fn knows_enough(&self, now: Instant) -> bool {
         !self.has_scheduler
-            || now >= self.started + FIRST_WORDS
+            || now >= self.started + NODE_STARTUP_WAIT
             || self.nodes.values().all(|node| node.has_listed)
     }
 
     /// The endpoints of Kubernetes pods; the newest one if a pod's sandbox was recreated.
     #[must_use]
-    pub fn attached(&self, now: Instant) -> Attached {
+    pub fn attached(&self, now: Instant) -> AttachedPods {
         let pods = |node: &Node| {
             let endpoints = node.known.endpoints.iter();
             let endpoints = endpoints.map(|it| {
@@ -173,7 +177,7 @@ impl Cluster {
             });
             NodePods {
                 // An older NetManager names no pods.
-                is_current: node.standing(now) == Standing::Ready
+                is_current: node.standing(now) == NodeAvailability::Ready
                     && node
                         .known
                         .endpoints
@@ -308,12 +312,12 @@ impl Cluster {
             Want::Run(run) => Some(run.requests.cpu.as_milli()),
             Want::Stop => None,
         };
-        let used: BTreeMap<InstanceId, Used> = driver
+        let used: BTreeMap<InstanceId, CpuSample> = driver
             .used()
             .into_iter()
             .filter_map(|(id, time)| {
                 let cpu_milli = asked(&id)?;
-                Some((id, Used { time, cpu_milli }))
+                Some((id, CpuSample { time, cpu_milli }))
             })
             .collect();
         self.loads.measure(&used, now);
@@ -325,7 +329,7 @@ impl Cluster {
         let ready = self
             .nodes
             .iter()
-            .filter(|(_, node)| node.standing(now) == Standing::Ready);
+            .filter(|(_, node)| node.standing(now) == NodeAvailability::Ready);
         let nodes = ready
             .filter_map(|(name, node)| {
                 Some(NodePlace {
@@ -360,7 +364,7 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn charge(&self) -> &Charge {
+    pub fn charge(&self) -> &LeadSession {
         &self.charge
     }
 
@@ -467,7 +471,7 @@ impl Cluster {
     fn observe(&mut self, statuses: &Statuses, now: Instant) {
         for (id, status) in statuses {
             let node = self.nodes.get(&status.node);
-            let ready = node.is_some_and(|node| node.standing(now) == Standing::Ready);
+            let ready = node.is_some_and(|node| node.standing(now) == NodeAvailability::Ready);
             if ready && status.state == State::Serving {
                 self.seen.insert(id.clone(), status.life);
             }
@@ -549,7 +553,7 @@ mod tests {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let capacity = ["n1", "n2"].map(|name| (name.to_owned(), needs(1000)));
-        let mut cluster = Cluster::new(capacity.into(), Kept::default(), start);
+        let mut cluster = Cluster::new(capacity.into(), RestoredState::default(), start);
         assert_eq!(cluster.lease(start), Lease::default());
         let lease_ms = 10_000;
         cluster.welcomed(
@@ -581,10 +585,10 @@ mod tests {
     #[test]
     fn what_a_cluster_owes_that_was_lost_it_owes_in_its_agents_next_life() {
         let now = Instant::now();
-        let life = |charge: Charge, session| {
-            let kept = Kept {
+        let life = |charge: LeadSession, session| {
+            let kept = RestoredState {
                 charge,
-                ..Kept::default()
+                ..RestoredState::default()
             };
             let mut cluster = Cluster::new(BTreeMap::new(), kept, now);
             let before = cluster.charge.contact;
@@ -601,7 +605,7 @@ mod tests {
             cluster.welcomed(welcome, now);
             (before, cluster.view(&Statuses::new(), now).cut_off, cluster)
         };
-        let (_, cut_off, first) = life(Charge::default(), 1);
+        let (_, cut_off, first) = life(LeadSession::default(), 1);
         assert!(!cut_off, "it is new");
         let (before, cut_off, lost) = life(first.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::Settled, true));
@@ -618,14 +622,14 @@ mod tests {
     fn neither_a_restart_of_the_agent_nor_a_hello_gives_a_node_that_is_away_more_time() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        let kept = Kept {
-            charge: Charge {
+        let kept = RestoredState {
+            charge: LeadSession {
                 lease: Some(Duration::from_secs(10)),
-                ..Charge::default()
+                ..LeadSession::default()
             },
             lease_ends: Some(after(17)),
             away: BTreeMap::from([("n1".to_owned(), start)]),
-            ..Kept::default()
+            ..RestoredState::default()
         };
         let capacity = BTreeMap::from([("n1".to_owned(), needs(1000))]);
         let mut cluster = Cluster::new(capacity, kept, after(8));

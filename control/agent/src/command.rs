@@ -17,7 +17,7 @@ use crate::{
     config::{Config, ConfigError, DriverConfig},
     driver::{
         Driver,
-        local::{LocalDriver, LocalError, Own},
+        local::{AgentPaths, LocalDriver, LocalError},
     },
 };
 
@@ -93,7 +93,7 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
         })?;
     match &config.driver {
         DriverConfig::Local(local) => {
-            let own = Own {
+            let own = AgentPaths {
                 // Valid even after the binary is replaced on disk.
                 weft: PathBuf::from("/proc/self/exe"),
                 state: args.state.clone(),

@@ -163,10 +163,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     #[error("{path}: {message}")]
-    Parse {
-        path: PathBuf,
-        message: String,
-    },
+    Parse { path: PathBuf, message: String },
     #[error("{path}: {field}: {problem}")]
     Field {
         path: PathBuf,

@@ -39,7 +39,7 @@ pub type Statuses = BTreeMap<InstanceId, Status>;
 pub type Capacity = BTreeMap<String, Requests>;
 
 /// The attached pods of each node that has listed them.
-pub type Attached = BTreeMap<String, NodePods>;
+pub type AttachedPods = BTreeMap<String, NodePods>;
 
 /// The attached pods of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Scheduler {
     /// The pod-to-instance mapping per node.
     pub pods: watch::Receiver<BTreeMap<String, Pods>>,
     /// Takes the attached pods; `None` until the nodes had time to list them.
-    pub attached: watch::Sender<Option<Attached>>,
+    pub attached: watch::Sender<Option<AttachedPods>>,
     /// The cluster's own objects.
     pub declared: Declarations,
 }
@@ -93,7 +93,7 @@ pub trait Driver: Send + Sync + 'static {
     fn statuses(&self) -> watch::Receiver<Statuses>;
 
     /// Log and exec access; `None` if the driver does not support it.
-    fn inside(&self) -> Option<Arc<dyn Inside>> {
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
         None
     }
 
@@ -105,7 +105,7 @@ pub trait Driver: Send + Sync + 'static {
 
 /// Both directions of a call to an instance.
 #[derive(Debug)]
-pub struct Ends {
+pub struct CallChannels {
     /// Frames from the caller; closed when they have gone.
     pub from: mpsc::Receiver<Frame>,
     /// Frames to the caller: first [`Frame::Taken`].
@@ -113,15 +113,15 @@ pub struct Ends {
 }
 
 /// The outcome of a call: an exit code or an error message.
-pub type Called = BoxFuture<'static, Result<i32, String>>;
+pub type CallFuture = BoxFuture<'static, Result<i32, String>>;
 
 /// Log and exec access to instances. Dropping a call's future cancels it.
-pub trait Inside: fmt::Debug + Send + Sync {
+pub trait InstanceAccess: fmt::Debug + Send + Sync {
     /// Streams an instance's logs.
-    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: Ends) -> Called;
+    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture;
 
     /// Runs a command inside an instance.
-    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: Ends) -> Called;
+    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture;
 }
 
 /// The driver's view of one instance.

@@ -36,17 +36,17 @@ const CONDITIONS: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct ToNode {
     tables: TableSender,
-    conditions: Teller,
+    conditions: ConditionsPublisher,
 }
 
 /// Publishes conditions on change, and again after [`REPEAT`].
 #[derive(Debug)]
-struct Teller {
+struct ConditionsPublisher {
     sender: watch::Sender<Conditions>,
     told: Option<Instant>,
 }
 
-impl Teller {
+impl ConditionsPublisher {
     fn new(sender: watch::Sender<Conditions>) -> Self {
         Self { sender, told: None }
     }
@@ -93,7 +93,7 @@ impl<D: Driver> Engine<D> {
         let mut scheduler = self.driver.scheduler();
         self.cluster.has_scheduler = scheduler.is_some();
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
-        let mut leads = Teller::new(self.conditions.clone());
+        let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = interval(CONDITIONS);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ledger = self.cluster.ledger().clone();
@@ -173,7 +173,7 @@ impl<D: Driver> Engine<D> {
     }
 
     /// Samples the load and publishes conditions to leads and nodes.
-    fn tell(&mut self, leads: &mut Teller, streams: &mut BTreeMap<String, ToNode>) {
+    fn tell(&mut self, leads: &mut ConditionsPublisher, streams: &mut BTreeMap<String, ToNode>) {
         let now = now();
         self.cluster.measure(&self.driver, now);
         let own = self.cluster.own_conditions(now);
@@ -233,7 +233,7 @@ impl<D: Driver> Engine<D> {
             } => {
                 tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node is here");
                 tables.send_replace(self.cluster.table(&node));
-                let conditions = Teller::new(conditions);
+                let conditions = ConditionsPublisher::new(conditions);
                 streams.insert(node.clone(), ToNode { tables, conditions });
                 if let Some(state) = self.cluster.nodes.get_mut(&node) {
                     state.connected(stream, hello, now);

@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, transport::Server};
 
-use crate::lead::{Lines, chain, connect};
+use crate::lead::{LeadConnector, chain, connect};
 
 /// The TokenReview key that holds the node of the token's pod (Kubernetes 1.30 and later).
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
@@ -45,7 +45,7 @@ pub(crate) struct Enrolment {
     /// `NAMESPACE/NAME` of the ServiceAccount whose pods are NetManagers.
     pub(crate) account: String,
     pub(crate) leads: Vec<SocketAddr>,
-    pub(crate) lines: Arc<dyn Lines>,
+    pub(crate) lines: Arc<dyn LeadConnector>,
 }
 
 impl Enrolment {

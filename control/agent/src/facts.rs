@@ -9,7 +9,7 @@ use tokio::{sync::watch, time::sleep};
 use crate::{config::Config, lead::chain};
 
 /// Polling interval.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The configuration file of a running agent.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl FactsFile {
     pub(crate) async fn follow(self) {
         let (mut seen, mut judged) = (None, None);
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let text = fs::read_to_string(&self.path).map_err(|error: io::Error| error.to_string());
             // Require two equal reads, to skip a file that is still being written.
             if seen.as_ref() == Some(&text) && judged.as_ref() != Some(&text) {

@@ -30,7 +30,7 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::lead::{TlsLines, chain, connect};
+use crate::lead::{TlsLeadConnector, chain, connect};
 
 /// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(15);
@@ -78,10 +78,7 @@ pub enum JoinError {
     Other(Identity),
     /// The leads refuse it.
     #[error("lead {lead}: {why}")]
-    Refused {
-        lead: SocketAddr,
-        why: String,
-    },
+    Refused { lead: SocketAddr, why: String },
     /// No lead served.
     #[error("no lead let this cluster join:{0}")]
     Nobody(String),
@@ -171,7 +168,7 @@ async fn ask(
     request: &str,
     tls: Arc<ClientConfig>,
 ) -> Attempt {
-    let lines = TlsLines {
+    let lines = TlsLeadConnector {
         tls,
         revoked: RevokedList::default(),
     };

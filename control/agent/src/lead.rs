@@ -39,11 +39,11 @@ use tonic::{
 };
 
 use crate::{
-    calls::Switchboard,
+    calls::CallHandler,
     declared::{self, Answers, Declarations},
     event::Event,
     now,
-    telling::Telling,
+    report_encoder::ReportEncoder,
 };
 
 /// Connect timeout.
@@ -68,26 +68,26 @@ pub struct Outbox {
     pub session: Option<u64>,
 }
 
-pub trait Line: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait LeadConnection: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Line for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> LeadConnection for T {}
 
 /// Opens connections to leads; the protocol is independent of the transport.
-pub trait Lines: std::fmt::Debug + Send + Sync {
+pub trait LeadConnector: std::fmt::Debug + Send + Sync {
     /// Connects to the lead at this address.
-    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Line>>>;
+    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>>;
 }
 
 /// Mutual TLS over TCP. A connection closes when the lead's certificate stops being valid.
 #[derive(Clone, Debug)]
-pub struct TlsLines {
+pub struct TlsLeadConnector {
     /// TLS that accepts leads only.
     pub tls: Arc<ClientConfig>,
     pub revoked: RevokedList,
 }
 
-impl Lines for TlsLines {
-    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Line>>> {
+impl LeadConnector for TlsLeadConnector {
+    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>> {
         let (tls, revoked) = (TlsConnector::from(self.tls.clone()), self.revoked.clone());
         Box::pin(async move {
             let tcp = TcpStream::connect(lead).await?;
@@ -98,7 +98,7 @@ impl Lines for TlsLines {
             let stream = tls.connect(name, tcp).await?;
             let shown = Shown::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
             let stream = Guarded::new(stream, Arc::new(shown), revoked);
-            Ok(Box::new(stream) as Box<dyn Line>)
+            Ok(Box::new(stream) as Box<dyn LeadConnection>)
         })
     }
 }
@@ -107,7 +107,7 @@ impl Lines for TlsLines {
 #[derive(Debug)]
 pub struct LeadClient {
     pub leads: Vec<SocketAddr>,
-    pub lines: Arc<dyn Lines>,
+    pub lines: Arc<dyn LeadConnector>,
     pub cluster: String,
     pub facts: watch::Receiver<ClusterFacts>,
     pub outbox: watch::Receiver<Outbox>,
@@ -115,13 +115,13 @@ pub struct LeadClient {
     pub conditions: watch::Receiver<Conditions>,
     pub events: mpsc::Sender<Event>,
     /// Serves log and exec calls, if the driver supports them.
-    pub calls: Option<Switchboard>,
+    pub calls: Option<CallHandler>,
     /// The cluster's own objects, where it has any.
     pub declared: Option<Declarations>,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Parting {
+enum DisconnectReason {
     #[error("failed to connect")]
     Connect(#[source] tonic::transport::Error),
     #[error("the lead refused the stream: {}", .0.message())]
@@ -155,7 +155,7 @@ impl LeadClient {
                 () = shutdown.cancelled() => return,
                 parting = self.follow(lead, &mut reached, &mut followed) => parting,
             };
-            if matches!(parting, Parting::Over) {
+            if matches!(parting, DisconnectReason::Over) {
                 return;
             }
             let cause = std::error::Error::source(&parting).map(chain);
@@ -190,8 +190,8 @@ impl LeadClient {
         &mut self,
         lead: SocketAddr,
         reached: &mut Option<Reached>,
-        followed: &mut Option<Followed>,
-    ) -> Parting {
+        followed: &mut Option<LastLease>,
+    ) -> DisconnectReason {
         match self.open(lead, reached.clone()).await {
             Ok(mut stream) => {
                 if !stream.welcome.goes_on {
@@ -203,18 +203,18 @@ impl LeadClient {
                     sent: stream.greeted,
                 };
                 if self.events.send(event).await.is_err() {
-                    return Parting::Over;
+                    return DisconnectReason::Over;
                 }
                 let ended = self.exchange(lead, &mut stream, reached).await;
                 if let Some(declared) = &mut self.declared {
                     declared.reset();
                 }
-                *followed = Some(Followed {
+                *followed = Some(LastLease {
                     welcome: stream.welcome,
                     counted: stream.renewals.counted,
                 });
                 match ended {
-                    Ok(()) => Parting::Ended,
+                    Ok(()) => DisconnectReason::Ended,
                     Err(parting) => parting,
                 }
             }
@@ -227,10 +227,10 @@ impl LeadClient {
         &mut self,
         lead: SocketAddr,
         reached: Option<Reached>,
-    ) -> Result<Stream, Parting> {
+    ) -> Result<Stream, DisconnectReason> {
         let channel = connect(lead, self.lines.clone())
             .await
-            .map_err(Parting::Connect)?;
+            .map_err(DisconnectReason::Connect)?;
         let mut client = LeadDoorClient::new(channel)
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT);
@@ -253,14 +253,14 @@ impl LeadClient {
             let response = client.follow(ReceiverStream::new(receiver)).await;
             let mut messages = response.map_err(refused)?.into_inner();
             let first = messages.message().await.map_err(refused)?;
-            match first.ok_or(Parting::Ended)? {
+            match first.ok_or(DisconnectReason::Ended)? {
                 ToAgent::Welcome(welcome) => Ok((welcome, messages)),
-                _ => Err(Parting::Form),
+                _ => Err(DisconnectReason::Form),
             }
         };
         let (welcome, messages) = timeout(WELCOME, welcome)
             .await
-            .map_err(|_| Parting::Unwelcome)??;
+            .map_err(|_| DisconnectReason::Unwelcome)??;
         Ok(Stream {
             renewals: Renewals::new(welcome.lease(), greeted),
             welcome,
@@ -282,7 +282,7 @@ impl LeadClient {
         lead: SocketAddr,
         stream: &mut Stream,
         reached: &mut Option<Reached>,
-    ) -> Result<(), Parting> {
+    ) -> Result<(), DisconnectReason> {
         let lease = stream.welcome.lease();
         let mut alive = interval((lease / 3).max(Duration::from_millis(10)));
         let mut remind = interval_at(
@@ -290,7 +290,7 @@ impl LeadClient {
             REPORT_AT_LEAST,
         );
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut telling = Telling::to(stream.welcome.takes_changes);
+        let mut telling = ReportEncoder::to(stream.welcome.takes_changes);
         let mut is_due = false;
         let mut has_new_facts = false;
         let mut declaration = None;
@@ -298,11 +298,11 @@ impl LeadClient {
         loop {
             tokio::select! {
                 message = stream.messages.message() => {
-                    let Some(message) = message.map_err(|status| Parting::Broke(Box::new(status)))? else {
+                    let Some(message) = message.map_err(|status| DisconnectReason::Broke(Box::new(status)))? else {
                         return Ok(());
                     };
                     let event = match message {
-                        ToAgent::Welcome(_) => return Err(Parting::Form),
+                        ToAgent::Welcome(_) => return Err(DisconnectReason::Form),
                         ToAgent::Renewed { sequence, reached: newer } => {
                             // All earlier messages have already gone to the engine.
                             if newer.is_some() {
@@ -331,12 +331,12 @@ impl LeadClient {
                             continue;
                         }
                     };
-                    self.events.send(event).await.map_err(|_| Parting::Over)?;
+                    self.events.send(event).await.map_err(|_| DisconnectReason::Over)?;
                 }
                 _ = alive.tick() => {
                     let now = now();
                     if stream.renewals.overdue(now) {
-                        return Err(Parting::Unrenewed(lease));
+                        return Err(DisconnectReason::Unrenewed(lease));
                     }
                     if let Ok(permit) = stream.sender.try_reserve() {
                         permit.send(FromAgent::Alive { sequence: stream.renewals.send(now) });
@@ -349,24 +349,24 @@ impl LeadClient {
                 // Without a watched configuration file the facts never change.
                 Ok(()) = self.facts.changed(), if stream.welcome.takes_facts => has_new_facts = true,
                 permit = stream.sender.reserve(), if has_new_facts => {
-                    let permit = permit.map_err(|_| Parting::Ended)?;
+                    let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     permit.send(FromAgent::Facts(self.facts.borrow_and_update().clone()));
                     has_new_facts = false;
                 }
                 Some(next) = declared::next(self.declared.as_mut()),
                     if stream.welcome.takes_declared && declaration.is_none() => declaration = Some(next),
                 permit = stream.sender.reserve(), if declaration.is_some() => {
-                    let permit = permit.map_err(|_| Parting::Ended)?;
+                    let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     permit.send(declaration.take().expect("the branch runs only with one"));
                 }
                 changed = self.conditions.changed() => {
-                    changed.map_err(|_| Parting::Over)?;
+                    changed.map_err(|_| DisconnectReason::Over)?;
                     let conditions = self.conditions.borrow_and_update().clone();
                     // A full queue means a slow lead. Conditions are resent soon.
                     let _ = stream.sender.try_send(FromAgent::Conditions(conditions));
                 }
                 changed = self.outbox.changed() => {
-                    changed.map_err(|_| Parting::Over)?;
+                    changed.map_err(|_| DisconnectReason::Over)?;
                     let newest = self.outbox.borrow_and_update().report.clone();
                     if let Some(report) = newest.filter(|newest| is_due || !telling.knows(newest)) {
                         let (message, told) = telling.next(report, now());
@@ -386,13 +386,13 @@ impl LeadClient {
 
 /// The lease state of the last welcomed stream.
 #[derive(Debug)]
-struct Followed {
+struct LastLease {
     welcome: Welcome,
     /// Send time of the last acknowledged renewal.
     counted: Instant,
 }
 
-impl Followed {
+impl LastLease {
     /// The window over which a failed lead's agents spread their reconnects; at most half of the remaining lease.
     fn spread(&self, now: Instant) -> Duration {
         let had = now.saturating_duration_since(self.counted);
@@ -456,13 +456,13 @@ impl Renewals {
     }
 }
 
-fn refused(status: tonic::Status) -> Parting {
-    Parting::Refused(Box::new(status))
+fn refused(status: tonic::Status) -> DisconnectReason {
+    DisconnectReason::Refused(Box::new(status))
 }
 
 pub(crate) async fn connect(
     lead: SocketAddr,
-    lines: Arc<dyn Lines>,
+    lines: Arc<dyn LeadConnector>,
 ) -> Result<Channel, tonic::transport::Error> {
     let connector = tower::service_fn(move |_: Uri| {
         let dialling = lines.dial(lead);
@@ -548,7 +548,7 @@ mod tests {
     #[test]
     fn nobody_waits_for_others_until_their_own_lease_is_over() {
         let start = Instant::now();
-        let followed = Followed {
+        let followed = LastLease {
             welcome: Welcome {
                 session: 1,
                 lease_ms: 10_000,

@@ -32,7 +32,7 @@ const ROOM: usize = 16 << 10;
 /// Consecutive clock reads are this close unless the thread was preempted between them.
 const CLOSE: Duration = Duration::from_millis(1);
 /// Any real suspension lasts longer than this.
-const NAP: Duration = Duration::from_millis(100);
+const MIN_SUSPENSION: Duration = Duration::from_millis(100);
 
 /// The deadlines for single-writer instances, on the agent's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub type BootClock = (String, Duration);
 
 /// The on-disk form of a [`Lease`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Written {
+pub(crate) struct LeaseRecord {
     boot: String,
     /// Since the machine's boot, milliseconds.
     ends_ms: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Written {
     cut_off_ms: BTreeMap<String, u64>,
 }
 
-impl Written {
+impl LeaseRecord {
     /// Converts `lease` to boot time, given the boot clock at `now`; `None` without a lease.
     pub(crate) fn new(lease: &Lease, now: Instant, (boot, since): BootClock) -> Option<Self> {
         let at = |end: Instant| {
@@ -173,7 +173,11 @@ pub(crate) fn suspended() -> Duration {
 /// Time spent suspended, given the offset between the two clocks at `first` and now (`total`).
 fn asleep(first: Duration, total: Duration) -> Duration {
     let since = total.saturating_sub(first);
-    if since < NAP { Duration::ZERO } else { since }
+    if since < MIN_SUSPENSION {
+        Duration::ZERO
+    } else {
+        since
+    }
 }
 
 fn read(clock: ClockId) -> Duration {
@@ -198,12 +202,15 @@ mod tests {
             ends: Some(now + SECOND * 10),
             cut_off: BTreeMap::new(),
         };
-        let written = Written::new(&lease, now, clock("a", 50)).unwrap();
+        let written = LeaseRecord::new(&lease, now, clock("a", 50)).unwrap();
         let ends = |boot, seconds| written.still_to_come(now, &clock(boot, seconds));
         assert_eq!(ends("a", 53), Some(now + SECOND * 7));
         assert_eq!(ends("a", 61), None);
         assert_eq!(ends("b", 53), None);
-        assert_eq!(Written::new(&Lease::default(), now, clock("a", 50)), None);
+        assert_eq!(
+            LeaseRecord::new(&Lease::default(), now, clock("a", 50)),
+            None
+        );
     }
 
     #[test]
@@ -216,9 +223,9 @@ mod tests {
                 ("long-away".to_owned(), now - SECOND * 3),
             ]),
         };
-        let written = Written::new(&lease, now, clock("a", 50)).unwrap();
+        let written = LeaseRecord::new(&lease, now, clock("a", 50)).unwrap();
         let text = serde_json::to_string(&written).unwrap();
-        let read: Written = serde_json::from_str(&text).unwrap();
+        let read: LeaseRecord = serde_json::from_str(&text).unwrap();
         for (node, boot, seconds) in [
             ("here", "a", Some(60)),
             ("away", "a", Some(54)),
@@ -240,7 +247,7 @@ mod tests {
                 ("long-away".to_owned(), now - SECOND * 3),
             ]),
         };
-        let written = Written::new(&lease, now, clock("a", 50)).unwrap();
+        let written = LeaseRecord::new(&lease, now, clock("a", 50)).unwrap();
         let later = now + SECOND * 2;
         let away = BTreeMap::from([
             ("away".to_owned(), now - SECOND * 6),

@@ -1,14 +1,14 @@
 //! The agent: one per cluster; carries bindings out, reports, hands tables to the nodes.
 //!
 //! ```text
-//!  leads <--- lead.rs ---.                      .--- door.rs <--- NetManagers
+//!  leads <--- lead.rs ---.                      .--- node_server.rs <--- NetManagers
 //!                        +--> engine.rs <------'
 //!                        |    cluster.rs  state, no I/O: reconcile.rs, report.rs, nodes.rs, room.rs, load.rs, smooth.rs
-//!                        |    store.rs    what outlives a restart; lease.rs until when what has one writer may run
+//!                        |    store.rs    persistent state; lease.rs: the deadline for single-writer instances
 //!                        '--> driver.rs   runs the instances
 //! ```
 //!
-//! A simulation replaces three traits: [`lead::Lines`] for connections to leads, [`store::Shelf`] for storage and
+//! A simulation replaces three traits: [`lead::LeadConnector`] for connections to leads, [`store::StateStorage`] for storage and
 //! [`driver::Driver`] for instances. The agent uses tokio's clock.
 //!
 //! `calls.rs` serves `weft logs` and `weft exec`.
@@ -38,17 +38,17 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    calls::Switchboard,
+    calls::CallHandler,
     cluster::Cluster,
     config::Config,
-    door::Door,
     driver::Driver,
     engine::Engine,
     facts::FactsFile,
-    lead::{LeadClient, Lines, Outbox, TlsLines},
+    lead::{LeadClient, LeadConnector, Outbox, TlsLeadConnector},
     metrics::{Exporter, Gauges},
+    node_server::NodeServer,
     renewal::Renewal,
-    store::{Folder, Shelf, Store, StoreError},
+    store::{Folder, StateStorage, Store, StoreError},
 };
 pub use crate::{
     command::{Args, CommandError, run},
@@ -60,7 +60,7 @@ pub use crate::{
     },
 };
 #[cfg(feature = "kubernetes")]
-use crate::{config::DriverConfig, driver::kubernetes::ClusterShelf, enrol::Enrolment};
+use crate::{config::DriverConfig, driver::kubernetes::ConfigMapStorage, enrol::Enrolment};
 
 mod admission;
 pub mod calls;
@@ -68,7 +68,6 @@ pub mod cluster;
 mod command;
 pub mod config;
 pub mod declared;
-pub mod door;
 pub mod driver;
 pub mod engine;
 #[cfg(feature = "kubernetes")]
@@ -80,15 +79,16 @@ pub mod lead;
 pub mod lease;
 pub mod load;
 pub mod metrics;
+pub mod node_server;
 pub mod nodes;
 pub mod policy;
 pub mod reconcile;
 mod renewal;
 pub mod report;
+mod report_encoder;
 pub mod room;
 pub mod smooth;
 pub mod store;
-mod telling;
 
 /// Capacity of the engine's event queue.
 const EVENTS: usize = 256;
@@ -102,10 +102,7 @@ pub enum AgentError {
         "the certificate says {found}, and cluster {cluster:?} needs role agent: issue one with weft cert --role \
          agent --name {cluster}"
     )]
-    Role {
-        found: Identity,
-        cluster: String,
-    },
+    Role { found: Identity, cluster: String },
     #[error("the state does not serve")]
     Store(#[from] StoreError),
     /// Reading the stored session from the API server failed.
@@ -162,10 +159,10 @@ impl<D: Driver> Agent<D> {
             state: self.state,
             run: self.config.driver.run_dir().to_owned(),
         };
-        let shelf: Arc<dyn Shelf> = match &self.config.driver {
+        let shelf: Arc<dyn StateStorage> = match &self.config.driver {
             #[cfg(feature = "kubernetes")]
             DriverConfig::Kubernetes(_) => {
-                let shelf = ClusterShelf::open(folder.clone()).await;
+                let shelf = ConfigMapStorage::open(folder.clone()).await;
                 Arc::new(shelf.map_err(AgentError::Session)?)
             }
             _ => Arc::new(folder.clone()),
@@ -186,10 +183,10 @@ impl<D: Driver> Agent<D> {
         if let Some(orders) = &kept.charge.orders {
             revoked.set(orders.revoked.clone());
         }
-        let mut door = Door::new(identity, nodes, event.clone(), revoked.clone());
+        let mut door = NodeServer::new(identity, nodes, event.clone(), revoked.clone());
         door.pods = pods;
         let credentials = Arc::new(self.credentials);
-        let lines: Arc<dyn Lines> = Arc::new(TlsLines {
+        let lines: Arc<dyn LeadConnector> = Arc::new(TlsLeadConnector {
             tls: client,
             revoked: revoked.clone(),
         });
@@ -232,7 +229,7 @@ impl<D: Driver> Agent<D> {
             outbox: outgoing,
             conditions: telling,
             events: event,
-            calls: self.driver.inside().map(Switchboard::new),
+            calls: self.driver.inside().map(CallHandler::new),
             declared,
         };
         let mut state = Cluster::new(capacity, kept, now);

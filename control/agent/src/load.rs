@@ -21,7 +21,7 @@ const SMOOTHING: f64 = 3.0;
 const CLOSEST: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Used {
+pub struct CpuSample {
     /// Processor time since it was first started.
     pub time: Duration,
     /// The CPU request, thousandths of a vCPU.
@@ -43,7 +43,7 @@ struct Load {
 
 impl Loads {
     /// Records a sample for every running instance and forgets all others.
-    pub fn measure(&mut self, used: &BTreeMap<InstanceId, Used>, now: Instant) {
+    pub fn measure(&mut self, used: &BTreeMap<InstanceId, CpuSample>, now: Instant) {
         self.instances.retain(|id, _| used.contains_key(id));
         for (id, used) in used {
             let first = Load {
@@ -72,7 +72,7 @@ impl Loads {
 }
 
 impl Load {
-    fn take(&mut self, used: &Used, apart: Duration) {
+    fn take(&mut self, used: &CpuSample, apart: Duration) {
         let share = (used.time - self.time).as_secs_f64() / apart.as_secs_f64();
         let percent = (share * 100_000.0 / used.cpu_milli as f64).min(MOST);
         let smoothed = match self.smoothed {
@@ -100,9 +100,9 @@ mod tests {
         }
     }
 
-    fn used(millis: u64, cpu_milli: u64) -> BTreeMap<InstanceId, Used> {
+    fn used(millis: u64, cpu_milli: u64) -> BTreeMap<InstanceId, CpuSample> {
         let time = Duration::from_millis(millis);
-        BTreeMap::from([(id(0), Used { time, cpu_milli })])
+        BTreeMap::from([(id(0), CpuSample { time, cpu_milli })])
     }
 
     fn told(loads: &Loads) -> Vec<u16> {

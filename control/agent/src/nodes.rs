@@ -35,7 +35,7 @@ pub const EXPECTATION: Duration = Duration::from_secs(5);
 
 /// A node's last reported state; persisted across agent restarts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Known {
+pub struct LastNodeState {
     /// Its last hello.
     pub hello: Option<Hello>,
     /// The identifiers under which the node's certificate can be revoked.
@@ -50,7 +50,7 @@ pub struct Known {
 #[derive(Clone, Debug)]
 pub struct Node {
     pub capacity: Requests,
-    pub known: Known,
+    pub known: LastNodeState,
     /// Its latest measurements; round-trip times are in [`Node::rtt`].
     pub measured: Measured,
     /// Its round-trip times without the noise.
@@ -78,7 +78,7 @@ enum Link {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum NodeAvailability {
     Ready,
     /// Unavailable since this instant.
     Away(Instant),
@@ -87,7 +87,7 @@ pub enum Standing {
 impl Node {
     /// A node as configured, with what was known of it before the agent's restart.
     #[must_use]
-    pub fn new(capacity: Requests, known: Known, now: Instant) -> Self {
+    pub fn new(capacity: Requests, known: LastNodeState, now: Instant) -> Self {
         let link = if known.applied.is_some() {
             Link::Expected {
                 until: now + EXPECTATION,
@@ -157,23 +157,25 @@ impl Node {
 
     /// Handles revocation: marks the node away and stops reporting its key, so that no peer's tunnel accepts it.
     pub fn shut_out(&mut self, now: Instant) {
-        self.known = Known {
+        self.known = LastNodeState {
             endpoints: std::mem::take(&mut self.known.endpoints),
-            ..Known::default()
+            ..LastNodeState::default()
         };
         self.link = Link::Down { since: now };
     }
 
     /// Whether it can be used.
     #[must_use]
-    pub fn standing(&self, now: Instant) -> Standing {
+    pub fn standing(&self, now: Instant) -> NodeAvailability {
         match self.link {
-            Link::Expected { until } if now < until => Standing::Ready,
-            Link::Expected { until } => Standing::Away(until),
-            Link::Up { heard, .. } if now >= heard + SILENCE => Standing::Away(heard + SILENCE),
-            Link::Up { .. } if self.known.applied.is_some() => Standing::Ready,
-            Link::Up { since, .. } => Standing::Away(since),
-            Link::Down { since } => Standing::Away(since),
+            Link::Expected { until } if now < until => NodeAvailability::Ready,
+            Link::Expected { until } => NodeAvailability::Away(until),
+            Link::Up { heard, .. } if now >= heard + SILENCE => {
+                NodeAvailability::Away(heard + SILENCE)
+            }
+            Link::Up { .. } if self.known.applied.is_some() => NodeAvailability::Ready,
+            Link::Up { since, .. } => NodeAvailability::Away(since),
+            Link::Down { since } => NodeAvailability::Away(since),
         }
     }
 
@@ -181,9 +183,9 @@ impl Node {
     #[must_use]
     pub fn away_since(&self, now: Instant) -> Option<Instant> {
         match self.standing(now) {
-            Standing::Ready if matches!(self.link, Link::Expected { .. }) => self.unready,
-            Standing::Ready => None,
-            Standing::Away(since) => Some(self.unready.unwrap_or(since)),
+            NodeAvailability::Ready if matches!(self.link, Link::Expected { .. }) => self.unready,
+            NodeAvailability::Ready => None,
+            NodeAvailability::Away(since) => Some(self.unready.unwrap_or(since)),
         }
     }
 
@@ -269,65 +271,65 @@ mod tests {
     #[test]
     fn a_node_is_ready_once_its_kernel_matches_a_table() {
         let now = Instant::now();
-        let mut node = Node::new(Requests::default(), Known::default(), now);
-        assert_eq!(node.standing(now), Standing::Away(now));
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), now);
+        assert_eq!(node.standing(now), NodeAvailability::Away(now));
         node.connected(1, hello(None), now);
-        assert_eq!(node.standing(now), Standing::Away(now));
+        assert_eq!(node.standing(now), NodeAvailability::Away(now));
         let applied = FromNode::Applied {
             revision: revision(4),
         };
         assert!(node.said(1, applied, now));
-        assert_eq!(node.standing(now), Standing::Ready);
+        assert_eq!(node.standing(now), NodeAvailability::Ready);
     }
 
     #[test]
     fn a_node_is_away_when_its_stream_breaks_or_it_falls_silent() {
         let start = Instant::now();
-        let mut node = Node::new(Requests::default(), Known::default(), start);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), start);
         node.connected(1, hello(Some(4)), start);
         let later = start + Duration::from_secs(2);
         assert!(node.said(1, measured(), later));
-        assert_eq!(node.standing(start + SILENCE), Standing::Ready);
+        assert_eq!(node.standing(start + SILENCE), NodeAvailability::Ready);
         assert_eq!(node.deadline(), Some(later + SILENCE));
         assert_eq!(
             node.standing(later + SILENCE),
-            Standing::Away(later + SILENCE)
+            NodeAvailability::Away(later + SILENCE)
         );
         assert!(node.broke(1, later));
-        assert_eq!(node.standing(later), Standing::Away(later));
+        assert_eq!(node.standing(later), NodeAvailability::Away(later));
     }
 
     #[test]
     fn an_older_stream_of_a_node_says_nothing_any_more() {
         let now = Instant::now();
-        let mut node = Node::new(Requests::default(), Known::default(), now);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), now);
         node.connected(1, hello(Some(4)), now);
         node.connected(2, hello(Some(5)), now);
         assert!(!node.broke(1, now));
         assert!(!node.said(1, measured(), now));
-        assert_eq!(node.standing(now), Standing::Ready);
+        assert_eq!(node.standing(now), NodeAvailability::Ready);
         assert!(node.broke(2, now));
     }
 
     #[test]
     fn a_restarted_agent_expects_the_nodes_that_were_ready() {
         let now = Instant::now();
-        let known = Known {
+        let known = LastNodeState {
             hello: Some(hello(Some(4))),
             applied: Some(revision(4)),
-            ..Known::default()
+            ..LastNodeState::default()
         };
         let node = Node::new(Requests::default(), known, now);
-        assert_eq!(node.standing(now), Standing::Ready);
+        assert_eq!(node.standing(now), NodeAvailability::Ready);
         let over = now + EXPECTATION;
-        assert_eq!(node.standing(over), Standing::Away(over));
+        assert_eq!(node.standing(over), NodeAvailability::Away(over));
     }
 
     #[test]
     fn a_node_that_says_hello_and_is_not_ready_has_been_away_all_the_time() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        let mut node = Node::new(Requests::default(), Known::default(), start);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), start);
         node.connected(1, hello(Some(4)), start);
         node.note(start);
         assert_eq!(node.away_since(start), None);
@@ -336,7 +338,10 @@ mod tests {
         for second in 2..5 {
             node.connected(second, hello(None), after(second));
             node.note(after(second));
-            assert_eq!(node.standing(after(second)), Standing::Away(after(second)));
+            assert_eq!(
+                node.standing(after(second)),
+                NodeAvailability::Away(after(second))
+            );
             assert_eq!(node.away_since(after(second)), Some(after(1)));
         }
         node.connected(5, hello(Some(4)), after(5));
@@ -348,14 +353,14 @@ mod tests {
     fn an_expected_node_that_was_away_is_back_when_it_says_so() {
         let start = Instant::now();
         let later = start + Duration::from_secs(5);
-        let known = Known {
+        let known = LastNodeState {
             applied: Some(revision(4)),
-            ..Known::default()
+            ..LastNodeState::default()
         };
         let mut node = Node::new(Requests::default(), known, later);
         node.unready = Some(start);
         node.note(later);
-        assert_eq!(node.standing(later), Standing::Ready);
+        assert_eq!(node.standing(later), NodeAvailability::Ready);
         assert_eq!(node.away_since(later), Some(start));
         node.connected(1, hello(Some(4)), later);
         assert_eq!(node.away_since(later), None);
@@ -366,11 +371,11 @@ mod tests {
         let start = Instant::now();
         let hour = Duration::from_secs(3600);
         let second = Duration::from_secs(1);
-        let mut node = Node::new(Requests::default(), Known::default(), start);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), start);
         node.connected(1, hello(Some(4)), start);
         let awake = start + hour + second;
         node.slept(hour, awake);
-        assert_eq!(node.standing(awake), Standing::Ready);
+        assert_eq!(node.standing(awake), NodeAvailability::Ready);
         assert_eq!(node.deadline(), Some(start + hour + SILENCE));
         // It spoke before this was noticed.
         assert!(node.said(1, measured(), awake));
@@ -381,7 +386,7 @@ mod tests {
     #[test]
     fn an_instance_whose_pod_is_replaced_is_at_the_new_one() {
         let now = Instant::now();
-        let mut node = Node::new(Requests::default(), Known::default(), now);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), now);
         node.connected(1, hello(Some(4)), now);
         let of = |number: u32, epoch| Endpoint {
             pod: String::new(),
@@ -408,7 +413,7 @@ mod tests {
             instance: 0,
             epoch: 3,
         };
-        let mut node = Node::new(Requests::default(), Known::default(), now);
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), now);
         node.connected(1, hello(Some(4)), now);
         let endpoints = vec![Endpoint {
             pod: String::new(),

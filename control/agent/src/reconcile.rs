@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     driver::{State, Status, Statuses},
-    nodes::{Nodes, Standing},
+    nodes::{NodeAvailability, Nodes},
     policy::Policy,
-    room::{Booking, Found, Room, Usable},
+    room::{Booking, NodeAllocator, NodeChoice, Schedulability},
 };
 
 /// Time that an instance with a dead process stays on an unavailable node.
@@ -132,9 +132,9 @@ impl View<'_> {
             return false;
         }
         match self.standing(&status.node) {
-            Standing::Ready => true,
+            NodeAvailability::Ready => true,
             // Peers cannot reach a node whose key was withdrawn.
-            Standing::Away(since) => {
+            NodeAvailability::Away(since) => {
                 let node = self.nodes.get(&status.node);
                 node.is_some_and(|node| node.known.hello.is_some())
                     && self.is_undisturbed(id, status)
@@ -161,10 +161,12 @@ impl View<'_> {
         self.lease_ends.min(cut_off)
     }
 
-    fn standing(&self, node: &str) -> Standing {
+    fn standing(&self, node: &str) -> NodeAvailability {
         self.nodes
             .get(node)
-            .map_or(Standing::Away(self.started), |node| node.standing(self.now))
+            .map_or(NodeAvailability::Away(self.started), |node| {
+                node.standing(self.now)
+            })
     }
 
     fn is_undisturbed(&self, id: &InstanceId, status: &Status) -> bool {
@@ -178,11 +180,11 @@ impl View<'_> {
             return None;
         }
         match self.standing(&status.node) {
-            Standing::Ready => None,
-            Standing::Away(since) if self.is_undisturbed(id, status) => {
+            NodeAvailability::Ready => None,
+            NodeAvailability::Away(since) if self.is_undisturbed(id, status) => {
                 Some(since + DETACHED_GRACE)
             }
-            Standing::Away(since) => Some(since + NODE_GRACE),
+            NodeAvailability::Away(since) => Some(since + NODE_GRACE),
         }
     }
 
@@ -191,8 +193,8 @@ impl View<'_> {
     pub fn wakes(&self) -> Option<Instant> {
         let nodes = self.nodes.values().flat_map(|node| {
             let back = match node.standing(self.now) {
-                Standing::Ready => None,
-                Standing::Away(since) => Some(since + START_PATIENCE),
+                NodeAvailability::Ready => None,
+                NodeAvailability::Away(since) => Some(since + START_PATIENCE),
             };
             let away = node.away_since(self.now).zip(self.lease);
             let fence = away.map(|(since, lease)| since + lease);
@@ -210,13 +212,15 @@ impl View<'_> {
             .min()
     }
 
-    fn room(&self) -> Room {
-        let mut room = Room::default();
+    fn room(&self) -> NodeAllocator {
+        let mut room = NodeAllocator::default();
         for (name, node) in self.nodes {
             let usable = match node.standing(self.now) {
-                Standing::Ready => Usable::Ready,
-                Standing::Away(since) if self.now < since + START_PATIENCE => Usable::Soon,
-                Standing::Away(_) => Usable::Away,
+                NodeAvailability::Ready => Schedulability::Ready,
+                NodeAvailability::Away(since) if self.now < since + START_PATIENCE => {
+                    Schedulability::Soon
+                }
+                NodeAvailability::Away(_) => Schedulability::Away,
             };
             room.add(name, usable, node.capacity);
         }
@@ -387,7 +391,7 @@ fn place(
         let id = id.clone();
         match (live, found) {
             // It leaves its node first; only when nothing of it is left does it start on the other one.
-            (Some(status), Found::Node(_)) => {
+            (Some(status), NodeChoice::Node(_)) => {
                 let grace = if view.is_undisturbed(&id, status) {
                     Duration::from_millis(order.grace_ms)
                 } else {
@@ -396,13 +400,13 @@ fn place(
                 actions.push(Action::Stop { id, grace });
             }
             // Reported as not ready: the leads may bind it elsewhere, or its node comes back.
-            (Some(_), Found::Wait(_) | Found::Full(_)) => {}
-            (None, Found::Node(node)) => {
+            (Some(_), NodeChoice::Wait(_) | NodeChoice::Full(_)) => {}
+            (None, NodeChoice::Node(node)) => {
                 room.book(&node, &id, run.requests, Booking::Held);
                 actions.push(Action::Run { id, node });
             }
-            (None, Found::Wait(_)) => {}
-            (None, Found::Full(reason)) => actions.push(Action::GiveUp {
+            (None, NodeChoice::Wait(_)) => {}
+            (None, NodeChoice::Full(reason)) => actions.push(Action::GiveUp {
                 id,
                 verdict: Verdict::Refused(reason),
             }),

@@ -15,21 +15,21 @@ use netmanager_api::identity::{Credentials, IdentityError, KeyRequest, Shown};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::lead::{Lines, connect};
+use crate::lead::{LeadConnector, connect};
 
 /// Interval between certificate checks.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a renewal, even if the lead still signed under the previous authority.
 const RENEWED: Duration = Duration::from_secs(600);
 /// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(20);
 /// Interval between warnings that the certificate is not being renewed.
-const COMPLAIN: Duration = Duration::from_secs(3_600);
+const WARN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct Renewal {
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) leads: Vec<SocketAddr>,
-    pub(crate) lines: Arc<dyn Lines>,
+    pub(crate) lines: Arc<dyn LeadConnector>,
     /// The Secret of which the credentials are a read-only mount.
     #[cfg(feature = "kubernetes")]
     pub(crate) secret: Option<String>,
@@ -72,13 +72,13 @@ impl Renewal {
                         sleep(RENEWED).await;
                     }
                     Err(failures) if silent_for.is_zero() => {
-                        silent_for = COMPLAIN;
+                        silent_for = WARN_INTERVAL;
                         tracing::warn!(failures, "no lead renews the own certificate");
                     }
-                    Err(_) => silent_for = silent_for.saturating_sub(LOOK),
+                    Err(_) => silent_for = silent_for.saturating_sub(POLL_INTERVAL),
                 }
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

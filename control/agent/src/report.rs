@@ -13,7 +13,7 @@ use control_core::{
 
 use crate::{
     driver::{Families, State, Status},
-    nodes::{Node, Standing, instance_id},
+    nodes::{Node, NodeAvailability, instance_id},
     reconcile::{Verdict, View},
     smooth::flows,
 };
@@ -65,7 +65,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         .collect();
     draining.sort();
     NodeReport {
-        ready: node.standing(view.now) == Standing::Ready,
+        ready: node.standing(view.now) == NodeAvailability::Ready,
         cpu_milli: node.capacity.cpu.as_milli(),
         memory_bytes: node.capacity.memory.get(),
         gpus: node.capacity.gpus,

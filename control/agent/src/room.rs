@@ -12,13 +12,13 @@ use control_core::{
 
 /// Each node's capacity and reservations.
 #[derive(Clone, Debug, Default)]
-pub struct Room {
-    nodes: BTreeMap<String, Space>,
+pub struct NodeAllocator {
+    nodes: BTreeMap<String, NodeAllocation>,
 }
 
 #[derive(Clone, Debug)]
-struct Space {
-    usable: Usable,
+struct NodeAllocation {
+    usable: Schedulability,
     capacity: Requests,
     /// Reserved by running instances.
     booked: Requests,
@@ -29,7 +29,7 @@ struct Space {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usable {
+pub enum Schedulability {
     /// New instances may start there.
     Ready,
     /// Not now, but it is worth waiting for.
@@ -46,7 +46,7 @@ pub enum Booking {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum NodeChoice {
     Node(String),
     /// No node fits now, but one may soon; holds the reason.
     Wait(String),
@@ -54,11 +54,11 @@ pub enum Found {
     Full(String),
 }
 
-impl Room {
-    pub fn add(&mut self, name: &str, usable: Usable, capacity: Requests) {
+impl NodeAllocator {
+    pub fn add(&mut self, name: &str, usable: Schedulability, capacity: Requests) {
         self.nodes.insert(
             name.to_owned(),
-            Space {
+            NodeAllocation {
                 usable,
                 capacity,
                 booked: Requests::default(),
@@ -83,7 +83,7 @@ impl Room {
 
     /// Looks for a node for `id`, not `except`.
     #[must_use]
-    pub fn find(&self, id: &InstanceId, requests: Requests, except: Option<&str>) -> Found {
+    pub fn find(&self, id: &InstanceId, requests: Requests, except: Option<&str>) -> NodeChoice {
         let candidates = || {
             self.nodes
                 .iter()
@@ -91,31 +91,31 @@ impl Room {
         };
         let best = candidates()
             .filter(|(_, space)| {
-                space.usable == Usable::Ready && space.fits(requests, Booking::Held)
+                space.usable == Schedulability::Ready && space.fits(requests, Booking::Held)
             })
             .min_by_key(|(name, space)| {
                 let same = space.services.get(&id.service).copied().unwrap_or(0);
                 (same, std::cmp::Reverse(space.free().cpu), *name)
             });
         if let Some((name, _)) = best {
-            return Found::Node(name.clone());
+            return NodeChoice::Node(name.clone());
         }
         let later = candidates().find(|(_, space)| {
-            space.usable != Usable::Away && space.fits(requests, Booking::Leaving)
+            space.usable != Schedulability::Away && space.fits(requests, Booking::Leaving)
         });
         if let Some((name, space)) = later {
-            return Found::Wait(match space.usable {
-                Usable::Ready => format!("waits for an instance to leave node {name}"),
-                Usable::Soon | Usable::Away => format!("waits for node {name}"),
+            return NodeChoice::Wait(match space.usable {
+                Schedulability::Ready => format!("waits for an instance to leave node {name}"),
+                Schedulability::Soon | Schedulability::Away => format!("waits for node {name}"),
             });
         }
-        Found::Full(self.refusal(requests))
+        NodeChoice::Full(self.refusal(requests))
     }
 
     fn refusal(&self, wanted: Requests) -> String {
         let mut text = format!("it asks for {} and no node has that:", amounts(wanted));
         for (name, space) in &self.nodes {
-            let _ = if space.usable == Usable::Ready {
+            let _ = if space.usable == Schedulability::Ready {
                 write!(
                     text,
                     " {name} has {} of {} left;",
@@ -131,7 +131,7 @@ impl Room {
     }
 }
 
-impl Space {
+impl NodeAllocation {
     /// Whether `wanted` fits. With `Leaving`, stopping instances count as gone; with `Held`, they still use resources.
     fn fits(&self, wanted: Requests, leaving: Booking) -> bool {
         let mut booked = sum(self.booked, wanted);
@@ -190,16 +190,16 @@ mod tests {
         }
     }
 
-    fn room() -> Room {
+    fn room() -> NodeAllocator {
         let capacity = Requests {
             cpu: Cpu::milli(1000),
             memory: Bytes::new(1 << 30),
             gpus: 0,
         };
-        let mut room = Room::default();
-        room.add("n1", Usable::Ready, capacity);
-        room.add("n2", Usable::Ready, capacity);
-        room.add("n3", Usable::Away, capacity);
+        let mut room = NodeAllocator::default();
+        room.add("n1", Schedulability::Ready, capacity);
+        room.add("n2", Schedulability::Ready, capacity);
+        room.add("n3", Schedulability::Away, capacity);
         room
     }
 
@@ -208,21 +208,21 @@ mod tests {
         let mut room = room();
         assert_eq!(
             room.find(&id("s"), needs(100), None),
-            Found::Node("n1".into())
+            NodeChoice::Node("n1".into())
         );
         room.book("n1", &id("s"), needs(100), Booking::Held);
         room.book("n2", &id("t"), needs(500), Booking::Held);
         assert_eq!(
             room.find(&id("s"), needs(100), None),
-            Found::Node("n2".into())
+            NodeChoice::Node("n2".into())
         );
         assert_eq!(
             room.find(&id("u"), needs(100), None),
-            Found::Node("n1".into())
+            NodeChoice::Node("n1".into())
         );
         assert_eq!(
             room.find(&id("u"), needs(100), Some("n1")),
-            Found::Node("n2".into())
+            NodeChoice::Node("n2".into())
         );
     }
 
@@ -234,11 +234,11 @@ mod tests {
         room.book("n2", &id("u"), needs(300), Booking::Leaving);
         assert_eq!(
             room.find(&id("v"), needs(500), None),
-            Found::Wait("waits for an instance to leave node n2".into())
+            NodeChoice::Wait("waits for an instance to leave node n2".into())
         );
         assert_eq!(
             room.find(&id("v"), needs(800), None),
-            Found::Full(
+            NodeChoice::Full(
                 "it asks for 800m cpu and 1Mi memory and no node has that: n1 has 400m cpu and 1023Mi memory of \
                  1000m cpu and 1Gi memory left; n2 has 400m cpu and 1022Mi memory of 1000m cpu and 1Gi memory \
                  left; n3 is not ready"
@@ -249,15 +249,15 @@ mod tests {
 
     #[test]
     fn a_node_that_has_just_gone_is_waited_for() {
-        let mut room = Room::default();
-        room.add("n1", Usable::Soon, needs(1000));
+        let mut room = NodeAllocator::default();
+        room.add("n1", Schedulability::Soon, needs(1000));
         assert_eq!(
             room.find(&id("s"), needs(1), None),
-            Found::Wait("waits for node n1".into())
+            NodeChoice::Wait("waits for node n1".into())
         );
         assert!(matches!(
             room.find(&id("s"), needs(1001), None),
-            Found::Full(_)
+            NodeChoice::Full(_)
         ));
     }
 }

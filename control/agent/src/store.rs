@@ -21,9 +21,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::mpsc;
 
 use crate::{
-    cluster::{Charge, Kept},
-    lease::{self, BootClock, Lease, Written},
-    nodes::Known,
+    cluster::{LeadSession, RestoredState},
+    lease::{self, BootClock, Lease, LeaseRecord},
+    nodes::LastNodeState,
     now,
     reconcile::Ledger,
 };
@@ -68,7 +68,7 @@ pub enum StoreError {
 pub type Work = Box<dyn FnOnce() + Send>;
 
 /// Storage for state files, named `file` or `folder/file`. `Display` prints its location.
-pub trait Shelf: fmt::Debug + fmt::Display + Send + Sync {
+pub trait StateStorage: fmt::Debug + fmt::Display + Send + Sync {
     /// Reads a file; `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
@@ -136,7 +136,7 @@ impl fmt::Display for Folder {
     }
 }
 
-impl Shelf for Folder {
+impl StateStorage for Folder {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let Some(path) = self.path(name) else {
             return Ok(None);
@@ -204,11 +204,11 @@ impl Shelf for Folder {
 
 /// The engine's handle for queueing writes.
 #[derive(Debug)]
-pub struct Store(Option<Keeping>);
+pub struct Store(Option<StoreQueues>);
 
 #[derive(Debug)]
-struct Keeping {
-    shelf: Arc<dyn Shelf>,
+struct StoreQueues {
+    shelf: Arc<dyn StateStorage>,
     writes: mpsc::UnboundedSender<File>,
     leases: mpsc::UnboundedSender<File>,
 }
@@ -219,7 +219,7 @@ type File = (String, Vec<u8>);
 /// Writes what the [`Store`] was given.
 #[derive(Debug)]
 pub struct Writer {
-    shelf: Option<Arc<dyn Shelf>>,
+    shelf: Option<Arc<dyn StateStorage>>,
     writes: mpsc::UnboundedReceiver<File>,
     leases: mpsc::UnboundedReceiver<File>,
 }
@@ -230,13 +230,13 @@ impl Store {
     /// # Errors
     /// When a file on it cannot be used, or it belongs to another agent.
     pub fn open(
-        shelf: Option<Arc<dyn Shelf>>,
+        shelf: Option<Arc<dyn StateStorage>>,
         owner: &str,
         now: Instant,
-    ) -> Result<(Self, Writer, Kept), StoreError> {
+    ) -> Result<(Self, Writer, RestoredState), StoreError> {
         let (write, writes) = mpsc::unbounded_channel();
         let (renew, leases) = mpsc::unbounded_channel();
-        let mut kept = Kept::default();
+        let mut kept = RestoredState::default();
         if let Some(shelf) = shelf.as_deref() {
             // Listed first, which makes the folders.
             let tables = load_all(shelf, "tables")?;
@@ -245,10 +245,10 @@ impl Store {
             let lease = shelf.read(lease::FILE);
             let lease = lease.map_err(|source| at(shelf, lease::FILE, source))?;
             // The lease is not synced, so a power cut may corrupt it; a reboot invalidates it anyway.
-            let lease = lease.and_then(|bytes| serde_json::from_slice::<Written>(&bytes).ok());
+            let lease = lease.and_then(|bytes| serde_json::from_slice::<LeaseRecord>(&bytes).ok());
             let lease = lease.zip(shelf.boot_clock());
-            let charge: Charge = load(shelf, "charge.json")?.unwrap_or_default();
-            kept = Kept {
+            let charge: LeadSession = load(shelf, "charge.json")?.unwrap_or_default();
+            kept = RestoredState {
                 ledger: load(shelf, "ledger.json")?.unwrap_or_default(),
                 tables,
                 known,
@@ -262,7 +262,7 @@ impl Store {
                 charge,
             };
         }
-        let keeping = shelf.clone().map(|shelf| Keeping {
+        let keeping = shelf.clone().map(|shelf| StoreQueues {
             shelf,
             writes: write,
             leases: renew,
@@ -275,7 +275,7 @@ impl Store {
         Ok((Self(keeping), writer, kept))
     }
 
-    pub fn keep_charge(&self, charge: &Charge) {
+    pub fn keep_charge(&self, charge: &LeadSession) {
         self.put("charge.json", charge);
     }
 
@@ -287,7 +287,7 @@ impl Store {
         self.put(&format!("tables/{node}.json"), table);
     }
 
-    pub fn keep_known(&self, node: &str, known: &Known) {
+    pub fn keep_known(&self, node: &str, known: &LastNodeState) {
         self.put(&format!("nodes/{node}.json"), known);
     }
 
@@ -297,7 +297,7 @@ impl Store {
         };
         // Read the boot clock first, so that a delay can only shorten the lease.
         let clock = keeping.shelf.boot_clock();
-        let written = clock.and_then(|clock| Written::new(lease, now(), clock));
+        let written = clock.and_then(|clock| LeaseRecord::new(lease, now(), clock));
         if let Some(written) = written {
             let write = (lease::FILE.to_owned(), encode(&written));
             // As below.
@@ -323,7 +323,7 @@ impl Writer {
 }
 
 /// Writes queued files, skipping all but the newest version of each.
-async fn write(shelf: &Arc<dyn Shelf>, mut writes: mpsc::UnboundedReceiver<File>) {
+async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceiver<File>) {
     let mut waiting = BTreeMap::new();
     while let Some((name, bytes)) = writes.recv().await {
         waiting.insert(name, bytes);
@@ -347,7 +347,7 @@ async fn write(shelf: &Arc<dyn Shelf>, mut writes: mpsc::UnboundedReceiver<File>
 }
 
 /// Claims the storage for `owner`; fails if another agent owns it.
-fn claim(shelf: &dyn Shelf, owner: &str) -> Result<(), StoreError> {
+fn claim(shelf: &dyn StateStorage, owner: &str) -> Result<(), StoreError> {
     const NAME: &str = "owner.json";
     match load::<String>(shelf, NAME)? {
         Some(found) if found != owner => Err(StoreError::Foreign {
@@ -363,14 +363,14 @@ fn claim(shelf: &dyn Shelf, owner: &str) -> Result<(), StoreError> {
     }
 }
 
-fn at(shelf: &dyn Shelf, name: &str, source: io::Error) -> StoreError {
+fn at(shelf: &dyn StateStorage, name: &str, source: io::Error) -> StoreError {
     StoreError::Io {
         path: path(shelf, name),
         source,
     }
 }
 
-fn path(shelf: &dyn Shelf, name: &str) -> PathBuf {
+fn path(shelf: &dyn StateStorage, name: &str) -> PathBuf {
     Path::new(&shelf.to_string()).join(name)
 }
 
@@ -378,7 +378,10 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("state types have string keys and no failing serializer")
 }
 
-fn load<T: DeserializeOwned>(shelf: &dyn Shelf, name: &str) -> Result<Option<T>, StoreError> {
+fn load<T: DeserializeOwned>(
+    shelf: &dyn StateStorage,
+    name: &str,
+) -> Result<Option<T>, StoreError> {
     let bytes = shelf.read(name).map_err(|source| at(shelf, name, source))?;
     let value = bytes.map(|bytes| serde_json::from_slice(&bytes));
     value.transpose().map_err(|source| StoreError::Corrupt {
@@ -388,7 +391,7 @@ fn load<T: DeserializeOwned>(shelf: &dyn Shelf, name: &str) -> Result<Option<T>,
 }
 
 fn load_all<T: DeserializeOwned>(
-    shelf: &dyn Shelf,
+    shelf: &dyn StateStorage,
     folder: &str,
 ) -> Result<BTreeMap<String, T>, StoreError> {
     let mut all = BTreeMap::new();
@@ -408,7 +411,11 @@ mod tests {
 
     use super::*;
 
-    fn open(dir: &Path, owner: &str, now: Instant) -> Result<(Store, Writer, Kept), StoreError> {
+    fn open(
+        dir: &Path,
+        owner: &str,
+        now: Instant,
+    ) -> Result<(Store, Writer, RestoredState), StoreError> {
         let shelf = Arc::new(Folder {
             state: Some(dir.to_owned()),
             run: dir.to_owned(),
@@ -416,11 +423,11 @@ mod tests {
         Store::open(Some(shelf), owner, now)
     }
 
-    fn session(session: u64) -> Charge {
-        Charge {
+    fn session(session: u64) -> LeadSession {
+        LeadSession {
             session: Some(session),
             lease: Some(Duration::from_secs(10)),
-            ..Charge::default()
+            ..LeadSession::default()
         }
     }
 
@@ -430,10 +437,10 @@ mod tests {
         let now = Instant::now();
         let owner = "weft://m/agent/edge";
         let (store, writer, kept) = open(dir.path(), owner, now).unwrap();
-        assert_eq!(kept.charge, Charge::default());
+        assert_eq!(kept.charge, LeadSession::default());
         store.keep_charge(&session(1));
         store.keep_charge(&session(2));
-        store.keep_known("n1", &Known::default());
+        store.keep_known("n1", &LastNodeState::default());
         store.keep_lease(&Lease {
             ends: Some(now + Duration::from_secs(60)),
             cut_off: BTreeMap::new(),
@@ -447,7 +454,7 @@ mod tests {
         }
         let (_, _, kept) = open(dir.path(), owner, now).unwrap();
         assert_eq!(kept.charge, session(2));
-        assert_eq!(kept.known["n1"], Known::default());
+        assert_eq!(kept.known["n1"], LastNodeState::default());
         let left = kept.lease_ends.unwrap() - now;
         assert!(
             left > Duration::from_secs(50) && left <= Duration::from_secs(60),
@@ -473,7 +480,7 @@ mod tests {
         drop(store);
         writer.run().await;
         let (_, _, kept) = open();
-        assert_eq!(kept.charge, Charge::default());
+        assert_eq!(kept.charge, LeadSession::default());
         assert!(kept.lease_ends.is_some());
         let files = fs::read_dir(dir.path()).unwrap().flatten();
         let mut names: Vec<_> = files.map(|file| file.file_name()).collect();

@@ -24,8 +24,8 @@ use tokio::{runtime::Runtime, sync::mpsc};
 use weft_agent::{
     config::{LocalConfig, LocalNode},
     driver::{
-        Called, Driver, Ends, State, Status,
-        local::{LocalDriver, LocalError, Own},
+        CallChannels, CallFuture, Driver, State, Status,
+        local::{AgentPaths, LocalDriver, LocalError},
     },
 };
 
@@ -102,7 +102,7 @@ impl Site {
         LocalDriver::open(&self.config(), self.own()).unwrap()
     }
 
-    fn own(&self) -> Own {
+    fn own(&self) -> AgentPaths {
         own(&self.path("state"))
     }
 
@@ -172,11 +172,11 @@ impl Drop for Site {
 }
 
 /// The `weft` that was built beside this test.
-fn own(state: &Path) -> Own {
+fn own(state: &Path) -> AgentPaths {
     let test = std::env::current_exe().unwrap();
     let weft = test.ancestors().nth(2).unwrap().join("weft");
     assert!(weft.exists(), "{}: cargo build --bins", weft.display());
-    Own {
+    AgentPaths {
         weft,
         state: Some(state.to_owned()),
     }
@@ -587,7 +587,7 @@ fn an_instance_without_ports_serves_by_running() {
 #[test]
 fn a_plugin_that_is_not_there_is_refused_by_its_path() {
     let dir = tempfile::tempdir().unwrap();
-    let own = Own {
+    let own = AgentPaths {
         weft: "/bin/true".into(),
         state: None,
     };
@@ -609,7 +609,10 @@ fn a_plugin_that_is_not_there_is_refused_by_its_path() {
 }
 
 /// Runs a call with `said` as input; returns its frames by kind, and its outcome.
-fn call(said: &[Frame], begin: impl FnOnce(Ends) -> Called) -> (Vec<Frame>, Result<i32, String>) {
+fn call(
+    said: &[Frame],
+    begin: impl FnOnce(CallChannels) -> CallFuture,
+) -> (Vec<Frame>, Result<i32, String>) {
     let runtime = Runtime::new().unwrap();
     let (to_it, from) = mpsc::channel(16);
     let (to, mut heard) = mpsc::channel(16);
@@ -617,7 +620,7 @@ fn call(said: &[Frame], begin: impl FnOnce(Ends) -> Called) -> (Vec<Frame>, Resu
         to_it.try_send(frame.clone()).unwrap();
     }
     let _guard = runtime.enter();
-    let done = runtime.spawn(begin(Ends { from, to }));
+    let done = runtime.spawn(begin(CallChannels { from, to }));
     runtime.block_on(async {
         let mut frames: Vec<Frame> = Vec::new();
         while let Some(frame) = heard.recv().await {

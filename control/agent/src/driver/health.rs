@@ -30,7 +30,7 @@ pub enum Check {
 
 /// A probe's intervals and thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rhythm {
+pub struct ProbeSchedule {
     /// From the start of the process to the first probe.
     delay: Duration,
     /// Between two probes until the process is ready for the first time.
@@ -43,7 +43,7 @@ pub struct Rhythm {
     successes: u32,
 }
 
-impl Rhythm {
+impl ProbeSchedule {
     /// Checking for listening ports is nearly free.
     const LISTENING: Self = Self {
         delay: Duration::ZERO,
@@ -70,15 +70,15 @@ impl Rhythm {
 /// The probes of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    readiness: Rhythm,
-    liveness: Option<Rhythm>,
+    readiness: ProbeSchedule,
+    liveness: Option<ProbeSchedule>,
     startup: Duration,
 }
 
 impl Default for Plan {
     fn default() -> Self {
         Self {
-            readiness: Rhythm::LISTENING,
+            readiness: ProbeSchedule::LISTENING,
             liveness: None,
             startup: STARTUP,
         }
@@ -91,8 +91,8 @@ impl Plan {
         let readiness = runtime.readiness.as_ref();
         let startup = runtime.startup_s.map(|s| Duration::from_secs(s.into()));
         Self {
-            readiness: readiness.map_or(Rhythm::LISTENING, Rhythm::of),
-            liveness: runtime.liveness.as_ref().map(Rhythm::of),
+            readiness: readiness.map_or(ProbeSchedule::LISTENING, ProbeSchedule::of),
+            liveness: runtime.liveness.as_ref().map(ProbeSchedule::of),
             startup: startup.unwrap_or(STARTUP),
         }
     }
@@ -189,7 +189,7 @@ impl Health {
                 false
             }
             Check::Liveness => {
-                let rhythm = self.plan.liveness.unwrap_or(Rhythm::LISTENING);
+                let rhythm = self.plan.liveness.unwrap_or(ProbeSchedule::LISTENING);
                 self.liveness.count(is_well);
                 self.liveness.due = Some(now + rhythm.period);
                 self.liveness.failures >= rhythm.failures

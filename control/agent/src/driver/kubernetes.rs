@@ -51,12 +51,12 @@ mod goals;
 mod manifest;
 mod observed;
 mod prefixes;
-mod shelf;
+mod storage;
 mod worker;
 mod writes;
 
 pub use controller::withdraw;
-pub(crate) use shelf::{ClusterShelf, keep_credentials};
+pub(crate) use storage::{ConfigMapStorage, keep_credentials};
 
 /// Limit of services updated concurrently.
 const AT_ONCE: usize = 16;

@@ -14,7 +14,7 @@
 //! Termination is graceful: the stop signal first, then SIGKILL for processes that outlast the grace. The main process
 //! may exit before the others.
 //!
-//! A keeper gets the next action from [`Life::todo`], runs it, and reports the outcome to [`Life::on`].
+//! A keeper gets the next action from [`Lifecycle::todo`], runs it, and reports the outcome to [`Lifecycle::on`].
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ use crate::driver::{
 const BACK_OFF: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// Uptime after which the back-off resets.
-const FORGIVEN: Duration = Duration::from_secs(30);
+const BACK_OFF_RESET: Duration = Duration::from_secs(30);
 /// Default time from the stop signal to SIGKILL, as in Kubernetes.
 pub const GRACE: Duration = Duration::from_secs(30);
 /// The wait while all probes are running; their results wake the keeper.
@@ -36,7 +36,7 @@ const IDLE: Duration = Duration::from_secs(1);
 const DETACH_TRIES: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Todo {
+pub enum LifecycleAction {
     /// Give it an interface.
     Attach,
     /// Start its process.
@@ -87,7 +87,7 @@ pub enum Event {
 }
 
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct Lifecycle {
     plan: Plan,
     /// Time from the stop signal to SIGKILL when no stop was ordered.
     grace: Duration,
@@ -122,7 +122,7 @@ struct Ending {
     restart: bool,
 }
 
-impl Life {
+impl Lifecycle {
     pub fn new(now: Instant) -> Self {
         Self::at(Phase::Attaching { at: now })
     }
@@ -205,22 +205,28 @@ impl Life {
         }
     }
 
-    pub fn todo(&self, now: Instant) -> Todo {
-        let due = |at: Instant, todo| if now >= at { todo } else { Todo::Wait(at) };
+    pub fn todo(&self, now: Instant) -> LifecycleAction {
+        let due = |at: Instant, todo| {
+            if now >= at {
+                todo
+            } else {
+                LifecycleAction::Wait(at)
+            }
+        };
         match self.phase {
-            Phase::Attaching { at } => due(at, Todo::Attach),
-            Phase::Starting { at, .. } => due(at, Todo::Start),
+            Phase::Attaching { at } => due(at, LifecycleAction::Attach),
+            Phase::Starting { at, .. } => due(at, LifecycleAction::Start),
             Phase::Running(health) => match health.next() {
-                Some((at, check)) => due(at, Todo::Probe(check)),
-                None => Todo::Wait(now + IDLE),
+                Some((at, check)) => due(at, LifecycleAction::Probe(check)),
+                None => LifecycleAction::Wait(now + IDLE),
             },
-            Phase::Ending(Ending { term: false, .. }) => Todo::Terminate,
-            Phase::Ending(Ending { kill_at, .. }) => due(kill_at, Todo::Kill),
+            Phase::Ending(Ending { term: false, .. }) => LifecycleAction::Terminate,
+            Phase::Ending(Ending { kill_at, .. }) => due(kill_at, LifecycleAction::Kill),
             Phase::Detaching { at, tries } => {
                 let by_force = tries >= DETACH_TRIES;
-                due(at, Todo::Detach { by_force })
+                due(at, LifecycleAction::Detach { by_force })
             }
-            Phase::Over => Todo::End,
+            Phase::Over => LifecycleAction::End,
         }
     }
 
@@ -321,7 +327,7 @@ impl Life {
 
     /// Terminates the remains of a process started at `since`, then starts it again.
     fn restart(&mut self, since: Instant, why: String, now: Instant) {
-        if now >= since + FORGIVEN {
+        if now >= since + BACK_OFF_RESET {
             self.failures = 0;
         }
         let ending = Ending {

@@ -63,25 +63,25 @@ use tokio::sync::watch;
 use self::{
     cgroup::Cgroups,
     cni::Plugin,
-    inside::Visits,
+    inside::LocalAccess,
     keeper::Keeper,
-    leftover::Told,
+    leftover::SignalledSet,
     output::Recorder,
-    pod::{Kept, Pod, sweep},
+    pod::{Pod, PodRecord, sweep},
     process::{is_alive, is_fence, kill_all},
 };
 use crate::{
     config::LocalConfig,
     driver::{
-        Driver, Families, Inside, State, Status, Statuses,
+        Driver, Families, InstanceAccess, State, Status, Statuses,
         health::Plan,
-        life::{self, Event, Life},
+        life::{self, Event, Lifecycle},
     },
     lease::{self, since_boot},
 };
 
 /// The grace for an instance whose node is no longer configured.
-const HOMELESS_GRACE: Duration = Duration::from_secs(5);
+const REMOVED_NODE_GRACE: Duration = Duration::from_secs(5);
 /// Keepers have shallow call stacks.
 const KEEPER_STACK: usize = 256 << 10;
 
@@ -134,7 +134,7 @@ pub struct LocalDriver {
 
 /// The agent's paths that the driver needs.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub struct AgentPaths {
     /// The `weft` binary, which the driver runs for its helper processes.
     pub weft: PathBuf,
     /// The agent's state directory: private directories are there, unless `driver.local.data_dir` says otherwise.
@@ -169,7 +169,7 @@ impl LocalDriver {
     ///
     /// # Errors
     /// When a directory cannot be used or another agent works on it, or the plugin is not there.
-    pub fn open(config: &LocalConfig, own: Own) -> Result<Self, LocalError> {
+    pub fn open(config: &LocalConfig, own: AgentPaths) -> Result<Self, LocalError> {
         let run_dir = |source| LocalError::RunDir {
             path: config.run_dir.clone(),
             source,
@@ -232,14 +232,14 @@ impl LocalDriver {
         });
         let left = || pod.processes().unwrap_or_default();
         let mut life = match (alive, kept.ends) {
-            (Some(_), None) if mended => Life::adopted(kept.serves, now),
+            (Some(_), None) if mended => Lifecycle::adopted(kept.serves, now),
             // Alive and out of reach: it is ended like any other.
-            (Some(_), None) => Life::adopted(false, now),
-            (None, _) if left().is_empty() => Life::remains(now),
-            (_, Some(ends)) => Life::ending(now + ends.saturating_sub(since_boot())),
+            (Some(_), None) => Lifecycle::adopted(false, now),
+            (None, _) if left().is_empty() => Lifecycle::remains(now),
+            (_, Some(ends)) => Lifecycle::ending(now + ends.saturating_sub(since_boot())),
             (None, None) => {
-                let mut life = Life::adopted(false, now);
-                let grace = HOMELESS_GRACE;
+                let mut life = Lifecycle::adopted(false, now);
+                let grace = REMOVED_NODE_GRACE;
                 life.on(Event::Stop { grace }, now);
                 life
             }
@@ -248,7 +248,7 @@ impl LocalDriver {
         // An earlier version started it.
         let unfenced = kept.run.writers == Writers::One && !alive.is_some_and(is_fence);
         if alive.is_some() && (homeless || !mended || unfenced) {
-            let grace = HOMELESS_GRACE;
+            let grace = REMOVED_NODE_GRACE;
             life.on(Event::Stop { grace }, now);
         }
         tracing::info!(
@@ -259,7 +259,7 @@ impl LocalDriver {
         self.spawn(pod, kept, life);
     }
 
-    fn spawn(&self, pod: Pod, kept: Kept, life: Life) {
+    fn spawn(&self, pod: Pod, kept: PodRecord, life: Lifecycle) {
         let id = kept.id.clone();
         let status = Status {
             node: kept.node.clone(),
@@ -274,7 +274,7 @@ impl LocalDriver {
         let grace = kept.run.runtime.grace_s;
         let grace = grace.map_or(life::GRACE, |s| Duration::from_secs(s.into()));
         let told = kept.ends.and(kept.process);
-        let told = Told::of(told.map(|process| process.pid));
+        let told = SignalledSet::of(told.map(|process| process.pid));
         let keeper = Keeper {
             life: life.with(Plan::of(&kept.run.runtime), grace),
             shared: self.shared.clone(),
@@ -339,7 +339,7 @@ impl Driver for LocalDriver {
             Ok(pod) => pod,
             Err(reason) => return self.refuse(id, node, reason),
         };
-        let kept = Kept {
+        let kept = PodRecord {
             id: id.clone(),
             node: node.to_owned(),
             run: run.clone(),
@@ -350,7 +350,7 @@ impl Driver for LocalDriver {
             families: Families::BOTH,
             ends: None,
         };
-        self.spawn(pod, kept, Life::new(Instant::now()));
+        self.spawn(pod, kept, Lifecycle::new(Instant::now()));
     }
 
     fn stop(&self, id: &InstanceId, grace: Duration) {
@@ -412,8 +412,8 @@ impl Driver for LocalDriver {
         self.shared.statuses.subscribe()
     }
 
-    fn inside(&self) -> Option<Arc<dyn Inside>> {
-        Some(Arc::new(Visits(self.shared.clone())))
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        Some(Arc::new(LocalAccess(self.shared.clone())))
     }
 }
 

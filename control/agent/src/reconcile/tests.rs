@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     driver::Families,
-    nodes::{Known, Node},
+    nodes::{LastNodeState, Node},
 };
 
 /// A cluster fixture; tests state only how it differs from an idle one.
@@ -46,7 +46,7 @@ impl Scene {
             now: start,
         };
         for name in ["n1", "n2"] {
-            let mut node = Node::new(needs(1000), Known::default(), start);
+            let mut node = Node::new(needs(1000), LastNodeState::default(), start);
             node.connected(1, hello(name), start);
             scene.nodes.insert(name.to_owned(), node);
         }
@@ -508,7 +508,7 @@ proptest! {
                         prop_assert!(matches!(state, Some(State::Gone | State::Refused)));
                     }
                 }
-                prop_assert_eq!(scene.nodes[node].standing(scene.now), Standing::Ready);
+                prop_assert_eq!(scene.nodes[node].standing(scene.now), NodeAvailability::Ready);
             }
             if let Action::Stop { id, .. } = action {
                 prop_assert!(scene.orders.contains_key(id), "a stranger is left alone");

@@ -166,10 +166,10 @@ pub(crate) struct FakeLead {
     server: JoinHandle<()>,
 }
 
-struct Door(mpsc::UnboundedSender<AgentStream>);
+struct FakeLeadService(mpsc::UnboundedSender<AgentStream>);
 
 #[tonic::async_trait]
-impl LeadDoor for Door {
+impl LeadDoor for FakeLeadService {
     type FollowStream = ReceiverStream<Result<ToAgent, Status>>;
 
     async fn follow(
@@ -239,7 +239,7 @@ impl FakeLead {
             Some((stream, (listener, tls)))
         });
         let (sender, streams) = mpsc::unbounded_channel();
-        let service = LeadDoorServer::new(Door(sender));
+        let service = LeadDoorServer::new(FakeLeadService(sender));
         let server = tokio::spawn(async move {
             let served = Server::builder()
                 .add_service(service)
@@ -373,7 +373,7 @@ impl FakeNode {
 
 /// What the agent told the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum DriverCall {
     Run(InstanceId, String),
     Stop(InstanceId, Duration),
     Forget(InstanceId),
@@ -382,7 +382,7 @@ pub(crate) enum Told {
 /// A driver whose instances do what the test says; clones are the same driver.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeDriver {
-    told: Arc<Mutex<Vec<Told>>>,
+    told: Arc<Mutex<Vec<DriverCall>>>,
     statuses: watch::Sender<Statuses>,
     /// Since when every serving instance uses half a processor.
     began: Instant,
@@ -397,7 +397,7 @@ impl FakeDriver {
         }
     }
 
-    pub(crate) fn told(&self) -> Vec<Told> {
+    pub(crate) fn told(&self) -> Vec<DriverCall> {
         self.told.lock().expect("no panic").clone()
     }
 
@@ -443,19 +443,19 @@ impl Driver for FakeDriver {
         if !self.statuses.borrow().get(id).is_none_or(over) {
             return; // It runs, and finds its callees' addresses.
         }
-        let told = Told::Run(id.clone(), node.to_owned());
+        let told = DriverCall::Run(id.clone(), node.to_owned());
         self.told.lock().expect("no panic").push(told);
         self.enter(id, Some(node), State::Starting);
     }
 
     fn stop(&self, id: &InstanceId, grace: Duration) {
-        let told = Told::Stop(id.clone(), grace);
+        let told = DriverCall::Stop(id.clone(), grace);
         self.told.lock().expect("no panic").push(told);
         self.enter(id, None, State::Stopping);
     }
 
     fn forget(&self, id: &InstanceId) {
-        let told = Told::Forget(id.clone());
+        let told = DriverCall::Forget(id.clone());
         self.told.lock().expect("no panic").push(told);
         self.statuses.send_modify(|statuses| {
             statuses.remove(id);

@@ -28,7 +28,7 @@ use crate::{
 type Script = Arc<Mutex<Vec<Status>>>;
 
 /// A lead's join service.
-struct Door {
+struct FakeJoinService {
     signer: Signer,
     authorities: String,
     /// The identity that it issues certificates for.
@@ -38,7 +38,7 @@ struct Door {
 }
 
 #[tonic::async_trait]
-impl JoinDoor for Door {
+impl JoinDoor for FakeJoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<Joined>, Status> {
         let said = request.into_inner();
         self.asked.lock().unwrap().push(said.clone());
@@ -77,7 +77,7 @@ impl Lead {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (script, asked) = (Script::default(), Arc::default());
-        let door = Door {
+        let door = FakeJoinService {
             signer: authority.delegate("a"),
             authorities: format!("{others}{}", authority.root()),
             who: who.to_owned(),

@@ -40,7 +40,7 @@ use weft_agent::{Agent, AgentError, config::Config, driver::State};
 
 use crate::{
     authority::Authority,
-    fake::{FakeDriver, FakeLead, FakeNode, Told, hello, soon},
+    fake::{DriverCall, FakeDriver, FakeLead, FakeNode, hello, soon},
     log::Log,
 };
 
@@ -314,9 +314,9 @@ async fn an_instance_goes_from_its_order_to_ready_and_to_stopped() {
     assert_eq!(
         agent.driver.told(),
         [
-            Told::Run(id(1), "n1".to_owned()),
-            Told::Stop(id(1), grace),
-            Told::Forget(id(1)),
+            DriverCall::Run(id(1), "n1".to_owned()),
+            DriverCall::Stop(id(1), grace),
+            DriverCall::Forget(id(1)),
         ]
     );
     agent.end().await;
@@ -400,7 +400,10 @@ async fn when_its_lead_dies_the_agent_goes_on_with_the_next_one() {
     next.say(orders(10, [(id(9), run(Writers::Many))])).await;
     next.say(orders(13, [(id(1), run(Writers::Many))])).await;
     agent.driver.reaches(&id(1), State::Starting).await;
-    assert_eq!(agent.driver.told(), [Told::Run(id(1), "n1".to_owned())]);
+    assert_eq!(
+        agent.driver.told(),
+        [DriverCall::Run(id(1), "n1".to_owned())]
+    );
     next.report("a report", |report| phase(report, 1).is_some())
         .await;
     drop(node);
@@ -420,7 +423,7 @@ async fn a_cluster_that_was_given_up_stops_its_copies_before_it_starts_anything(
     let list = [(id(1), Want::Stop), (id(2), run(Writers::Many))];
     again.say(orders(20, list)).await;
     agent.driver.reaches(&id(1), State::Stopping).await;
-    let stopped = Told::Stop(id(1), Duration::from_millis(1500));
+    let stopped = DriverCall::Stop(id(1), Duration::from_millis(1500));
     assert_eq!(agent.driver.told().last(), Some(&stopped));
     let waits = |report: &Report| phase(report, 2) == Some(Phase::Starting);
     again.report("a waiting instance", waits).await;
@@ -491,7 +494,7 @@ async fn a_restarted_agent_without_leads_goes_on_with_what_it_kept() {
     // Its process ends for good: the agent runs it again, for nobody told it to stop.
     driver.set(&id(1), State::Gone);
     driver.reaches(&id(1), State::Starting).await;
-    let run = Told::Run(id(1), "n1".to_owned());
+    let run = DriverCall::Run(id(1), "n1".to_owned());
     assert_eq!(driver.told(), [run.clone(), run]);
     agent.end().await;
 }
@@ -514,7 +517,7 @@ async fn instances_of_a_node_that_died_are_run_on_the_other_one() {
     agent.driver.reaches(&id(1), State::Starting).await;
     assert_eq!(
         agent.driver.told().last(),
-        Some(&Told::Run(id(1), "n2".to_owned()))
+        Some(&DriverCall::Run(id(1), "n2".to_owned()))
     );
     agent.end().await;
 }

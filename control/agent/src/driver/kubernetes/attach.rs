@@ -17,7 +17,7 @@ use super::{
     observed,
     writes::{Kind, Object, Op, Write},
 };
-use crate::driver::Attached;
+use crate::driver::AttachedPods;
 
 /// The time in which a node's list catches up with the API server, with a wide margin.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
@@ -53,21 +53,21 @@ impl PodFacts {
     }
 
     /// The pod's endpoint, trusted only from the node that the API server assigns the pod to.
-    pub(super) fn endpoint<'a>(&self, attached: &'a Attached) -> Option<&'a EndpointFact> {
+    pub(super) fn endpoint<'a>(&self, attached: &'a AttachedPods) -> Option<&'a EndpointFact> {
         attached.get(&self.node)?.endpoints.get(&self.object.uid)
     }
 }
 
 /// The cluster's pods by UID, and its namespaces by name.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Residents {
+pub(super) struct PodInventory {
     pub(super) pods: BTreeMap<String, Arc<PodFacts>>,
     pub(super) namespaces: BTreeMap<String, NamespaceFacts>,
 }
 
-impl Residents {
+impl PodInventory {
     /// The nodes with attached pods that are no instances, by namespace.
-    pub(super) fn clients(&self, attached: &Attached) -> BTreeMap<Name, BTreeSet<Atom>> {
+    pub(super) fn clients(&self, attached: &AttachedPods) -> BTreeMap<Name, BTreeSet<Atom>> {
         let mut clients: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for pod in self
             .pods
@@ -88,7 +88,7 @@ impl Residents {
     }
 
     /// The nodes with pods whose endpoints are not known.
-    pub(super) fn unlisted(&self, attached: &Attached) -> BTreeSet<Atom> {
+    pub(super) fn unlisted(&self, attached: &AttachedPods) -> BTreeSet<Atom> {
         let running = self
             .pods
             .values()
@@ -106,7 +106,7 @@ impl Residents {
     }
 
     /// Warns of pods that lack what they ask for, and replaces Weft's own.
-    pub(super) fn review(&self, attached: &Attached, writes: &mut Vec<Write>) {
+    pub(super) fn review(&self, attached: &AttachedPods, writes: &mut Vec<Write>) {
         let namespaces = self.namespaces.values().map(|it| (&it.object, &it.mistake));
         for (object, mistake) in
             namespaces.chain(self.pods.values().map(|it| (&it.object, &it.mistake)))

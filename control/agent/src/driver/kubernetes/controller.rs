@@ -23,15 +23,15 @@ use tokio::{
 };
 
 use super::{
-    attach::Residents,
+    attach::PodInventory,
     exports::{self, Services},
-    goals::{self, SeenGoal},
+    goals::{self, CachedGoal},
     observed::{Mirror, follow},
     writes::{Kind, Write, WriteQueue, Writer},
 };
 use crate::{
     declared::{Answers, Declarations},
-    driver::{Attached, update},
+    driver::{AttachedPods, update},
 };
 
 /// Minimum interval between rounds; changes within it are batched.
@@ -86,20 +86,20 @@ enum Change {
 pub(super) struct Controller {
     client: Client,
     open: BTreeSet<String>,
-    residents: watch::Receiver<Residents>,
-    pub(super) attached: watch::Sender<Option<Attached>>,
+    residents: watch::Receiver<PodInventory>,
+    pub(super) attached: watch::Sender<Option<AttachedPods>>,
     answers: watch::Sender<Answers>,
     exports: watch::Sender<Option<Exports>>,
     goals: watch::Sender<Option<Goals>>,
     services: Services,
-    applications: Mirror<SeenGoal>,
+    applications: Mirror<CachedGoal>,
 }
 
 impl Controller {
     pub(super) fn new(
         client: Client,
         open: BTreeSet<String>,
-        residents: watch::Receiver<Residents>,
+        residents: watch::Receiver<PodInventory>,
     ) -> Self {
         Self {
             client,

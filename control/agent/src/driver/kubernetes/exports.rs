@@ -26,13 +26,13 @@ use serde_json::{Map, Value, json};
 
 use super::{
     annotations::{self, ATTACH, VIP},
-    attach::{Residents, SETTLE},
+    attach::{PodInventory, SETTLE},
     controller::Admission,
     manifest::{MANAGED_BY, MANAGER},
     observed::Mirror,
     writes::{Kind, Object, Op, Write},
 };
-use crate::driver::Attached;
+use crate::driver::AttachedPods;
 
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// Any Service of the cluster.
 #[derive(Debug)]
-pub(super) struct SeenService {
+pub(super) struct CachedService {
     object: Object,
     created_s: i64,
     wish: Option<Export>,
@@ -58,7 +58,7 @@ pub(super) struct SeenService {
 
 /// Any EndpointSlice of the cluster.
 #[derive(Debug)]
-pub(super) struct SeenSlice {
+pub(super) struct CachedSlice {
     object: Object,
     service: String,
     targets: BTreeMap<String, u16>,
@@ -74,12 +74,12 @@ fn label(metadata: &ObjectMeta, key: &str) -> Option<String> {
 }
 
 /// A Service by `NAMESPACE/NAME`.
-pub(super) fn service(service: &Service) -> (String, SeenService) {
+pub(super) fn service(service: &Service) -> (String, CachedService) {
     let (metadata, spec) = (&service.metadata, service.spec.clone().unwrap_or_default());
     let mut vips = metadata.annotations.clone().unwrap_or_default();
     vips.retain(|key, _| key.starts_with(VIP));
     let (wish, mistake) = annotations::export(metadata);
-    let seen = SeenService {
+    let seen = CachedService {
         object: Object::of(Kind::Service, metadata),
         created_s: metadata
             .creation_timestamp
@@ -118,7 +118,7 @@ fn port(said: &ServicePort) -> Option<(String, Port)> {
 }
 
 /// An EndpointSlice by `NAMESPACE/NAME`.
-pub(super) fn slice(slice: &EndpointSlice) -> (String, SeenSlice) {
+pub(super) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
     let name_of = label(&slice.metadata, NAME_OF);
     let ports = slice.ports.iter().flatten();
     let pod = |it: &Endpoint| {
@@ -126,7 +126,7 @@ pub(super) fn slice(slice: &EndpointSlice) -> (String, SeenSlice) {
         Some((it.target_ref.as_ref()?.uid.clone()?, is_ready))
     };
     let own = slice.endpoints.iter().filter(|_| name_of.is_some());
-    let seen = SeenSlice {
+    let seen = CachedSlice {
         object: Object::of(Kind::EndpointSlice, &slice.metadata),
         service: label(&slice.metadata, SERVICE_NAME).unwrap_or_default(),
         targets: ports
@@ -147,8 +147,8 @@ pub(super) fn slice(slice: &EndpointSlice) -> (String, SeenSlice) {
 /// The cluster's Services with their slices.
 #[derive(Debug, Default)]
 pub(super) struct Services {
-    pub(super) services: Mirror<SeenService>,
-    pub(super) slices: Mirror<SeenSlice>,
+    pub(super) services: Mirror<CachedService>,
+    pub(super) slices: Mirror<CachedSlice>,
 }
 
 impl Services {
@@ -159,8 +159,8 @@ impl Services {
     /// Returns the exports, and warns about annotated Services that cannot be exported.
     pub(super) fn declare(
         &self,
-        residents: &Residents,
-        attached: &Attached,
+        residents: &PodInventory,
+        attached: &AttachedPods,
         mut admission: Admission<'_>,
         writes: &mut Vec<Write>,
     ) -> BTreeMap<ServiceName, Export> {
@@ -268,7 +268,7 @@ impl Services {
     }
 
     /// Gives a VIP its DNS name; returns the objects behind it.
-    fn name(&self, service: &SeenService, vip: &Vip, writes: &mut Vec<Write>) -> Vec<Object> {
+    fn name(&self, service: &CachedService, vip: &Vip, writes: &mut Vec<Write>) -> Vec<Object> {
         let owner = &service.object;
         let name = format!("{}-{}", owner.name, vip.policy).replace('_', "-");
         let object = |kind, name| Object {
@@ -332,7 +332,7 @@ fn manifest(object: &Object, owner: &Object) -> Value {
     }})
 }
 
-impl SeenService {
+impl CachedService {
     fn name(&self) -> Option<ServiceName> {
         Some(
             exports_of(&self.object.namespace.parse().ok()?)
@@ -343,9 +343,9 @@ impl SeenService {
     /// Its attached pods, each once: a dual-stack Service has them in two slices.
     fn pods(
         &self,
-        slices: &[&SeenSlice],
-        residents: &Residents,
-        attached: &Attached,
+        slices: &[&CachedSlice],
+        residents: &PodInventory,
+        attached: &AttachedPods,
     ) -> Vec<ExportedPod> {
         let mut pods = BTreeMap::new();
         for slice in slices {

@@ -19,7 +19,7 @@ use crate::driver::State;
 pub(super) const INSTANCE: &str = "weft.dev/instance";
 
 /// An instance of a service: its number and epoch.
-pub(super) type Life = (u32, u64);
+pub(super) type InstanceKey = (u32, u64);
 
 /// The desired state of an instance.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +50,7 @@ pub(super) struct Pod {
     pub(super) node: String,
     /// The version of its pod template.
     pub(super) version: String,
-    pub(super) instance: Option<Life>,
+    pub(super) instance: Option<InstanceKey>,
     /// `None` once the pod is orphaned.
     pub(super) replica_set: Option<String>,
     /// One of `Starting`, `Serving`, `Silent`, `Restarting` or `Refused`.
@@ -78,7 +78,7 @@ pub(super) struct Deployment {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// Notes which instance a pod is.
-    Assign { pod: String, instance: Life },
+    Assign { pod: String, instance: InstanceKey },
     /// The ReplicaSet is to end this pod before others.
     Mark { pod: String },
     /// Puts the Deployment into this state.
@@ -93,7 +93,7 @@ pub(super) enum Step {
 
 /// An instance's state, pod and node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct PodInstanceStatus {
     pub(super) state: State,
     pub(super) node: String,
     pub(super) reason: String,
@@ -104,20 +104,20 @@ pub(super) struct Standing {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
-    pub(super) standings: BTreeMap<Life, Standing>,
+    pub(super) standings: BTreeMap<InstanceKey, PodInstanceStatus>,
 }
 
 /// Decides for one service.
 pub(super) fn plan(
     service: &ServiceName,
-    orders: &BTreeMap<Life, Order>,
+    orders: &BTreeMap<InstanceKey, Order>,
     pods: &[Pod],
     deployment: Option<&Deployment>,
 ) -> Plan {
     if deployment.is_some_and(|it| !it.is_ours) {
         return foreign(service, orders);
     }
-    let goes_on = |life: &Life| orders.get(life).is_some_and(|order| *order != Order::Stop);
+    let goes_on = |life: &InstanceKey| orders.get(life).is_some_and(|order| *order != Order::Stop);
     let newest = orders
         .iter()
         .filter_map(|((number, epoch), order)| match order {
@@ -186,13 +186,13 @@ pub(super) fn plan(
 }
 
 /// Somebody else's Deployment has the name: nothing is overwritten.
-fn foreign(service: &ServiceName, orders: &BTreeMap<Life, Order>) -> Plan {
+fn foreign(service: &ServiceName, orders: &BTreeMap<InstanceKey, Order>) -> Plan {
     let reason = format!(
         "Deployment {}/{} is there and is not Weft's: delete or rename one of them",
         service.namespace,
         object_name(service)
     );
-    let standing = |order: &Order| Standing {
+    let standing = |order: &Order| PodInstanceStatus {
         state: match order {
             Order::Run(_) => State::Refused,
             Order::Keep(_) | Order::Stop => State::Gone,
@@ -211,19 +211,19 @@ fn foreign(service: &ServiceName, orders: &BTreeMap<Life, Order>) -> Plan {
 }
 
 /// The number of instances that run a version.
-fn count(orders: &BTreeMap<Life, Order>, version: &str) -> usize {
+fn count(orders: &BTreeMap<InstanceKey, Order>, version: &str) -> usize {
     let versions = orders.values().filter_map(Order::version);
     versions.filter(|it| *it == version).count()
 }
 
 /// The pod of each instance that has one.
 fn assign<'a>(
-    orders: &BTreeMap<Life, Order>,
+    orders: &BTreeMap<InstanceKey, Order>,
     pods: &'a [Pod],
     newest: Option<&Manifest>,
     replicas: usize,
-) -> Vec<(Life, &'a Pod)> {
-    let mut owned: BTreeMap<Life, &Pod> = BTreeMap::new();
+) -> Vec<(InstanceKey, &'a Pod)> {
+    let mut owned: BTreeMap<InstanceKey, &Pod> = BTreeMap::new();
     let mut free: Vec<&Pod> = Vec::new();
     for pod in pods.iter().filter(|pod| !pod.leaves) {
         match pod.instance.filter(|life| orders.contains_key(life)) {
@@ -265,8 +265,8 @@ fn assign<'a>(
 /// Older ReplicaSets to release. Their pods must stop on order, whereas a rollout would stop them once the new ones are
 /// ready.
 fn releases<'a>(
-    orders: &BTreeMap<Life, Order>,
-    owned: &[(Life, &'a Pod)],
+    orders: &BTreeMap<InstanceKey, Order>,
+    owned: &[(InstanceKey, &'a Pod)],
     newest: &Manifest,
 ) -> impl Iterator<Item = &'a str> {
     let older = owned.iter().filter(|(life, pod)| {
@@ -280,15 +280,15 @@ fn releases<'a>(
     names.into_iter()
 }
 
-fn running(pod: Option<&Pod>) -> Standing {
+fn running(pod: Option<&Pod>) -> PodInstanceStatus {
     match pod {
-        Some(pod) => Standing {
+        Some(pod) => PodInstanceStatus {
             state: pod.state,
             node: pod.node.clone(),
             reason: pod.reason.clone(),
             pod: Some(pod.uid.clone()),
         },
-        None => Standing {
+        None => PodInstanceStatus {
             state: State::Starting,
             node: String::new(),
             reason: "it waits for its pod".to_owned(),
@@ -297,16 +297,16 @@ fn running(pod: Option<&Pod>) -> Standing {
     }
 }
 
-fn stopping(pods: &[Pod], life: Life, owned: Option<&Pod>) -> Standing {
+fn stopping(pods: &[Pod], life: InstanceKey, owned: Option<&Pod>) -> PodInstanceStatus {
     let leaving = pods
         .iter()
         .find(|pod| pod.leaves && pod.instance == Some(life));
     match owned.or(leaving) {
-        Some(pod) => Standing {
+        Some(pod) => PodInstanceStatus {
             state: State::Stopping,
             ..running(Some(pod))
         },
-        None => Standing {
+        None => PodInstanceStatus {
             state: State::Gone,
             ..running(None)
         },

@@ -28,7 +28,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 /// A MeshApplication.
 #[derive(Debug)]
-pub(super) struct SeenGoal {
+pub(super) struct CachedGoal {
     object: Object,
     created_s: i64,
     generation: i64,
@@ -42,7 +42,7 @@ pub(super) struct SeenGoal {
 }
 
 /// A MeshApplication by `NAMESPACE/NAME`.
-pub(super) fn goal(said: &DynamicObject) -> (String, SeenGoal) {
+pub(super) fn goal(said: &DynamicObject) -> (String, CachedGoal) {
     let metadata = &said.metadata;
     let object = Object::of(Kind::MeshApplication, metadata);
     let generation = metadata.generation.unwrap_or(0);
@@ -57,7 +57,7 @@ pub(super) fn goal(said: &DynamicObject) -> (String, SeenGoal) {
             },
         )
     });
-    let seen = SeenGoal {
+    let seen = CachedGoal {
         object,
         created_s: metadata
             .creation_timestamp
@@ -76,7 +76,7 @@ pub(super) fn goal(said: &DynamicObject) -> (String, SeenGoal) {
 
 /// The goals to declare, and the writes that follow from the leads' answers.
 pub(super) fn declare(
-    seen: &Mirror<SeenGoal>,
+    seen: &Mirror<CachedGoal>,
     states: &GoalStates,
     mut admission: Admission<'_>,
     writes: &mut Vec<Write>,
@@ -106,7 +106,7 @@ pub(super) fn declare(
     goals
 }
 
-impl SeenGoal {
+impl CachedGoal {
     fn is_held(&self) -> bool {
         self.finalizers.iter().any(|it| it == FINALIZER)
     }

@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     attach::PodFacts,
-    fleet::{self, INSTANCE, Life},
+    fleet::{self, INSTANCE, InstanceKey},
     manifest::{MANAGED_BY, MANAGER, NAME, PART_OF, VERSION},
 };
 use crate::driver::{Capacity, State};
@@ -90,7 +90,7 @@ impl<V> Mirror<V> {
 
 /// Any pod of the cluster.
 #[derive(Clone, Debug)]
-pub(super) struct SeenPod {
+pub(super) struct CachedPod {
     pub(super) facts: Arc<PodFacts>,
     pub(super) node: String,
     /// Its resource requests; zero once it has terminated.
@@ -103,7 +103,7 @@ pub(super) struct SeenPod {
 
 /// A Deployment of Weft's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SeenDeployment {
+pub(super) struct CachedDeployment {
     pub(super) version: String,
     pub(super) replicas: usize,
     pub(super) service: Option<ServiceName>,
@@ -112,7 +112,7 @@ pub(super) struct SeenDeployment {
 
 /// A node and its allocatable resources.
 #[derive(Clone, Debug)]
-pub(super) struct SeenNode {
+pub(super) struct CachedNode {
     pub(super) pod_cidrs: Vec<IpNet>,
     allocatable: Requests,
     /// The node is schedulable.
@@ -120,7 +120,7 @@ pub(super) struct SeenNode {
 }
 
 /// A pod by its UID.
-pub(super) fn pod(pod: &Pod) -> (String, SeenPod) {
+pub(super) fn pod(pod: &Pod) -> (String, CachedPod) {
     let spec = pod.spec.as_ref();
     let status = pod.status.as_ref();
     let phase = status
@@ -158,7 +158,7 @@ pub(super) fn pod(pod: &Pod) -> (String, SeenPod) {
         };
         (service, owned)
     });
-    let seen = SeenPod {
+    let seen = CachedPod {
         facts: Arc::new(PodFacts::of(pod)),
         node,
         requests: if is_over {
@@ -173,7 +173,7 @@ pub(super) fn pod(pod: &Pod) -> (String, SeenPod) {
 }
 
 /// A Deployment by `NAMESPACE/NAME`.
-pub(super) fn deployment(deployment: &Deployment) -> (String, SeenDeployment) {
+pub(super) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) {
     let metadata = &deployment.metadata;
     let name = |name: &Option<String>| name.clone().unwrap_or_default();
     let replicas = deployment
@@ -181,7 +181,7 @@ pub(super) fn deployment(deployment: &Deployment) -> (String, SeenDeployment) {
         .as_ref()
         .and_then(|it| it.replicas)
         .unwrap_or(1);
-    let seen = SeenDeployment {
+    let seen = CachedDeployment {
         version: annotation(metadata, VERSION).unwrap_or_default().to_owned(),
         replicas: usize::try_from(replicas).unwrap_or(0),
         service: service(metadata),
@@ -194,7 +194,7 @@ pub(super) fn deployment(deployment: &Deployment) -> (String, SeenDeployment) {
 }
 
 /// A node by its name.
-pub(super) fn node(node: &Node) -> (String, SeenNode) {
+pub(super) fn node(node: &Node) -> (String, CachedNode) {
     let allocatable = node.status.as_ref().and_then(|it| it.allocatable.as_ref());
     let cordoned = node
         .spec
@@ -205,7 +205,7 @@ pub(super) fn node(node: &Node) -> (String, SeenNode) {
         .spec
         .iter()
         .flat_map(|it| it.pod_cidrs.iter().flatten());
-    let seen = SeenNode {
+    let seen = CachedNode {
         pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
         is_open: !cordoned,
@@ -215,7 +215,7 @@ pub(super) fn node(node: &Node) -> (String, SeenNode) {
 
 /// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned node offers only its current
 /// use.
-pub(super) fn capacity(nodes: &Mirror<SeenNode>, pods: &Mirror<SeenPod>) -> Capacity {
+pub(super) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> Capacity {
     let mut capacity: Capacity = nodes
         .known
         .iter()
@@ -266,7 +266,7 @@ fn owner(metadata: &ObjectMeta) -> Option<String> {
 }
 
 /// `NUMBER@EPOCH`.
-fn life(text: &str) -> Option<Life> {
+fn life(text: &str) -> Option<InstanceKey> {
     let (number, epoch) = text.split_once('@')?;
     Some((number.parse().ok()?, epoch.parse().ok()?))
 }
@@ -362,7 +362,7 @@ mod tests {
 
     use super::*;
 
-    fn seen(value: serde_json::Value) -> SeenPod {
+    fn seen(value: serde_json::Value) -> CachedPod {
         let object: Pod = serde_json::from_value(value).unwrap();
         pod(&object).1
     }

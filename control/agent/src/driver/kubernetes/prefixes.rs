@@ -8,12 +8,12 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::{Api, Client, Error, api::ListParams};
 
-use super::observed::{Mirror, SeenNode};
+use super::observed::{CachedNode, Mirror};
 
 /// The ranges of Services and pods.
 pub(super) async fn discover(
     client: &Client,
-    nodes: &Mirror<SeenNode>,
+    nodes: &Mirror<CachedNode>,
 ) -> Result<Vec<IpNet>, Error> {
     let listed = Api::<ServiceCIDR>::all(client.clone())
         .list(&ListParams::default())

@@ -25,12 +25,12 @@ use super::{
     AT_ONCE, Shared,
     actions::{Actions, Failure},
     annotations::{self, NamespaceFacts},
-    attach::Residents,
+    attach::PodInventory,
     backoff::Backoff,
-    fleet::{self, Life, Order, Plan, Standing, Step, plan},
+    fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     is_over,
     manifest::{MANAGED_BY, MANAGER, object_name},
-    observed::{self, Mirror, SeenDeployment, SeenNode, SeenPod, follow},
+    observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow},
 };
 use crate::driver::{Capacity, Families, State, Status, update};
 
@@ -57,14 +57,14 @@ pub(super) fn changes(
 
 /// The cluster's objects, as far as they are known.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ObjectCache {
     namespaces: Mirror<NamespaceFacts>,
-    pods: Mirror<SeenPod>,
-    deployments: Mirror<SeenDeployment>,
-    pub(super) nodes: Mirror<SeenNode>,
+    pods: Mirror<CachedPod>,
+    deployments: Mirror<CachedDeployment>,
+    pub(super) nodes: Mirror<CachedNode>,
 }
 
-impl Seen {
+impl ObjectCache {
     pub(super) fn is_complete(&self) -> bool {
         self.pods.is_complete
             && self.deployments.is_complete
@@ -80,8 +80,8 @@ pub(super) struct Worker {
     actions: Arc<Actions>,
     pub(super) nodes: watch::Sender<Capacity>,
     pub(super) pods: watch::Sender<BTreeMap<String, Pods>>,
-    pub(super) residents: watch::Sender<Residents>,
-    pub(super) seen: Seen,
+    pub(super) residents: watch::Sender<PodInventory>,
+    pub(super) seen: ObjectCache,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
     /// Per instance: its last pod and restart count, and the number of such pairs seen so far.
@@ -98,7 +98,7 @@ impl Worker {
             nodes: watch::Sender::default(),
             pods: watch::Sender::default(),
             residents: watch::Sender::default(),
-            seen: Seen::default(),
+            seen: ObjectCache::default(),
             served: BTreeSet::new(),
             lives: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -152,7 +152,7 @@ impl Worker {
         self.adopt();
         self.tell();
         let orders = self.shared.orders().clone();
-        let mut services: BTreeMap<ServiceName, BTreeMap<Life, Order>> = BTreeMap::new();
+        let mut services: BTreeMap<ServiceName, BTreeMap<InstanceKey, Order>> = BTreeMap::new();
         for (id, order) in &orders {
             if let Ok(service) = id.service.parse() {
                 let lives: &mut BTreeMap<_, _> = services.entry(service).or_default();
@@ -230,7 +230,7 @@ impl Worker {
     fn plan(
         &self,
         service: &ServiceName,
-        orders: &BTreeMap<Life, Order>,
+        orders: &BTreeMap<InstanceKey, Order>,
         own: &[fleet::Pod],
     ) -> Plan {
         let key = format!("{}/{}", service.namespace, object_name(service));
@@ -265,13 +265,13 @@ impl Worker {
                 Some(Failure::Denied(reason))
                     if standing.pod.is_none() && standing.state == State::Starting =>
                 {
-                    Standing {
+                    PodInstanceStatus {
                         state: State::Refused,
                         reason: reason.clone(),
                         ..standing
                     }
                 }
-                Some(failure) if standing.pod.is_none() => Standing {
+                Some(failure) if standing.pod.is_none() => PodInstanceStatus {
                     reason: failure.to_string(),
                     ..standing
                 },
@@ -296,7 +296,7 @@ impl Worker {
         }
     }
 
-    fn status(&mut self, id: &InstanceId, standing: Standing) -> Status {
+    fn status(&mut self, id: &InstanceId, standing: PodInstanceStatus) -> Status {
         let life = standing.pod.map_or(0, |uid| {
             let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
             let now = (uid, restarts);
@@ -349,7 +349,7 @@ impl Worker {
         update(&self.pods, instances);
         update(&self.nodes, capacity);
         let pods = self.seen.pods.known.iter();
-        let residents = Residents {
+        let residents = PodInventory {
             pods: pods
                 .map(|(uid, it)| (uid.clone(), it.facts.clone()))
                 .collect(),

@@ -5,8 +5,8 @@ use control_core::goal::{
 
 use super::*;
 
-fn running(now: Instant) -> Life {
-    let mut life = Life::new(now);
+fn running(now: Instant) -> Lifecycle {
+    let mut life = Lifecycle::new(now);
     life.on(Event::Attached, now);
     life.on(Event::Started, now);
     life
@@ -17,9 +17,13 @@ fn unready(why: &str) -> Event {
 }
 
 /// The first process ends by itself, and leaves none.
-fn ends(life: &mut Life, how: &str, now: Instant) {
+fn ends(life: &mut Lifecycle, how: &str, now: Instant) {
     life.on(Event::Ended(how.to_owned()), now);
-    assert_eq!(life.todo(now), Todo::Terminate, "for what it may have left");
+    assert_eq!(
+        life.todo(now),
+        LifecycleAction::Terminate,
+        "for what it may have left"
+    );
     life.terminated();
     life.on(Event::Cleared, now);
 }
@@ -27,22 +31,22 @@ fn ends(life: &mut Life, how: &str, now: Instant) {
 #[test]
 fn it_attaches_then_starts_then_serves_when_it_answers() {
     let now = Instant::now();
-    let mut life = Life::new(now);
-    assert_eq!(life.todo(now), Todo::Attach);
+    let mut life = Lifecycle::new(now);
+    assert_eq!(life.todo(now), LifecycleAction::Attach);
     life.on(Event::Attached, now);
-    assert_eq!(life.todo(now), Todo::Start);
+    assert_eq!(life.todo(now), LifecycleAction::Start);
     life.on(Event::Started, now);
     assert_eq!(
         (life.todo(now), life.state()),
-        (Todo::Probe(Check::Readiness), State::Starting)
+        (LifecycleAction::Probe(Check::Readiness), State::Starting)
     );
     life.on(unready("port 80 refuses"), now);
     assert_eq!(life.state(), State::Starting);
-    assert!(matches!(life.todo(now), Todo::Wait(_)));
+    assert!(matches!(life.todo(now), LifecycleAction::Wait(_)));
     assert_eq!(life.reason(), "port 80 refuses");
     life.on(Event::Probed(Check::Readiness, Ok(())), now);
     assert_eq!((life.state(), life.reason()), (State::Serving, ""));
-    assert!(matches!(life.todo(now), Todo::Wait(_)));
+    assert!(matches!(life.todo(now), LifecycleAction::Wait(_)));
 }
 
 #[test]
@@ -69,23 +73,23 @@ fn a_process_that_ends_is_started_again_with_a_growing_wait_up_to_the_cap() {
             (life.state(), life.reason()),
             (State::Restarting, "exited with 1")
         );
-        let Todo::Wait(at) = life.todo(now) else {
+        let LifecycleAction::Wait(at) = life.todo(now) else {
             panic!("{:?}", life.todo(now));
         };
         waits.push((at - now).as_millis());
         now = at;
-        assert_eq!(life.todo(now), Todo::Start);
+        assert_eq!(life.todo(now), LifecycleAction::Start);
         life.on(Event::Started, now);
     }
     assert_eq!(
         waits,
         [250, 500, 1000, 2000, 4000, 8000, 16000, 30000, 30000]
     );
-    now += FORGIVEN;
+    now += BACK_OFF_RESET;
     ends(&mut life, "exited with 1", now);
     assert_eq!(
         life.todo(now),
-        Todo::Wait(now + BACK_OFF),
+        LifecycleAction::Wait(now + BACK_OFF),
         "it ran long enough"
     );
 }
@@ -93,14 +97,14 @@ fn a_process_that_ends_is_started_again_with_a_growing_wait_up_to_the_cap() {
 #[test]
 fn an_attachment_that_fails_is_tried_again_and_says_why() {
     let now = Instant::now();
-    let mut life = Life::new(now);
+    let mut life = Lifecycle::new(now);
     for wait in [1, 2, 4] {
         life.on(Event::AttachFailed("no NetManager".into()), now);
         assert_eq!(
             (life.state(), life.reason()),
             (State::Starting, "no NetManager")
         );
-        assert_eq!(life.todo(now), Todo::Wait(now + BACK_OFF * wait));
+        assert_eq!(life.todo(now), LifecycleAction::Wait(now + BACK_OFF * wait));
     }
 }
 
@@ -111,32 +115,39 @@ fn a_stop_ends_politely_then_by_force_and_a_shorter_grace_wins() {
     life.on(Event::Stop { grace: GRACE }, now);
     assert_eq!(
         (life.todo(now), life.state()),
-        (Todo::Terminate, State::Stopping)
+        (LifecycleAction::Terminate, State::Stopping)
     );
     life.terminated();
-    assert_eq!(life.todo(now), Todo::Wait(now + GRACE));
+    assert_eq!(life.todo(now), LifecycleAction::Wait(now + GRACE));
     life.on(Event::Stop { grace: GRACE * 2 }, now);
     assert_eq!(
         life.todo(now),
-        Todo::Wait(now + GRACE),
+        LifecycleAction::Wait(now + GRACE),
         "a longer one does not"
     );
     life.on(Event::Stop { grace: GRACE / 5 }, now);
     let end = now + GRACE / 5;
-    assert_eq!(life.todo(now), Todo::Wait(end));
-    assert_eq!(life.todo(end), Todo::Kill);
+    assert_eq!(life.todo(now), LifecycleAction::Wait(end));
+    assert_eq!(life.todo(end), LifecycleAction::Kill);
     life.killed(end);
-    assert_eq!(life.todo(end), Todo::Wait(end + BACK_OFF), "and again");
+    assert_eq!(
+        life.todo(end),
+        LifecycleAction::Wait(end + BACK_OFF),
+        "and again"
+    );
     life.on(Event::Ended("killed".into()), end);
     assert_eq!(
         life.todo(end),
-        Todo::Wait(end + BACK_OFF),
+        LifecycleAction::Wait(end + BACK_OFF),
         "others are left"
     );
     life.on(Event::Cleared, end);
-    assert_eq!(life.todo(end), Todo::Detach { by_force: false });
+    assert_eq!(life.todo(end), LifecycleAction::Detach { by_force: false });
     life.on(Event::Detached, end);
-    assert_eq!((life.todo(end), life.state()), (Todo::End, State::Gone));
+    assert_eq!(
+        (life.todo(end), life.state()),
+        (LifecycleAction::End, State::Gone)
+    );
 }
 
 #[test]
@@ -144,16 +155,16 @@ fn what_a_process_left_has_the_grace_before_the_next_one_starts() {
     let now = Instant::now();
     let mut life = running(now).with(Plan::default(), GRACE * 2);
     life.on(Event::Ended("exited with 1".into()), now);
-    assert_eq!(life.todo(now), Todo::Terminate);
+    assert_eq!(life.todo(now), LifecycleAction::Terminate);
     life.terminated();
-    assert_eq!(life.todo(now), Todo::Wait(now + GRACE * 2));
+    assert_eq!(life.todo(now), LifecycleAction::Wait(now + GRACE * 2));
     assert_eq!(
         (life.state(), life.reason()),
         (State::Restarting, "exited with 1")
     );
     life.on(Event::Cleared, now);
-    assert_eq!(life.todo(now), Todo::Wait(now + BACK_OFF));
-    assert_eq!(life.todo(now + BACK_OFF), Todo::Start);
+    assert_eq!(life.todo(now), LifecycleAction::Wait(now + BACK_OFF));
+    assert_eq!(life.todo(now + BACK_OFF), LifecycleAction::Start);
 }
 
 #[test]
@@ -171,39 +182,42 @@ fn a_process_that_is_not_alive_ends_politely_and_starts_again() {
         liveness: Some(probe),
         ..Runtime::default()
     });
-    let mut life = Life::adopted(true, now).with(plan, GRACE);
+    let mut life = Lifecycle::adopted(true, now).with(plan, GRACE);
     life.on(Event::Probed(Check::Readiness, Ok(())), now);
-    assert_eq!(life.todo(now), Todo::Probe(Check::Liveness));
+    assert_eq!(life.todo(now), LifecycleAction::Probe(Check::Liveness));
     life.began(Check::Liveness);
-    assert!(matches!(life.todo(now), Todo::Wait(_)), "one at a time");
+    assert!(
+        matches!(life.todo(now), LifecycleAction::Wait(_)),
+        "one at a time"
+    );
     let hangs = "it hangs".to_owned();
     life.on(Event::Probed(Check::Liveness, Err(hangs)), now);
     assert_eq!(
         (life.todo(now), life.state(), life.reason()),
-        (Todo::Terminate, State::Restarting, "it hangs")
+        (LifecycleAction::Terminate, State::Restarting, "it hangs")
     );
     life.terminated();
     life.on(Event::Ended("ended by SIGTERM".into()), now);
     life.on(Event::Cleared, now);
     assert_eq!(life.reason(), "it hangs", "the cause stays shown");
-    assert_eq!(life.todo(now + BACK_OFF), Todo::Start);
+    assert_eq!(life.todo(now + BACK_OFF), LifecycleAction::Start);
 }
 
 #[test]
 fn an_instance_that_was_found_ending_has_what_was_left_of_its_grace() {
     let now = Instant::now();
-    let mut life = Life::ending(now + GRACE / 2);
+    let mut life = Lifecycle::ending(now + GRACE / 2);
     life.on(Event::Stop { grace: GRACE }, now);
-    assert_eq!(life.todo(now), Todo::Wait(now + GRACE / 2));
+    assert_eq!(life.todo(now), LifecycleAction::Wait(now + GRACE / 2));
     assert_eq!(life.killed_at(), Some(now + GRACE / 2));
     life.on(Event::Cleared, now);
-    assert_eq!(life.todo(now), Todo::Detach { by_force: false });
+    assert_eq!(life.todo(now), LifecycleAction::Detach { by_force: false });
 }
 
 #[test]
 fn whatever_cannot_start_is_detached_and_refused() {
     let now = Instant::now();
-    let mut life = Life::new(now);
+    let mut life = Lifecycle::new(now);
     life.on(Event::Attached, now);
     life.on(Event::StartRefused("no such command".into()), now);
     assert_eq!(life.state(), State::Stopping);
@@ -218,17 +232,17 @@ fn whatever_cannot_start_is_detached_and_refused() {
 #[test]
 fn a_stop_in_any_phase_ends_gone() {
     let now = Instant::now();
-    let mut refused = Life::new(now);
+    let mut refused = Lifecycle::new(now);
     refused.on(Event::Attached, now);
     refused.on(Event::StartRefused("no such command".into()), now);
-    let mut starting = Life::new(now);
+    let mut starting = Lifecycle::new(now);
     starting.on(Event::Attached, now);
     for mut life in [
-        Life::new(now),
+        Lifecycle::new(now),
         starting,
         running(now),
-        Life::adopted(true, now),
-        Life::remains(now),
+        Lifecycle::adopted(true, now),
+        Lifecycle::remains(now),
         refused,
     ] {
         life.on(Event::Stop { grace: GRACE }, now);
@@ -236,7 +250,7 @@ fn a_stop_in_any_phase_ends_gone() {
             life.terminated();
             life.on(Event::Cleared, now);
         }
-        assert_eq!(life.todo(now), Todo::Detach { by_force: false });
+        assert_eq!(life.todo(now), LifecycleAction::Detach { by_force: false });
         life.on(Event::Detached, now);
         assert_eq!(life.state(), State::Gone);
     }
@@ -245,22 +259,22 @@ fn a_stop_in_any_phase_ends_gone() {
 #[test]
 fn detaching_is_forced_after_a_few_failures() {
     let mut now = Instant::now();
-    let mut life = Life::remains(now);
+    let mut life = Lifecycle::remains(now);
     for _ in 0..DETACH_TRIES {
-        assert_eq!(life.todo(now), Todo::Detach { by_force: false });
+        assert_eq!(life.todo(now), LifecycleAction::Detach { by_force: false });
         life.on(Event::DetachFailed("no plugin".into()), now);
         now += BACK_OFF;
     }
-    assert_eq!(life.todo(now), Todo::Detach { by_force: true });
+    assert_eq!(life.todo(now), LifecycleAction::Detach { by_force: true });
 }
 
 #[test]
 fn an_adopted_instance_serves_on_without_a_gap() {
     let now = Instant::now();
-    let life = Life::adopted(true, now);
+    let life = Lifecycle::adopted(true, now);
     assert_eq!(
         (life.state(), life.todo(now)),
-        (State::Serving, Todo::Probe(Check::Readiness))
+        (State::Serving, LifecycleAction::Probe(Check::Readiness))
     );
-    assert_eq!(Life::adopted(false, now).state(), State::Starting);
+    assert_eq!(Lifecycle::adopted(false, now).state(), State::Starting);
 }

@@ -24,7 +24,7 @@ const NETWORK: &str = "weft";
 const IFNAME: &str = "net1";
 /// The plugin bounds its own time below this.
 const PATIENCE: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One node's plugin.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl Plugin {
                     binary: self.binary.clone(),
                 });
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         };
         let mut answer = String::new();
         let mut stdout = child.stdout.take().expect("stdout is piped");

@@ -39,11 +39,11 @@ use tokio::{
 
 use super::{
     launch::{Launch, hand_over, take, waiting},
-    leftover::Told,
-    process::NotStarted,
+    leftover::SignalledSet,
+    process::SpawnError,
     surroundings::{own_mounts, own_processes},
 };
-use crate::lease::{Written, boot, since_boot};
+use crate::lease::{LeaseRecord, boot, since_boot};
 
 /// The shell's exit code for SIGKILL.
 const KILLED: u8 = 128 + Signal::SIGKILL as u8;
@@ -137,14 +137,14 @@ async fn keep(order: &Order, mut line: UnixStream) -> io::Result<u8> {
         tokio::select! {
             _ = told.recv() => instance.terminate("its agent stops it"),
             _ = ended.recv() => match instance.reap() {
-                Left::Nobody => return Ok(instance.code.unwrap_or(KILLED)),
-                Left::Others => {
+                Survivors::Nobody => return Ok(instance.code.unwrap_or(KILLED)),
+                Survivors::Others => {
                     instance.tell_others();
                     if !instance.is_told {
                         term.end(since_boot());
                     }
                 }
-                Left::All => {}
+                Survivors::All => {}
             },
             ring = alarm.rings.recv() => ring.ok_or_else(|| io::Error::other("the alarm is broken"))?,
         }
@@ -154,12 +154,12 @@ async fn keep(order: &Order, mut line: UnixStream) -> io::Result<u8> {
 fn start(
     order: &Order,
     (lease, now): (Option<Duration>, Duration),
-) -> Result<(Instance, Term), NotStarted> {
+) -> Result<(Instance, FenceDeadline), SpawnError> {
     let Some(ends) = lease.filter(|ends| now < *ends) else {
         let why = "it has one writer, and the cluster has no lease";
-        return Err(NotStarted::NotNow(why.to_owned()));
+        return Err(SpawnError::NotNow(why.to_owned()));
     };
-    let run = |error: io::Error| NotStarted::NotNow(format!("failed to run it: {error}"));
+    let run = |error: io::Error| SpawnError::NotNow(format!("failed to run it: {error}"));
     // The fence finds leftover processes through its own /proc.
     let mounted = own_mounts(&order.launch.surroundings.pods).and_then(|()| own_processes());
     mounted.map_err(run)?;
@@ -174,12 +174,12 @@ fn start(
     }
     let child = i32::try_from(child.id()).expect("the kernel's pids are below 2^22");
     let instance = Instance::new(Pid::from_raw(child), order.signal());
-    Ok((instance, Term::new(ends, order.grace)))
+    Ok((instance, FenceDeadline::new(ends, order.grace)))
 }
 
 /// The instance's deadline as time since boot; `None` if the lease file is unreadable.
 fn ends(order: &Order, boot: &str) -> Option<Duration> {
-    let lease: Written = serde_json::from_slice(&fs::read(&order.lease).ok()?).ok()?;
+    let lease: LeaseRecord = serde_json::from_slice(&fs::read(&order.lease).ok()?).ok()?;
     lease.fence_at(&order.node, boot)
 }
 
@@ -192,11 +192,11 @@ struct Instance {
     code: Option<u8>,
     signal: Signal,
     is_told: bool,
-    told: Told,
+    told: SignalledSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Left {
+enum Survivors {
     /// The command, perhaps with others.
     All,
     /// Only the command's leftover processes.
@@ -211,7 +211,7 @@ impl Instance {
             code: None,
             signal,
             is_told: false,
-            told: Told::default(),
+            told: SignalledSet::default(),
         }
     }
 
@@ -237,7 +237,7 @@ impl Instance {
     }
 
     /// Reaps all exited processes, including orphans, which the first process inherits.
-    fn reap(&mut self) -> Left {
+    fn reap(&mut self) -> Survivors {
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) if pid == self.child => {
@@ -246,9 +246,9 @@ impl Instance {
                 Ok(WaitStatus::Signaled(pid, signal, _)) if pid == self.child => {
                     self.code = Some(128 + signal as u8);
                 }
-                Ok(WaitStatus::StillAlive) if self.code.is_none() => return Left::All,
-                Ok(WaitStatus::StillAlive) => return Left::Others,
-                Err(Errno::ECHILD) => return Left::Nobody,
+                Ok(WaitStatus::StillAlive) if self.code.is_none() => return Survivors::All,
+                Ok(WaitStatus::StillAlive) => return Survivors::Others,
+                Err(Errno::ECHILD) => return Survivors::Nobody,
                 // A process killed by a real-time signal is reaped, but its PID is not returned.
                 Err(_) if kill(self.child, None::<Signal>) == Err(Errno::ESRCH) => {
                     self.code.get_or_insert(KILLED);
@@ -261,7 +261,7 @@ impl Instance {
 
 /// An instance's deadline, on the boot clock.
 #[derive(Debug)]
-struct Term {
+struct FenceDeadline {
     ends: Duration,
     is_over: bool,
     /// Time from the deadline to SIGKILL.
@@ -278,7 +278,7 @@ enum Next {
     Kill,
 }
 
-impl Term {
+impl FenceDeadline {
     fn new(ends: Duration, grace: Duration) -> Self {
         Self {
             ends,
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn an_instance_runs_as_long_as_its_lease_is_renewed() {
-        let mut term = Term::new(at(10), GRACE);
+        let mut term = FenceDeadline::new(at(10), GRACE);
         for (lease, now, until) in [
             (Some(10), 0, 10),
             (Some(17), 10, 17),
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn an_instance_without_a_lease_ends_politely_and_then_by_force() {
-        let mut term = Term::new(at(10), GRACE);
+        let mut term = FenceDeadline::new(at(10), GRACE);
         let by = at(10) + GRACE;
         assert_eq!(term.next(Some(at(10)), at(10)), Next::End { by });
         let late = Some(at(60));
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn what_a_command_left_has_the_grace_whatever_becomes_of_the_lease() {
-        let mut term = Term::new(at(60), GRACE);
+        let mut term = FenceDeadline::new(at(60), GRACE);
         term.end(at(12));
         let by = at(12) + GRACE;
         assert_eq!(term.next(Some(at(70)), at(12)), Next::End { by });
@@ -386,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_machine_that_slept_through_the_grace_gives_none() {
-        let mut term = Term::new(at(10), GRACE);
+        let mut term = FenceDeadline::new(at(10), GRACE);
         assert_eq!(term.next(None, at(3600)), Next::Kill);
     }
 

@@ -38,29 +38,29 @@ use super::{
     Shared,
     account::Account,
     logs::Output,
-    pod::{Kept, Pod, Process, on_a_thread},
+    pod::{Pod, PodRecord, Process, on_a_thread},
     process::{environment, is_alive, not_run},
 };
-use crate::driver::{Called, Ends, Inside, State};
+use crate::driver::{CallChannels, CallFuture, InstanceAccess, State};
 
 /// Polling interval for new log output.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a command's remaining output, which its background processes may hold open.
 const REST: Duration = Duration::from_secs(1);
 /// End of file on a terminal (control-D).
 const END_OF_INPUT: u8 = 4;
 
-/// The local driver's [`Inside`].
+/// The local driver's [`InstanceAccess`].
 #[derive(Debug)]
-pub(super) struct Visits(pub(super) Arc<Shared>);
+pub(super) struct LocalAccess(pub(super) Arc<Shared>);
 
-impl Inside for Visits {
-    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: Ends) -> Called {
+impl InstanceAccess for LocalAccess {
+    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture {
         let (shared, id) = (self.0.clone(), id.clone());
         Box::pin(async move { tell(&shared, &id, query, ends).await })
     }
 
-    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: Ends) -> Called {
+    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture {
         let (shared, id) = (self.0.clone(), id.clone());
         Box::pin(async move { run(shared, &id, query, ends).await })
     }
@@ -70,7 +70,7 @@ async fn tell(
     shared: &Shared,
     id: &InstanceId,
     query: LogsQuery,
-    ends: Ends,
+    ends: CallChannels,
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
     let logs = match query.previous {
@@ -108,18 +108,18 @@ async fn tell(
             return Ok(0);
         }
         was_over = is_over;
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Kills a command inside an instance on drop.
-struct Running {
+struct ExecGuard {
     pid: Pid,
     /// Set once its PID may have been reused.
     is_over: Arc<AtomicBool>,
 }
 
-impl Drop for Running {
+impl Drop for ExecGuard {
     fn drop(&mut self) {
         if !self.is_over.load(Ordering::Relaxed) {
             let _ = killpg(self.pid, Signal::SIGKILL);
@@ -128,14 +128,14 @@ impl Drop for Running {
 }
 
 /// Makes a frame of what was read.
-type Framed = fn(bytes::Bytes) -> Frame;
+type FrameConstructor = fn(bytes::Bytes) -> Frame;
 
 /// A spawned command and its streams.
-struct Started {
+struct ExecChild {
     child: Child,
     /// Its input, and its outputs with their frame types.
     input: Option<Box<dyn Write + Send>>,
-    outputs: Vec<(Box<dyn Read + Send>, Framed)>,
+    outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
     terminal: Option<File>,
 }
 
@@ -143,7 +143,7 @@ async fn run(
     shared: Arc<Shared>,
     id: &InstanceId,
     query: ExecQuery,
-    ends: Ends,
+    ends: CallChannels,
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
     let kept = pod.kept().ok_or("it has ended")?;
@@ -159,21 +159,21 @@ async fn run(
         Ok::<_, String>((started, Pid::from_raw(pid)))
     });
     let (started, pid) = started.await.map_err(|error| error.to_string())??;
-    let Started {
+    let ExecChild {
         mut child,
         input,
         outputs,
         terminal,
     } = started;
     let is_over = Arc::new(AtomicBool::new(false));
-    let _running = Running {
+    let _running = ExecGuard {
         pid,
         is_over: is_over.clone(),
     };
     if ends.to.send(Frame::Taken).await.is_err() {
         return Ok(0);
     }
-    let Ends { from, to } = ends;
+    let CallChannels { from, to } = ends;
     std::thread::spawn(move || listen(from, input, terminal));
     let readers: Vec<_> = outputs
         .into_iter()
@@ -232,7 +232,7 @@ fn listen(
 }
 
 /// Forwards an output until it ends or the caller disconnects.
-fn pass(mut output: Box<dyn Read + Send>, frame: Framed, to: &mpsc::Sender<Frame>) {
+fn pass(mut output: Box<dyn Read + Send>, frame: FrameConstructor, to: &mpsc::Sender<Frame>) {
     let mut text = vec![0; CHUNK];
     loop {
         match output.read(&mut text) {
@@ -262,7 +262,7 @@ fn size(rows: u16, columns: u16) -> Winsize {
 struct Streams {
     its: [Stdio; 3],
     input: Box<dyn Write + Send>,
-    outputs: Vec<(Box<dyn Read + Send>, Framed)>,
+    outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
     terminal: Option<File>,
 }
 
@@ -303,9 +303,9 @@ impl Streams {
 /// Starts a command inside the instance of `process`.
 fn start(
     shared: &Shared,
-    (kept, process): (&Kept, Process),
+    (kept, process): (&PodRecord, Process),
     query: &ExecQuery,
-) -> Result<Started, String> {
+) -> Result<ExecChild, String> {
     let (program, arguments) = query.command.split_first().ok_or("there is no command")?;
     let account = kept.run.runtime.user.as_deref();
     let account = account.map(Account::find).transpose()?;
@@ -345,7 +345,7 @@ fn start(
     });
     drop(command); // And with it the command's ends of the streams.
     let spawned = spawned.map_err(|error| format!("failed to enter the instance: {error}"))?;
-    Ok(Started {
+    Ok(ExecChild {
         child: spawned.map_err(|error| not_run(program, &error))?,
         input: Some(streams.input),
         outputs: streams.outputs,

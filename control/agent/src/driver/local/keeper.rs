@@ -1,4 +1,4 @@
-//! The keeper: a thread that supervises one instance by running the actions of its [`Life`].
+//! The keeper: a thread that supervises one instance by running the actions of its [`Lifecycle`].
 //!
 //! From its first probe on, the thread stays in the pod's network namespace, where it sees the listening sockets. It
 //! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
@@ -23,26 +23,26 @@ use control_core::assignment::Run;
 
 use super::{
     Shared,
-    leftover::{Told, end_visits},
-    pod::{Kept, Pod},
-    probe::Probing,
-    process::{self, NotStarted, ending, is_alive},
+    leftover::{SignalledSet, end_visits},
+    pod::{Pod, PodRecord},
+    probe::RunningProbe,
+    process::{self, SpawnError, ending, is_alive},
 };
 use crate::driver::{
     State, Status,
     health::Check,
-    life::{Event, Life, Todo},
+    life::{Event, Lifecycle, LifecycleAction},
 };
 
 /// Polling interval for the process.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) shared: Arc<Shared>,
     pub(super) pod: Pod,
-    pub(super) kept: Kept,
-    pub(super) life: Life,
+    pub(super) kept: PodRecord,
+    pub(super) life: Lifecycle,
     /// Stops, each with its grace.
     pub(super) stops: Receiver<Duration>,
     /// Set as soon as a stop was ordered, before it is read.
@@ -54,9 +54,9 @@ pub(super) struct Keeper {
     /// Whether the thread is in the pod's network namespace.
     pub(super) inside: bool,
     /// The probes of its goal file that are under way.
-    pub(super) probing: Vec<(Check, Probing)>,
+    pub(super) probing: Vec<(Check, RunningProbe)>,
     /// The processes that have received the stop signal.
-    pub(super) told: Told,
+    pub(super) told: SignalledSet,
 }
 
 impl Keeper {
@@ -69,22 +69,22 @@ impl Keeper {
             self.publish();
             let now = Instant::now();
             let event = match self.life.todo(now) {
-                Todo::End => return,
-                Todo::Attach => Some(self.attach()),
-                Todo::Start => Some(self.start()),
-                Todo::Probe(check) => self.probe(check),
-                Todo::Terminate => {
+                LifecycleAction::End => return,
+                LifecycleAction::Attach => Some(self.attach()),
+                LifecycleAction::Start => Some(self.start()),
+                LifecycleAction::Probe(check) => self.probe(check),
+                LifecycleAction::Terminate => {
                     self.terminate();
                     None
                 }
-                Todo::Kill => {
+                LifecycleAction::Kill => {
                     self.kill();
                     None
                 }
-                Todo::Detach { by_force } => Some(self.detach(by_force)),
-                Todo::Wait(until) => {
+                LifecycleAction::Detach { by_force } => Some(self.detach(by_force)),
+                LifecycleAction::Wait(until) => {
                     let until = if self.life.has_process() {
-                        until.min(now + LOOK)
+                        until.min(now + POLL_INTERVAL)
                     } else {
                         until
                     };
@@ -136,7 +136,7 @@ impl Keeper {
         // A failed listing is repeated before anything is started or removed.
         let left = self.pod.processes().unwrap_or_default();
         if left.is_empty() {
-            self.told = Told::default();
+            self.told = SignalledSet::default();
             self.kept.ends = None;
             self.life.on(Event::Cleared, Instant::now());
         } else {
@@ -249,8 +249,8 @@ impl Keeper {
                 self.keep();
                 Event::Started
             }
-            Err(NotStarted::Never(reason)) => Event::StartRefused(reason),
-            Err(NotStarted::NotNow(reason)) => Event::StartFailed(reason),
+            Err(SpawnError::Never(reason)) => Event::StartRefused(reason),
+            Err(SpawnError::NotNow(reason)) => Event::StartFailed(reason),
         }
     }
 }

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     account::Account,
     private::WORKING_DIR,
-    process::{IDENTITY_FILE, NotStarted, refused},
-    surroundings::Surroundings,
+    process::{IDENTITY_FILE, SpawnError, refused},
+    surroundings::InstanceSandbox,
 };
 
 /// Timeout for starting the command.
@@ -41,7 +41,7 @@ pub(super) struct Launch {
     pub(super) env: BTreeMap<String, String>,
     /// Defaults to the instance's private working directory.
     pub(super) working_dir: Option<String>,
-    pub(super) surroundings: Surroundings,
+    pub(super) surroundings: InstanceSandbox,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -62,24 +62,24 @@ pub fn launch() -> Result<(), LaunchError> {
 
 impl Launch {
     /// Executes the program; returns only on failure.
-    fn start(&self) -> NotStarted {
+    fn start(&self) -> SpawnError {
         let Some((program, arguments)) = self.command.split_first() else {
-            return NotStarted::Never("it has no command".to_owned());
+            return SpawnError::Never("it has no command".to_owned());
         };
         let env = self.env.iter().filter(|(name, _)| *name != IDENTITY_FILE);
         let words = self.command.iter().chain(env.map(|(_, value)| value));
         if let Err(error) = self.surroundings.enter(words.map(String::as_str)) {
-            return NotStarted::NotNow(format!("failed to prepare its surroundings: {error}"));
+            return SpawnError::NotNow(format!("failed to prepare its surroundings: {error}"));
         }
         let dir = self.working_dir.as_deref().unwrap_or(WORKING_DIR);
         if let Err(error) = env::set_current_dir(dir) {
-            return NotStarted::Never(format!(
+            return SpawnError::Never(format!(
                 "workingDir: {dir:?} cannot be used: {error}: make it on this machine, or mount a volume there"
             ));
         }
         let account = self.surroundings.account.as_ref();
         if let Some(Err(error)) = account.map(Account::take_on) {
-            return NotStarted::NotNow(format!("user: failed to become it: {error}"));
+            return SpawnError::NotNow(format!("user: failed to become it: {error}"));
         }
         let error = Command::new(program)
             .args(arguments)
@@ -107,7 +107,7 @@ pub(super) fn waiting(weft: &Path, verb: &str, pod: &str) -> io::Result<(Command
 }
 
 /// Sends the order and returns the outcome. A successful exec sends no reply.
-pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<(), NotStarted> {
+pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<(), SpawnError> {
     let mut talk = || {
         line.set_read_timeout(Some(PATIENCE))?;
         line.write_all(&serde_json::to_vec(order)?)?;
@@ -119,9 +119,9 @@ pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<
     match talk() {
         Ok(answer) if answer.is_empty() => Ok(()),
         Ok(answer) => Err(serde_json::from_slice(&answer).unwrap_or_else(|error| {
-            NotStarted::NotNow(format!("its start was answered with nonsense: {error}"))
+            SpawnError::NotNow(format!("its start was answered with nonsense: {error}"))
         })),
-        Err(error) => Err(NotStarted::NotNow(format!(
+        Err(error) => Err(SpawnError::NotNow(format!(
             "its process did not say whether it runs: {error}"
         ))),
     }

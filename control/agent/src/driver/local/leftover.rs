@@ -14,13 +14,13 @@ use super::process::{self, Stat};
 
 /// The processes that have received the stop signal.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct SignalledSet {
     /// A process group that was signalled as a whole.
     pub(super) group: Option<i32>,
     processes: BTreeSet<i32>,
 }
 
-impl Told {
+impl SignalledSet {
     /// Starts with `group` already signalled.
     pub(super) fn of(group: Option<i32>) -> Self {
         Self {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn orphans_are_told_once_and_children_are_left_to_their_parents() {
-        let mut told = Told::default();
+        let mut told = SignalledSet::default();
         let (server, worker, daemon) = ((20, stat(1, 10)), (21, stat(20, 21)), (30, stat(1, 30)));
         assert_eq!(told.choose(&[server, worker, daemon]), [20, 30]);
         assert!(told.choose(&[server, worker, daemon]).is_empty());
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_group_that_was_told_is_not_told_again() {
-        let mut told = Told::of(Some(10));
+        let mut told = SignalledSet::of(Some(10));
         let all = [(20, stat(1, 10)), (30, stat(1, 30))];
         assert_eq!(told.choose(&all), [30]);
     }

@@ -63,21 +63,18 @@ impl Listener {
 
 /// The reason an instance accepts no connections.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Deaf {
+pub(super) enum PortCheckError {
     /// The sock_diag query failed.
     #[error("failed to ask the kernel who listens")]
     Unknown(#[from] io::Error),
     /// One of its ports takes no connections.
     #[error("it takes no connection on TCP port {port}: {why}")]
-    Port {
-        port: u16,
-        why: String,
-    },
+    Port { port: u16, why: String },
 }
 
 /// Whether the TCP ports of `ports` take connections to `addresses` in the calling thread's network namespace, and by
 /// which families.
-pub(super) fn listens(ports: &[Port], addresses: &[IpAddr]) -> Result<Families, Deaf> {
+pub(super) fn listens(ports: &[Port], addresses: &[IpAddr]) -> Result<Families, PortCheckError> {
     let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let tcp: Vec<u16> = tcp.map(|port| port.target_port).collect();
     if tcp.is_empty() {
@@ -86,11 +83,15 @@ pub(super) fn listens(ports: &[Port], addresses: &[IpAddr]) -> Result<Families, 
     judge(&tcp, addresses, &listeners()?)
 }
 
-fn judge(ports: &[u16], addresses: &[IpAddr], all: &[Listener]) -> Result<Families, Deaf> {
+fn judge(
+    ports: &[u16],
+    addresses: &[IpAddr],
+    all: &[Listener],
+) -> Result<Families, PortCheckError> {
     let mut heard = Families::NONE;
     for &port in ports {
         let on_port = || all.iter().filter(move |listener| listener.port == port);
-        let deaf = |why: String| Deaf::Port { port, why };
+        let deaf = |why: String| PortCheckError::Port { port, why };
         let mut families = Families::NONE;
         for listener in on_port().filter(|listener| !listener.is_full) {
             families = families | listener.hears(addresses);

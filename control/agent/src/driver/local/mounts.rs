@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::Account,
-    private::{Held, at},
-    process::NotStarted,
+    private::{MountSource, at},
+    process::SpawnError,
 };
 
 /// The staging directory for files, in the instance's private `/run`.
@@ -39,13 +39,13 @@ pub(super) struct Bind {
 
 /// A file to mount into an instance.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Given {
+pub(super) struct MountedFile {
     pub(super) path: String,
     pub(super) content: Vec<u8>,
     pub(super) mode: u32,
 }
 
-impl fmt::Debug for Given {
+impl fmt::Debug for MountedFile {
     /// Without the content, which may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({:o})", self.path, self.mode)
@@ -58,7 +58,7 @@ pub(super) fn volumes(
     id: &InstanceId,
     volumes: &[Volume],
     account: Option<&Account>,
-) -> Result<Vec<Bind>, NotStarted> {
+) -> Result<Vec<Bind>, SpawnError> {
     let slot = format!("{}.{}", id.service.replace('/', "."), id.instance);
     let mut binds = Vec::new();
     for volume in volumes {
@@ -66,7 +66,7 @@ pub(super) fn volumes(
         let from = match &volume.host_path {
             Some(path) if Path::new(path).is_dir() => PathBuf::from(path),
             Some(path) => {
-                return Err(NotStarted::Never(format!(
+                return Err(SpawnError::Never(format!(
                     "volumes[{}].hostPath: {path:?} is no directory of this machine: make it there, or leave hostPath out",
                     volume.name
                 )));
@@ -74,7 +74,7 @@ pub(super) fn volumes(
             None => {
                 let dir = data.join("volumes").join(&slot).join(volume.name.as_str());
                 make(&dir, &to, account).map_err(|error| {
-                    NotStarted::NotNow(format!("volumes[{}]: {error}", volume.name))
+                    SpawnError::NotNow(format!("volumes[{}]: {error}", volume.name))
                 })?;
                 dir
             }
@@ -109,11 +109,13 @@ fn make(dir: &Path, place: &Path, account: Option<&Account>) -> io::Result<()> {
 
 /// Volumes opened before other mounts can hide them.
 #[derive(Debug)]
-pub(super) struct Volumes<'a>(Vec<(Held, &'a Bind)>);
+pub(super) struct Volumes<'a>(Vec<(MountSource, &'a Bind)>);
 
 impl<'a> Volumes<'a> {
     pub(super) fn hold(binds: &'a [Bind]) -> io::Result<Self> {
-        let held = binds.iter().map(|bind| Ok((Held::new(&bind.from)?, bind)));
+        let held = binds
+            .iter()
+            .map(|bind| Ok((MountSource::new(&bind.from)?, bind)));
         held.collect::<io::Result<_>>().map(Self)
     }
 
@@ -137,7 +139,7 @@ pub(super) fn read_only(path: &Path) -> io::Result<()> {
 }
 
 /// Writes the files and bind-mounts each at its path.
-pub(super) fn write(files: &[Given], account: Option<&Account>) -> io::Result<()> {
+pub(super) fn write(files: &[MountedFile], account: Option<&Account>) -> io::Result<()> {
     if files.is_empty() {
         return Ok(());
     }
@@ -152,7 +154,7 @@ pub(super) fn write(files: &[Given], account: Option<&Account>) -> io::Result<()
             account.own(&written)?;
         }
         fs::set_permissions(&written, fs::Permissions::from_mode(file.mode))?;
-        Held::new(&written)?.bind_new(Path::new(&file.path))?;
+        MountSource::new(&written)?.bind_new(Path::new(&file.path))?;
     }
     // The bind mounts keep the files alive.
     fs::remove_dir_all(dir)

@@ -62,7 +62,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Delay before restarting a recorder.
 const BACK_OFF: Duration = Duration::from_millis(250);
 /// Polling interval while the previous recorder exits.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The agent's end: keeps a recorder running.
 #[derive(Debug)]
@@ -216,7 +216,7 @@ fn take_over(path: &Path) -> io::Result<Flock<File>> {
                     // It may have ended just now.
                     let _ = kill(Pid::from_raw(other.pid), Signal::SIGTERM);
                 }
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
             Err((_, error)) => return Err(error.into()),
         }

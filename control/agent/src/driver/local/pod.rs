@@ -48,7 +48,7 @@ const OUTPUT_MAX: u64 = 1 << 20;
 
 /// An instance's state that outlives the agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct PodRecord {
     pub(super) id: InstanceId,
     pub(super) node: String,
     pub(super) run: Run,
@@ -211,12 +211,12 @@ impl Pod {
     }
 
     /// Loads the stored state; `None` if it is missing or unreadable.
-    pub(super) fn kept(&self) -> Option<Kept> {
+    pub(super) fn kept(&self) -> Option<PodRecord> {
         serde_json::from_slice(&fs::read(self.dir.join("state.json")).ok()?).ok()
     }
 
     /// Stores the state atomically.
-    pub(super) fn keep(&self, kept: &Kept) -> io::Result<()> {
+    pub(super) fn keep(&self, kept: &PodRecord) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
         let new = self.dir.join(".state.json");
         let mut file = File::create(&new)?;
@@ -327,7 +327,7 @@ impl Pod {
     /// Writes the host name and the hosts file. The latter is written in place, because it is mounted over a running
     /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
     /// truncation.
-    pub(super) fn write_hosts(&self, kept: &Kept) -> io::Result<()> {
+    pub(super) fn write_hosts(&self, kept: &PodRecord) -> io::Result<()> {
         fs::write(self.host_name(), host_name(&kept.id) + "\n")?;
         let mut text = hosts(kept);
         let length = text.len();
@@ -357,7 +357,7 @@ impl Pod {
     }
 
     /// Writes the identity file: service, instance and epoch.
-    pub(super) fn write_identity(&self, kept: &Kept) -> io::Result<()> {
+    pub(super) fn write_identity(&self, kept: &PodRecord) -> io::Result<()> {
         let about = self.about();
         let file = identity(&about);
         fs::create_dir_all(&about)?;
@@ -464,7 +464,7 @@ pub(super) fn host_name(id: &InstanceId) -> String {
     format!("{}{number}", service.get(..end).unwrap_or_default())
 }
 
-fn hosts(kept: &Kept) -> String {
+fn hosts(kept: &PodRecord) -> String {
     let mut text = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
     let own = host_name(&kept.id);
     for address in &kept.addresses {

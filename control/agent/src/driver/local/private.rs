@@ -50,11 +50,11 @@ pub(super) fn make(private: &Path) -> io::Result<()> {
 /// Mounts the directories for the calling process, which has mounts of its own; `words` are its command and environment.
 pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
     // Open these before other mounts hide them.
-    let work = Held::new(&private.join(WORK))?;
+    let work = MountSource::new(&private.join(WORK))?;
     let mut own = Vec::new();
     for (path, name) in ON_DISK {
         if Path::new(path).is_dir() {
-            own.push((path, Held::new(&private.join(name))?));
+            own.push((path, MountSource::new(&private.join(name))?));
         }
     }
     let mut named = BTreeMap::new();
@@ -63,7 +63,7 @@ pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> 
             .into_iter()
             .filter(|path| is_given(word, path))
         {
-            named.insert(path.clone(), Held::new(&path)?);
+            named.insert(path.clone(), MountSource::new(&path)?);
         }
     }
     let services = services()?;
@@ -124,9 +124,9 @@ fn named_paths(text: &str) -> Vec<PathBuf> {
 
 /// An `O_PATH` handle that can be bind-mounted even after another mount hides its path.
 #[derive(Debug)]
-pub(super) struct Held(File);
+pub(super) struct MountSource(File);
 
-impl Held {
+impl MountSource {
     /// Opens `path` in the caller's mount namespace.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
@@ -145,7 +145,7 @@ impl Held {
         bound.map_err(|error| at("mount", path)(error.into()))
     }
 
-    /// As [`Held::bind`], at a path that may not be there yet.
+    /// As [`MountSource::bind`], at a path that may not be there yet.
     pub(super) fn bind_new(&self, path: &Path) -> io::Result<()> {
         let make = || {
             if self.0.metadata()?.is_dir() {
@@ -184,7 +184,7 @@ fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
 #[derive(Debug)]
 enum Entry {
     /// Shared with the host: its system services.
-    Host(Held),
+    Host(MountSource),
     Link(PathBuf),
     /// A program's directory for sockets and locks; recreated empty.
     Own(Metadata),
@@ -216,7 +216,7 @@ fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
         let entry = if kind.is_symlink() {
             fs::read_link(&path).ok().map(Entry::Link)
         } else if kind.is_socket() || (kind.is_dir() && is_of_the_system(&path, &metadata)) {
-            Held::new(&path).ok().map(Entry::Host)
+            MountSource::new(&path).ok().map(Entry::Host)
         } else if kind.is_dir() {
             Some(Entry::Own(metadata))
         } else {
@@ -236,25 +236,29 @@ fn is_of_the_system(path: &Path, metadata: &Metadata) -> bool {
 
 /// A directory that a package expects below `/run` (tmpfiles.d(5), types `d` and `D`).
 #[derive(Debug, PartialEq, Eq)]
-struct Expected {
+struct TmpfilesDir {
     path: PathBuf,
     mode: u32,
     user: String,
     group: String,
 }
 
-fn expected() -> Vec<Expected> {
+fn expected() -> Vec<TmpfilesDir> {
     let files = ["/usr/lib/tmpfiles.d", "/etc/tmpfiles.d"].into_iter();
     let files = files.flat_map(fs::read_dir).flatten().flatten();
     let mut dirs: Vec<_> = files
         .filter_map(|file| fs::read_to_string(file.path()).ok())
-        .flat_map(|text| text.lines().filter_map(Expected::parse).collect::<Vec<_>>())
+        .flat_map(|text| {
+            text.lines()
+                .filter_map(TmpfilesDir::parse)
+                .collect::<Vec<_>>()
+        })
         .collect();
     dirs.sort_by(|a, b| a.path.cmp(&b.path));
     dirs
 }
 
-impl Expected {
+impl TmpfilesDir {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_whitespace();
         let kind = words.next()?;
@@ -332,7 +336,7 @@ mod tests {
     #[test]
     fn what_packages_expect_below_run_is_read_from_their_lines() {
         let expected = |path: &str, mode, user: &str, group: &str| {
-            Some(Expected {
+            Some(TmpfilesDir {
                 path: path.into(),
                 mode,
                 user: user.into(),
@@ -355,7 +359,7 @@ mod tests {
             ("# d /run/a", None),
             ("", None),
         ] {
-            assert_eq!(Expected::parse(line), dir, "{line}");
+            assert_eq!(TmpfilesDir::parse(line), dir, "{line}");
         }
     }
 }

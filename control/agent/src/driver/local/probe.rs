@@ -35,29 +35,29 @@ const REST: Duration = Duration::from_millis(100);
 /// Bytes of a command's output that are shown.
 const SHOWN: usize = 200;
 /// Polling interval for the process.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts a command as a part of the instance.
 pub(super) type Start = Box<dyn FnOnce(&mut Command) -> io::Result<Child> + Send>;
 
 /// A probe that is under way.
 #[derive(Debug)]
-pub(super) struct Probing {
+pub(super) struct RunningProbe {
     thread: JoinHandle<Result<(), String>>,
-    _wanted: Wanted,
+    _wanted: ProbeGuard,
 }
 
 /// Cancels a probe's command on drop.
 #[derive(Debug)]
-struct Wanted(Arc<AtomicBool>);
+struct ProbeGuard(Arc<AtomicBool>);
 
-impl Drop for Wanted {
+impl Drop for ProbeGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
-impl Probing {
+impl RunningProbe {
     /// Begins `probe`, from the network namespace of the calling thread.
     pub(super) fn begin(probe: &Probe, addresses: &[IpAddr], start: Start) -> io::Result<Self> {
         let wanted = Arc::new(AtomicBool::new(true));
@@ -77,7 +77,7 @@ impl Probing {
                     ProbeCheck::Exec { command } => execute(&command, start, deadline, &is_wanted),
                 }
             })?;
-        let _wanted = Wanted(wanted);
+        let _wanted = ProbeGuard(wanted);
         Ok(Self { thread, _wanted })
     }
 
@@ -231,7 +231,7 @@ fn execute(
             child.wait().map_err(failed)?;
             return Err(with(format!("{program:?} did not end in time"), &said));
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -280,7 +280,7 @@ mod tests {
             success_threshold: 1,
         };
         let start: Start = Box::new(Command::spawn);
-        Probing::begin(&probe, &HERE, start).unwrap().result()
+        RunningProbe::begin(&probe, &HERE, start).unwrap().result()
     }
 
     /// Answers one request; gives its first line.

@@ -24,18 +24,18 @@ use super::{
     account::Account,
     fence::Order,
     launch::{Launch, hand_over, waiting},
-    mounts::{Given, volumes},
+    mounts::{MountedFile, volumes},
     output::LOG_MAX,
-    pod::{Kept, Pod, Process, host_name, identity, on_a_thread},
+    pod::{Pod, PodRecord, Process, host_name, identity, on_a_thread},
     secrets,
-    surroundings::Surroundings,
+    surroundings::InstanceSandbox,
 };
 
 /// The variable that holds the path of the identity file.
 pub(super) const IDENTITY_FILE: &str = "WEFT_IDENTITY_FILE";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum NotStarted {
+pub(super) enum SpawnError {
     /// A permanent failure.
     Never(String),
     /// A transient failure.
@@ -46,14 +46,14 @@ pub(super) enum NotStarted {
 pub(super) fn start(
     shared: &Shared,
     pod: &Pod,
-    kept: &Kept,
-) -> Result<(Child, Process), NotStarted> {
-    program(&kept.run).map_err(NotStarted::Never)?;
+    kept: &PodRecord,
+) -> Result<(Child, Process), SpawnError> {
+    program(&kept.run).map_err(SpawnError::Never)?;
     // It waits until its secrets are set.
-    given(kept).map_err(NotStarted::NotNow)?;
+    given(kept).map_err(SpawnError::NotNow)?;
     let not_now = |what: &str| {
         let what = what.to_owned();
-        move |error: io::Error| NotStarted::NotNow(format!("failed to {what}: {error}"))
+        move |error: io::Error| SpawnError::NotNow(format!("failed to {what}: {error}"))
     };
     let output = shared.recorder.pipe(pod);
     let output = output.map_err(not_now("open the pipe to its log"))?;
@@ -65,9 +65,9 @@ pub(super) fn start(
     written.map_err(not_now("write who it is"))?;
     let runtime = &kept.run.runtime;
     let account = runtime.user.as_deref().map(Account::find).transpose();
-    let account = account.map_err(NotStarted::Never)?;
+    let account = account.map_err(SpawnError::Never)?;
     let volumes = volumes(&shared.data, &kept.id, &runtime.volumes, account.as_ref())?;
-    let files = runtime.files.iter().map(|file| Given {
+    let files = runtime.files.iter().map(|file| MountedFile {
         path: file.path.clone(),
         content: file.content.clone().into_bytes(),
         mode: file.mode,
@@ -81,7 +81,7 @@ pub(super) fn start(
         command: kept.run.command.clone(),
         env: environment(&shared.pods, kept),
         working_dir: runtime.working_dir.clone(),
-        surroundings: Surroundings {
+        surroundings: InstanceSandbox {
             pods: shared.pods.clone(),
             pod: pod.name().to_owned(),
             host: host_name(&kept.id),
@@ -121,7 +121,7 @@ pub(super) fn start(
         shared.cgroups.keep(child.id());
         // Persist before sending the order, so that the next agent finds every single-writer instance after a crash. A
         // fence without an order exits by itself.
-        let started = Kept {
+        let started = PodRecord {
             life: kept.life + 1,
             serves: false,
             process: Some(process),
@@ -172,21 +172,21 @@ pub(super) fn not_run(program: &str, error: &io::Error) -> String {
     format!("failed to run {program:?}: {error}")
 }
 
-pub(super) fn refused(program: &str, error: &io::Error) -> NotStarted {
+pub(super) fn refused(program: &str, error: &io::Error) -> SpawnError {
     use io::ErrorKind::{InvalidInput, NotFound, PermissionDenied};
     let why = not_run(program, error);
     let never = matches!(error.kind(), NotFound | PermissionDenied | InvalidInput)
         || error.raw_os_error() == Some(Errno::ENOEXEC as i32);
     if never {
-        NotStarted::Never(why)
+        SpawnError::Never(why)
     } else {
-        NotStarted::NotNow(why)
+        SpawnError::NotNow(why)
     }
 }
 
 /// The full environment: the instance's variables, its location and identity file, and as defaults the agent's PATH and
 /// the user's variables.
-pub(super) fn environment(pods: &Path, kept: &Kept) -> BTreeMap<String, String> {
+pub(super) fn environment(pods: &Path, kept: &PodRecord) -> BTreeMap<String, String> {
     let mut env = kept.run.env.clone();
     // An instance with a missing secret is not started.
     env.extend(given(kept).unwrap_or_default());
@@ -205,7 +205,7 @@ pub(super) fn environment(pods: &Path, kept: &Kept) -> BTreeMap<String, String> 
 }
 
 /// Its secrets, as variables.
-fn given(kept: &Kept) -> Result<BTreeMap<String, String>, String> {
+fn given(kept: &PodRecord) -> Result<BTreeMap<String, String>, String> {
     let namespace = kept.id.service.split('/').next().unwrap_or_default();
     secrets::variables(namespace, &kept.run)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use control_core::assignment::Run;
 
-use super::mounts::Given;
+use super::mounts::MountedFile;
 
 /// The variables that hold the secrets which a service of `namespace` names.
 ///
@@ -32,9 +32,9 @@ pub(super) fn variables(namespace: &str, run: &Run) -> Result<BTreeMap<String, S
 }
 
 /// The files that hold the secrets which a service names, as far as they are set.
-pub(super) fn files(run: &Run, mode: u32) -> impl Iterator<Item = Given> {
+pub(super) fn files(run: &Run, mode: u32) -> impl Iterator<Item = MountedFile> {
     run.runtime.secrets.iter().filter_map(move |used| {
-        Some(Given {
+        Some(MountedFile {
             path: used.path.clone()?,
             content: run.secrets.get(&used.name)?.reveal().to_vec(),
             mode,

@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::{
     account::Account,
     cgroup::Group,
-    mounts::{self, Bind, Given, Volumes},
+    mounts::{self, Bind, MountedFile, Volumes},
     pod::{Pod, is_netns},
-    private::{self, Held, at},
+    private::{self, MountSource, at},
 };
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Surroundings {
+pub(super) struct InstanceSandbox {
     /// The folder of all pods.
     pub(super) pods: PathBuf,
     pub(super) pod: String,
@@ -31,12 +31,12 @@ pub(super) struct Surroundings {
     pub(super) groups: Vec<Group>,
     pub(super) volumes: Vec<Bind>,
     /// Files of the goal file, and secrets.
-    pub(super) files: Vec<Given>,
+    pub(super) files: Vec<MountedFile>,
     /// The user to run as; root if `None`.
     pub(super) account: Option<Account>,
 }
 
-impl Surroundings {
+impl InstanceSandbox {
     /// Moves the calling process, which must be single-threaded, into the sandbox. `words` are its command and
     /// environment.
     pub(super) fn enter<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
@@ -64,10 +64,13 @@ impl Surroundings {
     /// Mounts its hosts file, host name and private directories, and its identity over the folder of all pods.
     fn mount<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let pod = Pod::named(&self.pods, self.pod.clone());
-        let about = Held::new(&pod.about())?;
+        let about = MountSource::new(&pod.about())?;
         let files = [
-            (Held::new(&pod.hosts())?, Path::new("/etc/hosts")),
-            (Held::new(&pod.host_name())?, Path::new("/etc/hostname")),
+            (MountSource::new(&pod.hosts())?, Path::new("/etc/hosts")),
+            (
+                MountSource::new(&pod.host_name())?,
+                Path::new("/etc/hostname"),
+            ),
         ];
         let volumes = Volumes::hold(&self.volumes)?;
         private::show(&self.private, words)?;

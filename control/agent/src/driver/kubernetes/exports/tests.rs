@@ -34,7 +34,7 @@ fn add(all: &mut Services, mut metadata: Value) {
 
 /// The exports where node n1 lists all four pods.
 fn exports(all: &Services) -> BTreeMap<ServiceName, Export> {
-    let (mut residents, mut listed) = (Residents::default(), NodePods::default());
+    let (mut residents, mut listed) = (PodInventory::default(), NodePods::default());
     for (uid, namespace, node) in [
         ("ready", "shop", "n1"),
         ("ending", "shop", "n1"),

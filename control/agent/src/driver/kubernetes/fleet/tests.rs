@@ -136,7 +136,10 @@ impl Cluster {
     }
 
     /// Plans and acts until convergence; returns the final statuses.
-    fn settle(&mut self, orders: &BTreeMap<Life, Order>) -> BTreeMap<Life, Standing> {
+    fn settle(
+        &mut self,
+        orders: &BTreeMap<InstanceKey, Order>,
+    ) -> BTreeMap<InstanceKey, PodInstanceStatus> {
         for _ in 0..20 {
             let plan = plan(&service(), orders, &self.pods, self.deployment.as_ref());
             let is_done = plan.steps.is_empty();
@@ -151,7 +154,7 @@ impl Cluster {
     }
 }
 
-fn states(standings: &BTreeMap<Life, Standing>) -> Vec<(Life, State)> {
+fn states(standings: &BTreeMap<InstanceKey, PodInstanceStatus>) -> Vec<(InstanceKey, State)> {
     standings
         .iter()
         .map(|(life, it)| (*life, it.state))
@@ -248,7 +251,7 @@ proptest! {
     #[test]
     fn every_instance_of_the_newest_version_gets_a_pod_of_its_own(changes in prop::collection::vec(change(), 1..20)) {
         let mut cluster = Cluster::default();
-        let mut orders: BTreeMap<Life, Order> = BTreeMap::new();
+        let mut orders: BTreeMap<InstanceKey, Order> = BTreeMap::new();
         for (epoch, change) in iter::zip(1.., changes) {
             match change {
                 Change::Bind { number, version } => {

@@ -14,8 +14,8 @@ use crate::driver::{
     life::Event,
     local::{
         account::Account,
-        listening::{self, Deaf},
-        probe::{self, Probing, Start},
+        listening::{self, PortCheckError},
+        probe::{self, RunningProbe, Start},
         process,
     },
 };
@@ -67,7 +67,7 @@ impl Keeper {
                 return Some(Event::Probed(check, listens.map(drop)));
             }
         }
-        let begun = Probing::begin(&probe?, &self.kept.addresses, self.start_inside());
+        let begun = RunningProbe::begin(&probe?, &self.kept.addresses, self.start_inside());
         match begun {
             Ok(probing) => {
                 self.life.began(check);
@@ -86,7 +86,7 @@ impl Keeper {
         let (ports, addresses) = (&self.kept.run.ports, &self.kept.addresses);
         match listening::listens(ports, addresses) {
             Ok(families) => Ok(families),
-            Err(Deaf::Unknown(error)) => {
+            Err(PortCheckError::Unknown(error)) => {
                 tracing::debug!(pod = self.pod.name(), %error, "connecting instead: the kernel does not say who listens");
                 let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
                 for port in tcp.map(|port| port.target_port) {

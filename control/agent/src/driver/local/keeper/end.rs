@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::{Keeper, LOOK};
+use super::{Keeper, POLL_INTERVAL};
 use crate::{
     driver::{
         life::Event,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Timeout for killed processes to disappear.
-const DYING: Duration = Duration::from_millis(500);
+const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 const DYING_LOOK: Duration = Duration::from_millis(5);
 
 impl Keeper {
@@ -46,7 +46,7 @@ impl Keeper {
         let left = self.life.killed_at();
         let left = left.map(|at| at.saturating_duration_since(Instant::now()));
         let is_news = match (left, self.kept.ends) {
-            (Some(left), Some(ends)) => since_boot() + left + LOOK < ends,
+            (Some(left), Some(ends)) => since_boot() + left + POLL_INTERVAL < ends,
             (left, ends) => left.is_some() != ends.is_some(),
         };
         if is_news {
@@ -91,7 +91,7 @@ impl Keeper {
 
     /// Ends whatever still runs in the pod.
     pub(super) fn kill_rest(&self) -> Result<(), String> {
-        let deadline = Instant::now() + DYING;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         loop {
             let left = self
                 .pod

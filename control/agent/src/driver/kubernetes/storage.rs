@@ -19,9 +19,9 @@ use tokio::runtime::Handle;
 
 use super::manifest::MANAGER;
 use crate::{
-    cluster::Charge,
+    cluster::LeadSession,
     lease::BootClock,
-    store::{Folder, Shelf, Work},
+    store::{Folder, StateStorage, Work},
 };
 
 /// The state file that contains the session.
@@ -31,7 +31,7 @@ const NAME: &str = "weft-agent-session";
 const KEY: &str = "session";
 
 /// The agent's files, and its session in a ConfigMap.
-pub(crate) struct ClusterShelf {
+pub(crate) struct ConfigMapStorage {
     files: Folder,
     maps: Api<ConfigMap>,
     runtime: Handle,
@@ -39,7 +39,7 @@ pub(crate) struct ClusterShelf {
     kept: Mutex<Option<String>>,
 }
 
-impl ClusterShelf {
+impl ConfigMapStorage {
     /// Loads the previous agent's session.
     pub(crate) async fn open(files: Folder) -> Result<Self, kube::Error> {
         let client = Client::try_default().await?;
@@ -90,29 +90,29 @@ pub(crate) async fn keep_credentials(
 
 /// Extracts the part of the state file that identifies this agent to the leads.
 fn session(charge: &[u8]) -> Option<String> {
-    let charge: Charge = serde_json::from_slice(charge).ok()?;
+    let charge: LeadSession = serde_json::from_slice(charge).ok()?;
     charge.session?;
-    let own = Charge {
+    let own = LeadSession {
         session: charge.session,
         lease: charge.lease,
-        ..Charge::default()
+        ..LeadSession::default()
     };
     serde_json::to_string(&own).ok()
 }
 
-impl fmt::Debug for ClusterShelf {
+impl fmt::Debug for ConfigMapStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterShelf").finish_non_exhaustive()
     }
 }
 
-impl fmt::Display for ClusterShelf {
+impl fmt::Display for ConfigMapStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.files.fmt(f)
     }
 }
 
-impl Shelf for ClusterShelf {
+impl StateStorage for ConfigMapStorage {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let found = self.files.read(name)?;
         let kept = || self.kept().clone().filter(|_| name == CHARGE);
@@ -157,15 +157,15 @@ mod tests {
         let orders =
             r#"{"revision":[0,7],"list":[],"revoked":{"holders":{"hush":1},"certificates":{}}}"#;
         let orders: Assignments = serde_json::from_str(orders).unwrap();
-        let charge = Charge {
+        let charge = LeadSession {
             session: Some(7),
             lease: Some(Duration::from_secs(10)),
             orders: Some(orders),
-            ..Charge::default()
+            ..LeadSession::default()
         };
         let kept = session(&serde_json::to_vec(&charge).unwrap()).unwrap();
         assert!(!kept.contains("hush"), "{kept}");
-        let read: Charge = serde_json::from_str(&kept).unwrap();
+        let read: LeadSession = serde_json::from_str(&kept).unwrap();
         assert_eq!((read.session, read.lease), (charge.session, charge.lease));
         assert_eq!(session(b"{}"), None);
     }

@@ -14,14 +14,14 @@ const RESYNC: Duration = Duration::from_secs(300);
 
 /// The delta state of one stream.
 #[derive(Debug, Default)]
-pub(crate) struct Telling {
-    last: Option<Told>,
+pub(crate) struct ReportEncoder {
+    last: Option<SentReport>,
     takes_changes: bool,
 }
 
 /// The report that the lead has once a message is sent.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct SentReport {
     report: Arc<Report>,
     /// Time of the last full report.
     whole_at: Instant,
@@ -29,7 +29,7 @@ pub(crate) struct Told {
     named: usize,
 }
 
-impl Telling {
+impl ReportEncoder {
     pub(crate) fn to(takes_changes: bool) -> Self {
         Self {
             last: None,
@@ -43,8 +43,8 @@ impl Telling {
         last.is_some_and(|last| Arc::ptr_eq(&last.report, report) || last.report == *report)
     }
 
-    /// Encodes `report`, changed or not. Pass the second value to [`Telling::said`] once the message is sent.
-    pub(crate) fn next(&self, report: Arc<Report>, now: Instant) -> (FromAgent, Told) {
+    /// Encodes `report`, changed or not. Pass the second value to [`ReportEncoder::said`] once the message is sent.
+    pub(crate) fn next(&self, report: Arc<Report>, now: Instant) -> (FromAgent, SentReport) {
         let last = self.last.as_ref();
         let last = last.filter(|it| self.takes_changes && now.duration_since(it.whole_at) < RESYNC);
         let changes = last.and_then(|last| {
@@ -55,14 +55,14 @@ impl Telling {
         });
         let Some((last, changes)) = changes else {
             let message = FromAgent::Report((*report).clone());
-            let told = Told {
+            let told = SentReport {
                 report,
                 whole_at: now,
                 named: 0,
             };
             return (message, told);
         };
-        let told = Told {
+        let told = SentReport {
             report,
             whole_at: last.whole_at,
             named: last.named + changes.len(),
@@ -70,7 +70,7 @@ impl Telling {
         (FromAgent::Changes(changes), told)
     }
 
-    pub(crate) fn said(&mut self, told: Told) {
+    pub(crate) fn said(&mut self, told: SentReport) {
         self.last = Some(told);
     }
 }
@@ -101,7 +101,7 @@ mod tests {
 
     /// The encoding of each report, sent the given number of seconds after the first.
     fn said(takes_changes: bool, reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
-        let mut telling = Telling::to(takes_changes);
+        let mut telling = ReportEncoder::to(takes_changes);
         let start = Instant::now();
         let say = |(seconds, phases): &(u64, &[Phase])| {
             let now = start + Duration::from_secs(*seconds);

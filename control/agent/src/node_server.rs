@@ -67,7 +67,7 @@ const KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// Authenticates nodes and forwards their messages to the engine.
 #[derive(Debug)]
-pub struct Door {
+pub struct NodeServer {
     /// The agent's own identity: mesh and cluster.
     pub identity: Identity,
     pub nodes: watch::Receiver<Capacity>,
@@ -80,7 +80,7 @@ pub struct Door {
     rates: Arc<Rates<String>>,
 }
 
-impl Door {
+impl NodeServer {
     #[must_use]
     pub fn new(
         identity: Identity,
@@ -158,7 +158,7 @@ impl Door {
 }
 
 #[tonic::async_trait]
-impl NodeDoor for Door {
+impl NodeDoor for NodeServer {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<ToNode, Status>> + Send>>;
 
     async fn follow(
