@@ -14,7 +14,7 @@ use control_api::http::Restored;
 use weft_lead::Recovery;
 
 use crate::{
-    client::{Ask, Leads, is_undone},
+    client::{ApiRequest, Leads, is_undone},
     user::Common,
 };
 
@@ -30,7 +30,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let text = self.leads.ask_bytes(&Ask::get("/v1/backup"))?;
+        let text = self.leads.ask_bytes(&ApiRequest::get("/v1/backup"))?;
         let out = self.out.display();
         let text = std::str::from_utf8(&text).context("the lead's answer is not a backup")?;
         let (header, base) = control_core::backup::read(text).context("the answer is not sound")?;
@@ -71,11 +71,11 @@ impl Restore {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let file = self.file.display();
         let body = fs::read(&self.file).with_context(|| format!("failed to read {file}"))?;
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/x-weft-backup",
             body: body.into(),
-            ..Ask::get("/v1/restore")
+            ..ApiRequest::get("/v1/restore")
         };
         let text = |restored: &Restored| {
             format!(

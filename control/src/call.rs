@@ -26,7 +26,7 @@ use tokio::{
 };
 use weft_lead::dial::{DialError, Lines, dial_by, talk};
 
-use crate::client::{ANSWER, Ask, Leads, Proof, Refused, runtime};
+use crate::client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, runtime};
 
 /// Chunks buffered for a slow lead.
 const QUEUE: usize = 8;
@@ -90,17 +90,17 @@ impl Instance {
 
 /// A responsive lead and the credentials for it.
 #[derive(Clone)]
-struct Way {
+struct CallRoute {
     lead: SocketAddr,
-    proof: Arc<Proof>,
+    proof: Arc<RequestAuth>,
 }
 
 impl Target {
     /// Resolves the target to instances, and returns the lead that answered.
-    async fn find(&self, leads: &Leads) -> anyhow::Result<(Way, Vec<Instance>)> {
+    async fn find(&self, leads: &Leads) -> anyhow::Result<(CallRoute, Vec<Instance>)> {
         let proof = leads.proof()?;
         let path = format!("/v1/services/{}/instances", self.service);
-        let (lead, answer) = leads.in_turn(&proof, &Ask::get(&path)).await?;
+        let (lead, answer) = leads.in_turn(&proof, &ApiRequest::get(&path)).await?;
         let list: List<Binding> = serde_json::from_slice(&answer)
             .context("the lead's answer cannot be read: is it another version?")?;
         let is_meant = |it: &Instance| {
@@ -108,7 +108,7 @@ impl Target {
                 && self.epoch.is_none_or(|epoch| epoch == it.epoch)
         };
         let found = list.items.iter().filter_map(Instance::of);
-        let way = Way {
+        let way = CallRoute {
             lead,
             proof: proof.into(),
         };
@@ -116,11 +116,11 @@ impl Target {
     }
 }
 
-impl Way {
+impl CallRoute {
     /// Sends a request with a streaming body; returns once the response begins.
     async fn open(
         &self,
-        ask: &Ask<'_>,
+        ask: &ApiRequest<'_>,
         body: Option<mpsc::Receiver<Bytes>>,
     ) -> anyhow::Result<Lines> {
         let body = body.unwrap_or_else(|| mpsc::channel(1).1);
@@ -225,7 +225,7 @@ fn broke_off(error: DialError) -> anyhow::Error {
 
 /// Prints one instance's log.
 struct Reader {
-    way: Way,
+    way: CallRoute,
     path: String,
     /// Printed before each line.
     prefix: String,
@@ -240,7 +240,7 @@ impl Reader {
     }
 
     async fn tell(&self) -> anyhow::Result<()> {
-        let mut answer = self.way.open(&Ask::get(&self.path), None).await?;
+        let mut answer = self.way.open(&ApiRequest::get(&self.path), None).await?;
         loop {
             let text: Option<Bytes> = match self.prefix.is_empty() {
                 true => answer.part().await.map_err(broke_off)?,
@@ -305,10 +305,10 @@ impl Exec {
         let (to, body) = mpsc::channel(QUEUE);
         to.send(head.into()).await?;
         let path = format!("/v1/exec/{}/{}", self.target.service, number.unwrap_or(0));
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/octet-stream",
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let mut answer = way.open(&ask, Some(body)).await?;
         let _raw = terminal.map(|_| Raw::new()).transpose()?;

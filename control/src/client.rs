@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use weft_lead::dial::{dial_for, follow};
 
-pub(crate) use crate::reach::{Leads, Proof};
+pub(crate) use crate::reach::{Leads, RequestAuth};
 use crate::show::moment;
 
 /// Timeout per lead; longer than a lead waits for a leader and for the plan.
@@ -28,20 +28,20 @@ pub(crate) const ANSWER: Duration = Duration::from_secs(20);
 
 /// The idempotency key of a change.
 #[derive(Debug, Args)]
-pub(crate) struct Once {
+pub(crate) struct IdempotencyArgs {
     /// A unique key for this change, up to 64 characters; a retry with the same key does not repeat the change.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
 
-impl Once {
+impl IdempotencyArgs {
     pub(crate) fn key(&self) -> Option<String> {
         self.idempotency_key.clone()
     }
 }
 
 /// A request for any lead.
-pub(crate) struct Ask<'a> {
+pub(crate) struct ApiRequest<'a> {
     pub(crate) method: Method,
     pub(crate) path: &'a str,
     pub(crate) content_type: &'static str,
@@ -52,7 +52,7 @@ pub(crate) struct Ask<'a> {
     pub(crate) own_key: String,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> ApiRequest<'a> {
     pub(crate) fn get(path: &'a str) -> Self {
         Self {
             method: Method::GET,
@@ -85,20 +85,23 @@ pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 
 impl Leads {
     /// Asks the leads in turn and reads the answer of the first that gives one.
-    pub(crate) fn ask<T: DeserializeOwned>(&self, ask: &Ask<'_>) -> anyhow::Result<T> {
+    pub(crate) fn ask<T: DeserializeOwned>(&self, ask: &ApiRequest<'_>) -> anyhow::Result<T> {
         serde_json::from_slice(&self.ask_bytes(ask)?)
             .context("the lead's answer cannot be read: is it another version?")
     }
 
     /// Like `ask`, inside an existing runtime.
-    pub(crate) async fn ask_within<T: DeserializeOwned>(&self, ask: &Ask<'_>) -> anyhow::Result<T> {
+    pub(crate) async fn ask_within<T: DeserializeOwned>(
+        &self,
+        ask: &ApiRequest<'_>,
+    ) -> anyhow::Result<T> {
         let (_, answer) = self.in_turn(&self.proof()?, ask).await?;
         serde_json::from_slice(&answer)
             .context("the lead's answer cannot be read: is it another version?")
     }
 
     /// Like `ask`, but returns the raw body.
-    pub(crate) fn ask_bytes(&self, ask: &Ask<'_>) -> anyhow::Result<Bytes> {
+    pub(crate) fn ask_bytes(&self, ask: &ApiRequest<'_>) -> anyhow::Result<Bytes> {
         let proof = self.proof()?;
         let (_, answer) = runtime()?.block_on(self.in_turn(&proof, ask))?;
         Ok(answer)
@@ -107,8 +110,8 @@ impl Leads {
     /// Tries the leads in turn; returns the first that answers, and its response.
     pub(crate) async fn in_turn(
         &self,
-        proof: &Proof,
-        ask: &Ask<'_>,
+        proof: &RequestAuth,
+        ask: &ApiRequest<'_>,
     ) -> anyhow::Result<(SocketAddr, Bytes)> {
         let mut failures = String::new();
         // Whether a failed attempt may have taken effect.
@@ -129,7 +132,7 @@ impl Leads {
                 }
                 Ok((_, body)) => bail!("{}", explain(&body)),
                 Err(error) => {
-                    may_be_done |= !error.is::<Unheard>();
+                    may_be_done |= !error.is::<NoLeadReached>();
                     write!(failures, "\n  lead {lead}: {error:#}")?;
                 }
             }
@@ -137,13 +140,13 @@ impl Leads {
         let why = format!("no lead served the request:{failures}");
         match may_be_done {
             true => bail!(why),
-            false => Err(Unheard(why).into()),
+            false => Err(NoLeadReached(why).into()),
         }
     }
 }
 
-impl Proof {
-    pub(crate) fn request(&self, ask: &Ask<'_>) -> anyhow::Result<Request<Bytes>> {
+impl RequestAuth {
+    pub(crate) fn request(&self, ask: &ApiRequest<'_>) -> anyhow::Result<Request<Bytes>> {
         let mut request = Request::builder()
             .method(&ask.method)
             .uri(ask.path)
@@ -169,8 +172,8 @@ fn own_key() -> String {
 
 async fn one(
     lead: SocketAddr,
-    proof: &Proof,
-    ask: &Ask<'_>,
+    proof: &RequestAuth,
+    ask: &ApiRequest<'_>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
     let channel = dial_for(proof.tls.clone(), lead, ask.body.len());
     let request = proof.request(ask)?;
@@ -196,7 +199,7 @@ async fn one(
             };
             Err(match cause.downcast_ref::<io::Error>() {
                 Some(cause) if cause.kind() == ErrorKind::ConnectionRefused => {
-                    anyhow!(Unheard(text))
+                    anyhow!(NoLeadReached(text))
                 }
                 _ => anyhow!(text),
             })
@@ -221,11 +224,11 @@ fn is_by_time(cause: &(dyn std::error::Error + 'static)) -> bool {
 /// The request reached no lead.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Unheard(String);
+struct NoLeadReached(String);
 
 /// Whether the request certainly had no effect.
 pub(crate) fn is_undone(error: &anyhow::Error) -> bool {
-    error.is::<Refused>() || error.is::<Unheard>()
+    error.is::<Refused>() || error.is::<NoLeadReached>()
 }
 
 /// Formats an error response.
@@ -269,12 +272,12 @@ mod tests {
         let (leads, token) = by_token(dir.path());
         fs::write(token, "secret").unwrap();
         let proof = leads.proof().unwrap();
-        let ask = |key: Option<&str>| Ask {
+        let ask = |key: Option<&str>| ApiRequest {
             method: Method::DELETE,
             key: key.map(str::to_owned),
-            ..Ask::get("/v1/applications/shop/one")
+            ..ApiRequest::get("/v1/applications/shop/one")
         };
-        let shown = |ask: &Ask<'_>| {
+        let shown = |ask: &ApiRequest<'_>| {
             let request = proof.request(ask).unwrap();
             let header = |name| request.headers().get(name).cloned();
             (header(KEY), header("prefer"))
@@ -286,7 +289,7 @@ mod tests {
         assert_eq!(shown(&change).1, lenient);
         let chosen = Some(HeaderValue::from_static("mine"));
         assert_eq!(shown(&ask(Some("mine"))), (chosen, None));
-        assert_eq!(shown(&Ask::get("/v1/status")), (None, None));
+        assert_eq!(shown(&ApiRequest::get("/v1/status")), (None, None));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use control_api::{
 use control_core::name::Name;
 
 use crate::{
-    client::{Ask, Once},
+    client::{ApiRequest, IdempotencyArgs},
     daemon,
     security::{keep_secret, random_secret},
     show,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Polling interval while a cluster drains.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Limit of blocking instances named in a message.
 const NAMED: usize = 5;
@@ -74,7 +74,8 @@ pub(crate) struct ListClusters {
 impl ListClusters {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters?consistent={}", !self.stale);
-        self.common.answer(&Ask::get(&path), show::list::<Shown>)
+        self.common
+            .answer(&ApiRequest::get(&path), show::list::<Shown>)
     }
 }
 
@@ -108,9 +109,9 @@ impl Invite {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}/invitation", self.name);
         if self.withdraw {
-            let ask = Ask {
+            let ask = ApiRequest {
                 method: Method::DELETE,
-                ..Ask::get(&path)
+                ..ApiRequest::get(&path)
             };
             let text = |changed: &Changed| match changed.changed {
                 true => format!("what was printed for cluster {} counts no more", self.name),
@@ -119,7 +120,7 @@ impl Invite {
             return self.common.answer(&ask, text);
         }
         let authorities = self.common.leads.authorities()?;
-        let leads: List<Lead> = self.common.leads.ask(&Ask::get("/v1/leads"))?;
+        let leads: List<Lead> = self.common.leads.ask(&ApiRequest::get("/v1/leads"))?;
         let signing: Vec<_> = leads
             .items
             .iter()
@@ -145,10 +146,10 @@ impl Invite {
             hash: string.hash(),
             minutes: self.minutes,
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let content = format!("{string}\n");
         let invite = || self.common.leads.ask::<Changed>(&ask);
@@ -175,7 +176,7 @@ pub(crate) struct Drain {
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -184,10 +185,10 @@ impl Drain {
     fn run(self) -> anyhow::Result<()> {
         let name = &self.name;
         let path = format!("/v1/clusters/{name}/drain");
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let changed: Changed = self.common.leads.ask(&ask)?;
         let Some(wait) = self.wait else {
@@ -211,10 +212,10 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
             return Ok(());
         }
         if Instant::now() >= end {
-            let bindings: List<Binding> = common.leads.ask(&Ask::get("/v1/bindings"))?;
+            let bindings: List<Binding> = common.leads.ask(&ApiRequest::get("/v1/bindings"))?;
             bail!("{}", stuck(name, wait, &bindings.items));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -239,7 +240,7 @@ fn stuck(name: &Name, wait: Duration, bindings: &[Binding]) -> String {
 
 /// A cluster as the leads know it, if they do.
 fn find(common: &Common, name: &Name) -> anyhow::Result<Option<Shown>> {
-    let list: List<Shown> = common.leads.ask(&Ask::get("/v1/clusters"))?;
+    let list: List<Shown> = common.leads.ask(&ApiRequest::get("/v1/clusters"))?;
     let mut clusters = list.items.into_iter();
     Ok(clusters.find(|cluster| cluster.name == name.as_str()))
 }
@@ -280,25 +281,25 @@ impl Leave {
 
     fn change(&self, method: Method, rest: &str) -> anyhow::Result<Changed> {
         let path = format!("/v1/clusters/{}{rest}", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         self.common.leads.ask(&ask)
     }
 
     /// Revokes all certificates issued to the cluster's agent.
     fn revoke(&self) -> anyhow::Result<()> {
-        let status: Status = self.common.leads.ask(&Ask::get("/v1/status"))?;
+        let status: Status = self.common.leads.ask(&ApiRequest::get("/v1/status"))?;
         let mesh = status.mesh.context("there is no mesh yet")?.name;
         let request = RevocationRequest {
             holder: format!("weft://{mesh}/agent/{}", self.name),
             certificate: None,
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..Ask::get("/v1/revocations")
+            ..ApiRequest::get("/v1/revocations")
         };
         let _: Changed = self.common.leads.ask(&ask)?;
         Ok(())
@@ -313,7 +314,7 @@ impl Leave {
                 "its agent still has a stream after {:?}: is a lead cut off from the others (weft lead list)?",
                 self.wait
             );
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -324,7 +325,7 @@ pub(crate) struct Undrain {
     /// The cluster.
     name: Name,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -332,10 +333,10 @@ pub(crate) struct Undrain {
 impl Undrain {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}/drain", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |_: &Changed| format!("cluster {} is used again", self.name);
         self.common.answer(&ask, text)
@@ -351,7 +352,7 @@ pub(crate) struct Forget {
     #[arg(long)]
     abandon: bool,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -359,10 +360,10 @@ pub(crate) struct Forget {
 impl Forget {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}?abandon={}", self.name, self.abandon);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |_: &Changed| format!("cluster {} is forgotten", self.name);
         self.common.answer(&ask, text)

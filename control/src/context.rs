@@ -156,13 +156,13 @@ pub(crate) enum Command {
     /// Creates a context or updates the given fields; the first context becomes the current one.
     Set(Set),
     /// Makes a context the current one.
-    Use(Named),
+    Use(ContextName),
     /// Removes a context, but not the files that it refers to.
-    Remove(Named),
+    Remove(ContextName),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct ContextName {
     /// The context.
     name: String,
 }
@@ -210,11 +210,11 @@ impl Command {
                 }
                 all.current.get_or_insert(name);
             }
-            Self::Use(Named { name }) => {
+            Self::Use(ContextName { name }) => {
                 all.get(&name)?;
                 all.current = Some(name);
             }
-            Self::Remove(Named { name }) => {
+            Self::Remove(ContextName { name }) => {
                 all.get(&name)?;
                 all.contexts.remove(&name);
                 all.current.take_if(|current| *current == name);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use netmanager_api::observe::{Filter, FlowsRequest, Request, Verdict};
 
-use crate::node_door::Door;
+use crate::observe_client::ObserveClient;
 
 /// Run time without --follow.
-const A_WHILE: Duration = Duration::from_secs(5);
+const DEFAULT_DURATION: Duration = Duration::from_secs(5);
 
 /// Shows what happens to flows on this node: opened, ended, refused and why.
 #[derive(Debug, Args)]
@@ -32,7 +32,7 @@ pub(crate) struct Flows {
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     per_second: u32,
     #[command(flatten)]
-    door: Door,
+    door: ObserveClient,
 }
 
 fn verdict(name: &str) -> Result<Verdict, String> {
@@ -53,7 +53,7 @@ impl Flows {
             sample_every: self.sample,
             per_second: self.per_second,
         };
-        let until = (!self.follow).then_some(A_WHILE);
+        let until = (!self.follow).then_some(DEFAULT_DURATION);
         self.door.ask(&Request::Flows(request), until)
     }
 }

@@ -14,7 +14,7 @@ use control_api::http::{ApplyResponse, Changed};
 use control_core::{goal, name::AppName};
 
 use crate::{
-    client::{Ask, Once, is_undone},
+    client::{ApiRequest, IdempotencyArgs, is_undone},
     rollout::Wait,
     show,
     user::Common,
@@ -33,7 +33,7 @@ pub(crate) struct Apply {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -86,12 +86,12 @@ impl Apply {
 
     fn apply(&self, file: &File, dry_run: bool) -> anyhow::Result<ApplyResponse> {
         let path = format!("/v1/applications?dry_run={dry_run}");
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/yaml",
             body: Bytes::from(file.text.clone()),
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let name = &file.name;
         let answer = self.common.leads.ask::<ApplyResponse>(&ask);
@@ -176,7 +176,7 @@ pub(crate) struct Delete {
     )]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -194,10 +194,10 @@ impl Delete {
         );
         for (done, application) in names.iter().enumerate() {
             let path = format!("/v1/applications/{application}");
-            let ask = Ask {
+            let ask = ApiRequest {
                 method: Method::DELETE,
                 key: self.once.key(),
-                ..Ask::get(&path)
+                ..ApiRequest::get(&path)
             };
             let text =
                 |_: &Changed| format!("{application} is deleted; its instances drain and stop");

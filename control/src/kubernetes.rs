@@ -211,7 +211,7 @@ impl Join {
 /// The DaemonSet of the NetManagers.
 const NETMANAGER: &str = "weft-netmanager";
 /// Polling interval and timeout while the nodes leave; an unavailable node never cleans up.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 impl Leave {
@@ -269,7 +269,7 @@ impl Leave {
                 "{done} of {all} nodes have left the mesh within {} s: on the others run weft-netmanager remove",
                 PATIENCE.as_secs()
             );
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -8,10 +8,10 @@ use clap::{Args, Subcommand};
 use control_api::http::{Changed, Drained, Lead as Shown, LeadAdded, LeadRequest, List};
 use control_core::name::Name;
 
-use crate::{backup::Recover, client::Ask, daemon, show, user::Common};
+use crate::{backup::Recover, client::ApiRequest, daemon, show, user::Common};
 
 /// Polling interval while a lead catches up.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs a lead or changes the group's membership.
 #[derive(Debug, Args)]
@@ -71,7 +71,8 @@ struct ListLeads {
 impl ListLeads {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/leads?consistent={}", !self.stale);
-        self.common.answer(&Ask::get(&path), show::list::<Shown>)
+        self.common
+            .answer(&ApiRequest::get(&path), show::list::<Shown>)
     }
 }
 
@@ -129,10 +130,10 @@ impl Replace {
 }
 
 fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyhow::Result<()> {
-    let ask = Ask {
+    let ask = ApiRequest {
         method: Method::POST,
         body: serde_json::to_vec(request)?.into(),
-        ..Ask::get("/v1/leads")
+        ..ApiRequest::get("/v1/leads")
     };
     let added: LeadAdded = common.leads.ask(&ask)?;
     let Some(wait) = wait else {
@@ -140,7 +141,7 @@ fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyh
     };
     let end = std::time::Instant::now() + wait;
     loop {
-        let list: List<Shown> = common.leads.ask(&Ask::get("/v1/leads"))?;
+        let list: List<Shown> = common.leads.ask(&ApiRequest::get("/v1/leads"))?;
         if settled(&list.items, added.id) {
             let text = |_: &LeadAdded| format!("lead {} votes (member {})", added.name, added.id);
             return common.write(&added, text);
@@ -151,7 +152,7 @@ fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyh
             added.name,
             show::lead_added(&added)
         );
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -175,14 +176,14 @@ struct Remove {
 impl Remove {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/leads/{}", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let leads = &self.common.leads;
         let changed: Changed = leads.ask(&ask)?;
         let name = &self.name;
-        let left = leads.ask::<List<Shown>>(&Ask::get("/v1/leads"));
+        let left = leads.ask::<List<Shown>>(&ApiRequest::get("/v1/leads"));
         let text = match left {
             Ok(left) if left.items.iter().all(|it| it.name != name.as_str()) => {
                 format!("lead {name} is removed: its data may be deleted")
@@ -211,9 +212,9 @@ impl Drain {
             Some(name) => format!("/v1/leads/{name}/drain"),
             None => "/v1/leads/drain".to_owned(),
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |drained: &Drained| format!("lead {} leads", drained.leader);
         let answer = self.common.answer(&ask, text);

@@ -18,7 +18,7 @@ mod heap;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod leads;
-mod node_door;
+mod observe_client;
 mod quota;
 mod reach;
 mod rollout;
@@ -156,12 +156,12 @@ fn has_colours() -> bool {
 /// Tells a service manager not to restart the process (`EX_DATAERR` of sysexits.h).
 const USELESS_DATA: u8 = 65;
 /// The change was accepted but did not complete.
-const NOT_SO: u8 = 3;
+const WAIT_FAILED: u8 = 3;
 
 #[must_use]
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
-    if error.is::<rollout::NotSo>() {
-        return ExitCode::from(NOT_SO);
+    if error.is::<rollout::WaitFailed>() {
+        return ExitCode::from(WAIT_FAILED);
     }
     match error.downcast_ref::<LeadError>() {
         Some(error) if error.is_final() => ExitCode::from(USELESS_DATA),

@@ -8,7 +8,7 @@ use control_core::{
     name::Name,
 };
 
-use crate::{client::Ask, show, user::Common};
+use crate::{client::ApiRequest, show, user::Common};
 
 /// Limits the total resources that a namespace's goals request.
 #[derive(Debug, Subcommand)]
@@ -26,7 +26,7 @@ impl Quota {
         match self {
             Self::Set(set) => set.run(),
             Self::List(List { common }) => {
-                common.answer(&Ask::get("/v1/quotas"), show::list::<Shown>)
+                common.answer(&ApiRequest::get("/v1/quotas"), show::list::<Shown>)
             }
             Self::Remove(remove) => remove.run(),
         }
@@ -44,14 +44,14 @@ pub(crate) struct Set {
     /// The namespace.
     namespace: Name,
     #[command(flatten)]
-    most: Most,
+    most: QuotaLimitArgs,
     #[command(flatten)]
     common: Common,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-struct Most {
+struct QuotaLimitArgs {
     /// The maximum number of applications.
     #[arg(long, value_name = "COUNT")]
     applications: Option<u64>,
@@ -80,10 +80,10 @@ impl Set {
             gpus: most.gpus,
         };
         let path = format!("/v1/quotas/{}", self.namespace);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| match changed.changed {
             true => format!("namespace {} has a quota", self.namespace),
@@ -104,9 +104,9 @@ pub(crate) struct Remove {
 impl Remove {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/quotas/{}", self.namespace);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| match changed.changed {
             true => format!("namespace {} has no quota any more", self.namespace),

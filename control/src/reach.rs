@@ -24,11 +24,11 @@ use crate::context::{Context, Contexts};
 #[derive(Clone, Debug)]
 pub(crate) struct Leads {
     pub(crate) leads: Vec<SocketAddr>,
-    asker: Asker,
+    asker: CredentialSource,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Asker {
+enum CredentialSource {
     /// The holder of the certificate in this folder.
     Certificate(PathBuf),
     /// The holder of a token.
@@ -137,8 +137,8 @@ impl Flags {
         is_typed: impl Fn(&str) -> bool,
         named: Option<&Context>,
         current: Option<&Context>,
-    ) -> anyhow::Result<Asker> {
-        let certificate = |dir: &PathBuf| Ok(Asker::Certificate(dir.clone()));
+    ) -> anyhow::Result<CredentialSource> {
+        let certificate = |dir: &PathBuf| Ok(CredentialSource::Certificate(dir.clone()));
         match (&self.token, &self.credentials) {
             (Some(token), _) if is_typed("token") => {
                 if !token.exists() && is_token(token) {
@@ -161,29 +161,33 @@ impl Flags {
         }
     }
 
-    fn by_token(&self, token: Token, context: Option<&Context>) -> anyhow::Result<Asker> {
+    fn by_token(
+        &self,
+        token: Token,
+        context: Option<&Context>,
+    ) -> anyhow::Result<CredentialSource> {
         let ca = self.ca.clone();
         let ca = ca.or_else(|| context?.ca.clone());
         let ca = ca.context("a token needs the mesh's ca.crt: --ca FILE, or WEFT_CA=FILE")?;
-        Ok(Asker::Token { token, ca })
+        Ok(CredentialSource::Token { token, ca })
     }
 }
 
-fn of_context(context: Option<&Context>) -> anyhow::Result<Asker> {
+fn of_context(context: Option<&Context>) -> anyhow::Result<CredentialSource> {
     let none = Context::default();
     match context.unwrap_or(&none) {
         Context {
             token: Some(token),
             ca: Some(ca),
             ..
-        } => Ok(Asker::Token {
+        } => Ok(CredentialSource::Token {
             token: Token::File(token.clone()),
             ca: ca.clone(),
         }),
         Context {
             credentials: Some(dir),
             ..
-        } => Ok(Asker::Certificate(dir.clone())),
+        } => Ok(CredentialSource::Certificate(dir.clone())),
         _ => bail!(
             "who asks? --credentials DIR, or --token FILE and --ca FILE; or a context (weft context set)"
         ),
@@ -198,7 +202,7 @@ fn is_token(text: &Path) -> bool {
 }
 
 /// The loaded credentials for a request.
-pub(crate) struct Proof {
+pub(crate) struct RequestAuth {
     pub(crate) tls: Arc<ClientConfig>,
     /// The value of the header `Authorization`.
     pub(crate) bearer: Option<HeaderValue>,
@@ -210,8 +214,8 @@ impl Leads {
     /// The SHA-256 fingerprints of the authorities that this client trusts.
     pub(crate) fn authorities(&self) -> anyhow::Result<BTreeSet<String>> {
         let path = match &self.asker {
-            Asker::Token { ca, .. } => ca.clone(),
-            Asker::Certificate(dir) => dir.join("ca.crt"),
+            CredentialSource::Token { ca, .. } => ca.clone(),
+            CredentialSource::Certificate(dir) => dir.join("ca.crt"),
         };
         let prints = fingerprints_of_file(&path)
             .with_context(|| format!("{} does not serve as the CA", path.display()))?;
@@ -219,20 +223,20 @@ impl Leads {
     }
 
     /// Loads the credentials.
-    pub(crate) fn proof(&self) -> anyhow::Result<Proof> {
+    pub(crate) fn proof(&self) -> anyhow::Result<RequestAuth> {
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
         match &self.asker {
-            Asker::Token { token, ca } => {
+            CredentialSource::Token { token, ca } => {
                 let tls = client_without_certificate(ca, &[b"h2"], is_lead)
                     .with_context(|| format!("{} does not serve as the CA", ca.display()))?;
                 let bearer = Some(token.bearer()?);
-                Ok(Proof {
+                Ok(RequestAuth {
                     tls,
                     bearer,
                     lasts: None,
                 })
             }
-            Asker::Certificate(dir) => {
+            CredentialSource::Certificate(dir) => {
                 let bad = || format!("the credentials in {} do not serve", dir.display());
                 let credentials = Credentials::load(dir).with_context(bad)?;
                 let tls = credentials.client(&[b"h2"], is_lead).with_context(bad)?;
@@ -242,7 +246,7 @@ impl Leads {
                     ..
                 } = credentials.shown();
                 let backdated = u64::try_from(BACKDATED.as_millis()).unwrap_or(0);
-                Ok(Proof {
+                Ok(RequestAuth {
                     tls,
                     bearer: None,
                     lasts: Some([issued_ms.saturating_sub(backdated), expires_ms]),
@@ -293,7 +297,7 @@ pub(crate) mod tests {
         fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
         let leads = Leads {
             leads: Vec::new(),
-            asker: Asker::Token {
+            asker: CredentialSource::Token {
                 token: Token::File(token.clone()),
                 ca: dir.join("ca/ca.crt"),
             },
@@ -336,8 +340,8 @@ pub(crate) mod tests {
         };
         let Leads { leads, asker } = flags.settle(|name| typed.contains(&name), contexts)?;
         let asker = match asker {
-            Asker::Certificate(dir) => dir.display().to_string(),
-            Asker::Token { token, ca } => format!("{token:?} {}", ca.display()),
+            CredentialSource::Certificate(dir) => dir.display().to_string(),
+            CredentialSource::Token { token, ca } => format!("{token:?} {}", ca.display()),
         };
         Ok(format!("{} {asker}", leads[0]))
     }

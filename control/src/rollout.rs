@@ -15,10 +15,10 @@ use control_core::{
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    client::{Ask, Leads, Once, runtime},
+    client::{ApiRequest, IdempotencyArgs, Leads, runtime},
     daemon::duration,
     user::Common,
-    watch::{Heard, Listener, listen},
+    watch::{Listener, WatchControl, listen},
 };
 
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// The change was accepted but did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct NotSo(String);
+pub(crate) struct WaitFailed(String);
 
 /// Whether to wait, and how long.
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ impl Wait {
         }
         let mut rollouts = Rollouts {
             leads,
-            waits: names.into_iter().map(Awaited::new).collect(),
+            waits: names.into_iter().map(RolloutProgress::new).collect(),
         };
         let heard = runtime()?.block_on(async {
             let heard = listen::<Application, _>(leads, "applications", &mut rollouts);
@@ -56,7 +56,7 @@ impl Wait {
         });
         match heard {
             Ok(heard) => heard,
-            Err(_) => Err(NotSo(rollouts.late(self.timeout)).into()),
+            Err(_) => Err(WaitFailed(rollouts.late(self.timeout)).into()),
         }
     }
 
@@ -80,14 +80,14 @@ impl Wait {
             Err(_) => {
                 let (limit, state) = (self.timeout, arrival.state);
                 let why = format!("{slot} is not in {to} after {limit:?}: the move is {state}");
-                Err(NotSo(why).into())
+                Err(WaitFailed(why).into())
             }
         }
     }
 }
 
 /// An application that is waited for.
-struct Awaited {
+struct RolloutProgress {
     name: String,
     /// The last progress printed.
     shown: String,
@@ -98,7 +98,7 @@ struct Awaited {
     is_done: bool,
 }
 
-impl Awaited {
+impl RolloutProgress {
     fn new(name: String) -> Self {
         Self {
             name,
@@ -110,7 +110,7 @@ impl Awaited {
     }
 
     /// Records and prints progress; fails if the rollout will not complete.
-    fn take(&mut self, rollout: Rollout, now: Instant) -> Result<(), NotSo> {
+    fn take(&mut self, rollout: Rollout, now: Instant) -> Result<(), WaitFailed> {
         let text = progress(&rollout);
         if text != self.shown {
             eprintln!("{text}");
@@ -124,7 +124,7 @@ impl Awaited {
         self.stuck = since;
         let waits = since.is_some_and(|since| now.duration_since(since) < PATIENCE);
         let refused = match is_over || (is_stuck && !waits) {
-            true => Err(NotSo(format!(
+            true => Err(WaitFailed(format!(
                 "{} does not come to be as its goals say:{}",
                 rollout.name,
                 reasons(&rollout)
@@ -166,7 +166,7 @@ fn reasons(rollout: &Rollout) -> String {
 /// Rollouts in progress.
 struct Rollouts<'a> {
     leads: &'a Leads,
-    waits: Vec<Awaited>,
+    waits: Vec<RolloutProgress>,
 }
 
 impl Rollouts<'_> {
@@ -187,7 +187,7 @@ impl Listener<Application> for Rollouts<'_> {
         &mut self,
         told: Vec<(String, Option<Application>)>,
         _: bool,
-    ) -> anyhow::Result<Heard> {
+    ) -> anyhow::Result<WatchControl> {
         // Poll even without changes: a cluster's reason for refusing may have changed.
         let is_concerned = |name: &str| told.is_empty() || told.iter().any(|(key, _)| key == name);
         for wait in &mut self.waits {
@@ -195,12 +195,12 @@ impl Listener<Application> for Rollouts<'_> {
                 continue;
             }
             let path = format!("/v1/rollouts/{}", wait.name);
-            let rollout: Rollout = self.leads.ask_within(&Ask::get(&path)).await?;
+            let rollout: Rollout = self.leads.ask_within(&ApiRequest::get(&path)).await?;
             wait.take(rollout, Instant::now())?;
         }
         Ok(match self.waits.iter().all(|wait| wait.is_done) {
-            true => Heard::Enough,
-            false => Heard::More,
+            true => WatchControl::Enough,
+            false => WatchControl::More,
         })
     }
 }
@@ -217,7 +217,10 @@ impl Move<'_> {
     /// The reason the move failed, as far as the leads know.
     async fn why(&self) -> String {
         let path = format!("/v1/explain/{}", self.slot.service);
-        let explained = self.leads.ask_within::<Explained>(&Ask::get(&path)).await;
+        let explained = self
+            .leads
+            .ask_within::<Explained>(&ApiRequest::get(&path))
+            .await;
         let slots = explained.map(|it| it.slots).unwrap_or_default();
         let slot = slots.into_iter().find(|it| it.slot == *self.slot);
         match slot.and_then(|mut slot| slot.now.remove(self.to)) {
@@ -232,32 +235,32 @@ impl Listener<Migration> for Move<'_> {
         &mut self,
         told: Vec<(String, Option<Migration>)>,
         _: bool,
-    ) -> anyhow::Result<Heard> {
+    ) -> anyhow::Result<WatchControl> {
         let slot = self.slot.to_string();
         let of_it = |(key, it): (String, _)| (key == slot).then_some(it);
         let Some(news) = told.into_iter().filter_map(of_it).next_back() else {
-            return Ok(Heard::More);
+            return Ok(WatchControl::More);
         };
         let (slot, to) = (self.slot, self.to);
         let Some(news) = news.filter(|news: &Migration| news.to == to.as_str()) else {
             let why = format!("{slot} does not move to {to} any more: weft get migrations");
-            return Err(NotSo(why).into());
+            return Err(WaitFailed(why).into());
         };
         self.state = news.state;
         match &*self.state {
             "done" => {
                 eprintln!("{slot} runs in {to}");
-                Ok(Heard::Enough)
+                Ok(WatchControl::Enough)
             }
             "rolled_back" => {
                 let why = self.why().await;
                 let from = news.from;
                 let why = format!("{slot} did not become ready in {to}, and stays in {from}{why}");
-                Err(NotSo(why).into())
+                Err(WaitFailed(why).into())
             }
             state => {
                 eprintln!("{slot} moves to {to}: {state}");
-                Ok(Heard::More)
+                Ok(WatchControl::More)
             }
         }
     }
@@ -269,7 +272,7 @@ pub(crate) struct Restart {
     /// namespace/application/service.
     service: ServiceName,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -279,10 +282,10 @@ pub(crate) struct Restart {
 impl Restart {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/services/{}/restart", self.service);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |_: &Changed| {
             let service = &self.service;
@@ -305,7 +308,7 @@ pub(crate) struct Scale {
     /// The number of replicas.
     replicas: u32,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -318,11 +321,11 @@ impl Scale {
         let request = ScaleRequest {
             replicas: self.replicas,
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
             key: self.once.key(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| {
             let (service, replicas) = (&self.service, self.replicas);

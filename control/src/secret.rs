@@ -14,7 +14,7 @@ use control_api::http::{Changed, Secret as Shown};
 use control_core::name::{Name, NameError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::{client::Ask, show, user::Common};
+use crate::{client::ApiRequest, show, user::Common};
 
 /// Manages secrets: values that goal files refer to and that are never shown.
 #[derive(Debug, Subcommand)]
@@ -32,7 +32,7 @@ impl Secret {
         match self {
             Self::Set(set) => set.run(),
             Self::List(List { common }) => {
-                common.answer(&Ask::get("/v1/secrets"), show::list::<Shown>)
+                common.answer(&ApiRequest::get("/v1/secrets"), show::list::<Shown>)
             }
             Self::Delete(delete) => delete.run(),
         }
@@ -92,11 +92,11 @@ impl Set {
         };
         ensure!(!value.is_empty(), "the value is empty: nothing is set");
         let path = format!("/v1/secrets/{}", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/octet-stream",
             body: value.into(),
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let name = &self.name;
         let text = |changed: &Changed| match changed.changed {
@@ -139,9 +139,9 @@ pub(crate) struct Delete {
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/secrets/{}", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let name = &self.name;
         let text = |changed: &Changed| match changed.changed {

@@ -18,7 +18,7 @@ use netmanager_api::identity::{Access, Shown as Certificate, fingerprint};
 use weft_lead::authority;
 
 use crate::{
-    client::{Ask, Refused},
+    client::{ApiRequest, Refused},
     show,
     user::Common,
 };
@@ -43,7 +43,7 @@ impl Token {
             Self::Create(create) => create.run(),
             Self::List(list) => list
                 .common
-                .answer(&Ask::get("/v1/tokens"), show::list::<Shown>),
+                .answer(&ApiRequest::get("/v1/tokens"), show::list::<Shown>),
             Self::Revoke(revoke) => revoke.run(),
         }
     }
@@ -81,10 +81,10 @@ impl Create {
             access: self.access.to_string(),
             days: self.days,
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..Ask::get("/v1/tokens")
+            ..ApiRequest::get("/v1/tokens")
         };
         let text = |_: &Changed| {
             let (name, access, days) = (&self.name, &self.access, self.days);
@@ -147,9 +147,9 @@ pub(crate) struct Revoke {
 impl Revoke {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/tokens/{}", self.name);
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::DELETE,
-            ..Ask::get(&path)
+            ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| match changed.changed {
             true => format!("token {} counts no more", self.name),
@@ -172,9 +172,10 @@ impl Certificates {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Revoke(revoke) => revoke.run(),
-            Self::List(list) => list
-                .common
-                .answer(&Ask::get("/v1/revocations"), show::list::<Revocation>),
+            Self::List(list) => list.common.answer(
+                &ApiRequest::get("/v1/revocations"),
+                show::list::<Revocation>,
+            ),
         }
     }
 }
@@ -207,10 +208,10 @@ impl RevokeCertificate {
                 certificate: None,
             },
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..Ask::get("/v1/revocations")
+            ..ApiRequest::get("/v1/revocations")
         };
         let text = |_: &Changed| match &request.certificate {
             Some(certificate) => {
@@ -239,6 +240,6 @@ impl Audit {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/audit?limit={}", self.limit);
         self.common
-            .answer(&Ask::get(&path), show::list::<AuditEntry>)
+            .answer(&ApiRequest::get(&path), show::list::<AuditEntry>)
     }
 }

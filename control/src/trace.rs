@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use clap::{Args, ValueEnum};
 use netmanager_api::observe::{Request, TraceRequest};
 
-use crate::node_door::Door;
+use crate::observe_client::ObserveClient;
 
 /// Shows what this node would do with a packet to a VIP, and why, without sending one.
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ pub(crate) struct Trace {
     #[arg(long)]
     probe: bool,
     #[command(flatten)]
-    door: Door,
+    door: ObserveClient,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

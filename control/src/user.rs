@@ -10,7 +10,7 @@ use control_core::name::{Name, NameError, ServiceName, Slot};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    client::{Ask, Leads, Once},
+    client::{ApiRequest, IdempotencyArgs, Leads},
     rollout::Wait,
     show::{self, Rows},
     watch::{self, Form},
@@ -41,7 +41,7 @@ impl Common {
     /// Asks, and writes the answer as JSON, or as `text` makes it.
     pub(crate) fn answer<T: Serialize + DeserializeOwned>(
         &self,
-        ask: &Ask<'_>,
+        ask: &ApiRequest<'_>,
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         self.write(&self.leads.ask(ask)?, text)
@@ -129,7 +129,7 @@ impl Get {
             return watch::run::<T>(&self.common.leads, kind, form, within);
         }
         let path = format!("/v1/{kind}?consistent={}", !self.stale);
-        let mut found: List<T> = self.common.leads.ask(&Ask::get(&path))?;
+        let mut found: List<T> = self.common.leads.ask(&ApiRequest::get(&path))?;
         if let Some(within) = within {
             let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
             found.items.retain(is_within);
@@ -150,7 +150,7 @@ pub(crate) struct Explain {
 impl Explain {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/explain/{}", self.service);
-        self.common.answer(&Ask::get(&path), show::explained)
+        self.common.answer(&ApiRequest::get(&path), show::explained)
     }
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct Migrate {
     #[arg(long, value_name = "CLUSTER")]
     to: Name,
     #[command(flatten)]
-    once: Once,
+    once: IdempotencyArgs,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -177,11 +177,11 @@ impl Migrate {
             slot: self.slot.to_string(),
             to: self.to.to_string(),
         };
-        let ask = Ask {
+        let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
             key: self.once.key(),
-            ..Ask::get("/v1/migrations")
+            ..ApiRequest::get("/v1/migrations")
         };
         let text = |_: &Changed| format!("{} moves to {}: weft get migrations", self.slot, self.to);
         self.common.answer(&ask, text)?;
@@ -208,7 +208,8 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        self.common.answer(&Ask::get("/v1/status"), show::status)
+        self.common
+            .answer(&ApiRequest::get("/v1/status"), show::status)
     }
 }
 

@@ -19,9 +19,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use weft_lead::dial::{Lines, dial_by, follow};
 
-use self::board::Board;
+use self::board::PrintedRows;
 use crate::{
-    client::{ANSWER, Ask, Leads, Proof, Refused, explain, runtime},
+    client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, explain, runtime},
     show::Rows,
 };
 
@@ -39,7 +39,7 @@ pub(crate) enum Form {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum WatchControl {
     More,
     Enough,
 }
@@ -47,14 +47,17 @@ pub(crate) enum Heard {
 /// Consumes the events of a watch.
 pub(crate) trait Listener<T> {
     /// Receives each raw line before it is processed.
-    fn line(&mut self, _line: &[u8]) -> anyhow::Result<Heard> {
-        Ok(Heard::More)
+    fn line(&mut self, _line: &[u8]) -> anyhow::Result<WatchControl> {
+        Ok(WatchControl::More)
     }
 
     /// Receives the changes up to a bookmark, by key; `None` is a deletion. `is_all` marks a full list. Called every
     /// few seconds even without changes.
-    async fn step(&mut self, told: Vec<(String, Option<T>)>, is_all: bool)
-    -> anyhow::Result<Heard>;
+    async fn step(
+        &mut self,
+        told: Vec<(String, Option<T>)>,
+        is_all: bool,
+    ) -> anyhow::Result<WatchControl>;
 }
 
 /// Prints the resources of a kind and their changes until the output closes. `within` filters by key prefix.
@@ -69,7 +72,7 @@ where
 {
     let mut writer = Writer {
         form,
-        board: Board::default(),
+        board: PrintedRows::default(),
     };
     let watch = Watch::<T, _> {
         within,
@@ -90,25 +93,25 @@ pub(crate) async fn listen<T: DeserializeOwned, L: Listener<T>>(
 /// Prints events.
 struct Writer {
     form: Form,
-    board: Board,
+    board: PrintedRows,
 }
 
 impl Writer {
-    fn write(text: &[u8]) -> anyhow::Result<Heard> {
+    fn write(text: &[u8]) -> anyhow::Result<WatchControl> {
         let written = io::stdout().write_all(text);
         match written.and_then(|()| io::stdout().flush()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Heard::Enough),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(WatchControl::Enough),
             written => written
                 .context("failed to write what was told")
-                .map(|()| Heard::More),
+                .map(|()| WatchControl::More),
         }
     }
 }
 
 impl<T: Rows> Listener<T> for Writer {
-    fn line(&mut self, line: &[u8]) -> anyhow::Result<Heard> {
+    fn line(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
         match self.form {
-            Form::Rows => Ok(Heard::More),
+            Form::Rows => Ok(WatchControl::More),
             Form::Lines => Self::write(&[line, b"\n"].concat()),
         }
     }
@@ -117,16 +120,16 @@ impl<T: Rows> Listener<T> for Writer {
         &mut self,
         told: Vec<(String, Option<T>)>,
         is_all: bool,
-    ) -> anyhow::Result<Heard> {
+    ) -> anyhow::Result<WatchControl> {
         match self.form {
             Form::Rows => Self::write(self.board.rows(told, is_all).as_bytes()),
-            Form::Lines => Ok(Heard::More),
+            Form::Lines => Ok(WatchControl::More),
         }
     }
 }
 
 /// The reason a watch at one lead ended.
-enum Left {
+enum WatchEnd {
     /// It did not answer, or cannot serve the watch now.
     Unheard(String),
     /// The stream ended after it delivered events.
@@ -165,9 +168,9 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             for lead in &leads.leads {
                 // Reload the credentials, which may have been rotated.
                 match self.at(*lead, &leads.proof()?).await? {
-                    Left::Enough => return Ok(()),
-                    Left::Ended => is_heard = true,
-                    Left::Unheard(why) => failures += &format!("\n  lead {lead}: {why}"),
+                    WatchEnd::Enough => return Ok(()),
+                    WatchEnd::Ended => is_heard = true,
+                    WatchEnd::Unheard(why) => failures += &format!("\n  lead {lead}: {why}"),
                 }
             }
             was_heard |= is_heard;
@@ -185,39 +188,39 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
     }
 
     /// Watches at one lead for as long as it goes.
-    async fn at(&mut self, lead: SocketAddr, proof: &Proof) -> anyhow::Result<Left> {
+    async fn at(&mut self, lead: SocketAddr, proof: &RequestAuth) -> anyhow::Result<WatchEnd> {
         // The lead resends a partly received revision.
         self.told.clear();
         let from = self.from.map(|from| format!("?from={from}"));
         let path = format!("/v1/watch/{}{}", self.kind, from.unwrap_or_default());
         let channel = dial_by(proof.tls.clone(), lead);
-        let answer = follow(channel, proof.request(&Ask::get(&path))?);
+        let answer = follow(channel, proof.request(&ApiRequest::get(&path))?);
         let (status, mut lines) = match timeout(ANSWER, answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => {
                 let error = anyhow::anyhow!(error);
-                return Ok(Left::Unheard(format!(
+                return Ok(WatchEnd::Unheard(format!(
                     "failed to reach it: {}",
                     error.root_cause()
                 )));
             }
-            Err(_) => return Ok(Left::Unheard(format!("no answer within {ANSWER:?}"))),
+            Err(_) => return Ok(WatchEnd::Unheard(format!("no answer within {ANSWER:?}"))),
         };
         if !status.is_success() {
             return self.refused(status, &mut lines).await;
         }
-        let mut left = Left::Unheard("it told nothing".to_owned());
+        let mut left = WatchEnd::Unheard("it told nothing".to_owned());
         // After any failure, the next lead resumes from the bookmark.
         while let Ok(Ok(Some(line))) = timeout(SILENCE, lines.next()).await {
-            if self.hear(&line).await? == Heard::Enough {
-                return Ok(Left::Enough);
+            if self.hear(&line).await? == WatchControl::Enough {
+                return Ok(WatchEnd::Enough);
             }
-            left = Left::Ended;
+            left = WatchEnd::Ended;
         }
         Ok(left)
     }
 
-    async fn refused(&mut self, status: StatusCode, lines: &mut Lines) -> anyhow::Result<Left> {
+    async fn refused(&mut self, status: StatusCode, lines: &mut Lines) -> anyhow::Result<WatchEnd> {
         let answer = timeout(ANSWER, lines.next()).await;
         let answer = answer.ok().and_then(Result::ok).flatten();
         let answer = answer.unwrap_or_default();
@@ -230,31 +233,31 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
                 };
                 let line = Bytes::from(serde_json::to_vec(&end)?);
                 Ok(match self.hear(&line).await? {
-                    Heard::More => Left::Ended,
-                    Heard::Enough => Left::Enough,
+                    WatchControl::More => WatchEnd::Ended,
+                    WatchControl::Enough => WatchEnd::Enough,
                 })
             }
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                Ok(Left::Unheard(explain(&answer)))
+                Ok(WatchEnd::Unheard(explain(&answer)))
             }
             // An older lead knows no watches.
-            StatusCode::NOT_FOUND if self.from.is_some() => Ok(Left::Unheard(explain(&answer))),
+            StatusCode::NOT_FOUND if self.from.is_some() => Ok(WatchEnd::Unheard(explain(&answer))),
             _ => Err(Refused::new(&answer).into()),
         }
     }
 
     /// Processes one event line.
-    async fn hear(&mut self, line: &[u8]) -> anyhow::Result<Heard> {
+    async fn hear(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
         let event = serde_json::from_slice(line)
             .context("the lead's answer cannot be read: is it another version?")?;
         if let (WatchEvent::Put { key, .. } | WatchEvent::Delete { key }, Some(within)) =
             (&event, &self.within)
             && !key.starts_with(within)
         {
-            return Ok(Heard::More);
+            return Ok(WatchControl::More);
         }
-        if self.listener.line(line)? == Heard::Enough {
-            return Ok(Heard::Enough);
+        if self.listener.line(line)? == WatchControl::Enough {
+            return Ok(WatchControl::Enough);
         }
         match event {
             WatchEvent::Put { key, item } => self.told.push((key, Some(item))),
@@ -266,7 +269,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             }
             WatchEvent::End { from, problem } => self.end(from, &problem),
         }
-        Ok(Heard::More)
+        Ok(WatchControl::More)
     }
 
     fn end(&mut self, from: Option<Revision>, problem: &Problem) {

@@ -372,12 +372,12 @@ fn no_secret_is_in_a_lead_s_log() {
 }
 
 /// A command that goes on, and the lines that it writes; it is killed with the test.
-struct Running {
+struct RunningCommand {
     child: Child,
     lines: mpsc::Receiver<String>,
 }
 
-impl Running {
+impl RunningCommand {
     fn start(leads: &Leads, arguments: &[&str]) -> Self {
         let addresses: Vec<_> = leads.addresses.iter().map(ToString::to_string).collect();
         let mut child = Command::new(env!("CARGO_BIN_EXE_weft"))
@@ -403,7 +403,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -415,7 +415,7 @@ fn a_watch_shows_every_change_once_whichever_leads_are_killed() {
     let mut leads = Leads::new();
     leads.start(true);
     assert_eq!(leads.apply("one", "first"), "created");
-    let watch = Running::start(&leads, &["get", "applications", "--watch"]);
+    let watch = RunningCommand::start(&leads, &["get", "applications", "--watch"]);
     let header = ["CHANGE", "APPLICATION", "READY", "SERVICES", "GENERATION"];
     assert_eq!(watch.line(), header);
     assert_eq!(watch.line(), ["shop/one", "0/1", "1", "1"]);

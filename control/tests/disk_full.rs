@@ -15,7 +15,7 @@ use std::{
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MI: u64 = 1 << 20;
 /// More goals of [`LARGE`] than fit.
 const MANY: u32 = 1_000;
@@ -227,7 +227,7 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(Instant::now() < end, "waited {LIMIT:?} for {what}");
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
 }
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::show::Rows;
 
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct PrintedRows {
     rows: BTreeMap<String, Vec<String>>,
     /// The largest width of each column so far.
     widths: Vec<usize>,
 }
 
-impl Board {
+impl PrintedRows {
     /// Renders the rows that a revision changed. `is_all` marks a full list, and `None` a deletion.
     pub(super) fn rows<T: Rows>(&mut self, told: Vec<(String, Option<T>)>, is_all: bool) -> String {
         let is_first = self.widths.is_empty();
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_what_reads_otherwise_is_shown_also_when_everything_is_told_again() {
-        let mut board = Board::default();
+        let mut board = PrintedRows::default();
         let told = |key: &str, count: Option<u32>| (key.to_owned(), count.map(Count));
         let first = board.rows(vec![told("a", Some(0)), told("b", Some(10))], true);
         assert_eq!(

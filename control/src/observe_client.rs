@@ -13,7 +13,7 @@ use netmanager_api::observe::{DEFAULT_SOCKET, Request, Said};
 
 /// Connection and output options.
 #[derive(Debug, Args)]
-pub(crate) struct Door {
+pub(crate) struct ObserveClient {
     /// The observe socket of this node's NetManager.
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET)]
     socket: PathBuf,
@@ -22,12 +22,12 @@ pub(crate) struct Door {
     json: bool,
 }
 
-impl Door {
+impl ObserveClient {
     /// Sends a request and prints responses until the socket closes or `until` has elapsed.
     pub(crate) fn ask(&self, request: &Request, until: Option<Duration>) -> anyhow::Result<()> {
         let stream = connect(&self.socket, request)?;
         let deadline = until.map(|until| Instant::now() + until);
-        let mut lines = BufReader::new(Timed { stream, deadline });
+        let mut lines = BufReader::new(DeadlineStream { stream, deadline });
         tell(&mut lines, self.json, &mut io::stdout())
     }
 }
@@ -48,12 +48,12 @@ fn connect(socket: &Path, request: &Request) -> anyhow::Result<UnixStream> {
 }
 
 /// A stream that ends at a deadline.
-struct Timed {
+struct DeadlineStream {
     stream: UnixStream,
     deadline: Option<Instant>,
 }
 
-impl Read for Timed {
+impl Read for DeadlineStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(deadline) = self.deadline {
             let left = deadline.saturating_duration_since(Instant::now());
