@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use crate::{
     attach,
-    down::{self, Chosen},
+    down::{self, TeardownScope},
     enter,
     error::LabError,
     folder::{Lab, Manifest, ids},
     machines, mesh,
-    process::{self, Found},
+    process::{self, LabProcess},
     spec::Spec,
     status::{self, Format},
     wan,
@@ -35,7 +35,7 @@ pub enum LabCommand {
     Status {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
         /// One JSON object.
         #[arg(long)]
         json: bool,
@@ -44,7 +44,7 @@ pub enum LabCommand {
     Exec {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
         /// The machine (`edge-1`, `lead-a`, `router-fog`), an attached pod, or an instance
         /// (`namespace/application/service/number`).
         name: String,
@@ -56,7 +56,7 @@ pub enum LabCommand {
     Attach {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
         /// The node.
         #[arg(long)]
         node: String,
@@ -68,7 +68,7 @@ pub enum LabCommand {
     Kill {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
         /// The machines.
         #[arg(required = true)]
         machines: Vec<String>,
@@ -80,7 +80,7 @@ pub enum LabCommand {
     Start {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
         /// The machines.
         #[arg(required = true)]
         machines: Vec<String>,
@@ -99,13 +99,13 @@ pub enum LabCommand {
     Wan {
         /// Selects the lab.
         #[command(flatten)]
-        lab: Which,
+        lab: LabSelector,
     },
 }
 
 /// Selects the lab.
 #[derive(Clone, Debug, Args)]
-pub struct Which {
+pub struct LabSelector {
     /// The lab's ID; may be left out when one is up.
     #[arg(long, env = process::MARK)]
     lab: Option<String>,
@@ -153,15 +153,15 @@ impl LabCommand {
                 only,
             } => down::kill_on(&lab.find()?, &machines, only.as_deref()),
             Self::Start { lab, machines } => start(&lab.find()?, &machines),
-            Self::Down { lab: Some(id), .. } => down::down(Chosen::One(&id)),
-            Self::Down { all: true, .. } => down::down(Chosen::All),
-            Self::Down { .. } => down::down(Chosen::Only),
+            Self::Down { lab: Some(id), .. } => down::down(TeardownScope::One(&id)),
+            Self::Down { all: true, .. } => down::down(TeardownScope::All),
+            Self::Down { .. } => down::down(TeardownScope::Only),
             Self::Wan { lab } => wan::run(&lab.find()?.id),
         }
     }
 }
 
-impl Which {
+impl LabSelector {
     fn find(&self) -> Result<Lab, LabError> {
         Lab::find(self.lab.as_deref())
     }
@@ -310,7 +310,7 @@ fn start(lab: &Lab, machines: &[String]) -> Result<(), LabError> {
             });
         }
         for program in known {
-            let runs = |found: &Found| {
+            let runs = |found: &LabProcess| {
                 found.machine.as_ref() == Some(machine) && found.runs(&program.command)
             };
             if !running.iter().any(runs) {

@@ -22,18 +22,18 @@ use crate::{
     error::LabError,
     folder::{LABS, Lab},
     ip,
-    process::{self, Found},
+    process::{self, LabProcess},
 };
 
 /// Timeout for killed processes to disappear.
-const LONGEST_DEATH: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The socket directory of userspace WireGuard devices.
 const UAPI: &str = "/var/run/wireguard";
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// The labs to remove besides the dead ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Chosen<'a> {
+pub(crate) enum TeardownScope<'a> {
     One(&'a str),
     /// The only lab, unless there are dead ones to remove.
     Only,
@@ -41,14 +41,14 @@ pub(crate) enum Chosen<'a> {
 }
 
 /// Takes down what was chosen, and every dead lab.
-pub(crate) fn down(chosen: Chosen<'_>) -> Result<(), LabError> {
+pub(crate) fn down(chosen: TeardownScope<'_>) -> Result<(), LabError> {
     let (dead, mut live): (Vec<Lab>, Vec<Lab>) = Lab::all()?.into_iter().partition(Lab::is_dead);
     match chosen {
-        Chosen::One(id) if dead.iter().any(|lab| lab.id == id) => live.clear(),
-        Chosen::One(id) => live = vec![Lab::find(Some(id))?],
-        Chosen::Only if !dead.is_empty() => live.clear(),
-        Chosen::Only if live.len() > 1 => return Err(ambiguous(&live)),
-        Chosen::Only | Chosen::All => {}
+        TeardownScope::One(id) if dead.iter().any(|lab| lab.id == id) => live.clear(),
+        TeardownScope::One(id) => live = vec![Lab::find(Some(id))?],
+        TeardownScope::Only if !dead.is_empty() => live.clear(),
+        TeardownScope::Only if live.len() > 1 => return Err(ambiguous(&live)),
+        TeardownScope::Only | TeardownScope::All => {}
     }
     let mut errors = Vec::new();
     for lab in dead.iter().chain(&live) {
@@ -104,7 +104,7 @@ fn kill_all(lab: &Lab) -> Result<(), LabError> {
         if found.is_empty() {
             return Ok(());
         }
-        if start.elapsed() > LONGEST_DEATH {
+        if start.elapsed() > KILL_TIMEOUT {
             let left: Vec<_> = found.iter().map(|found| found.id.pid.to_string()).collect();
             return Err(LabError::Failed {
                 what: format!("kill the processes of lab {}", lab.id),
@@ -120,7 +120,7 @@ fn kill_all(lab: &Lab) -> Result<(), LabError> {
 
 /// Kills the processes on these machines, and those in the pods that the machines are nodes of.
 pub(crate) fn kill_on(lab: &Lab, machines: &[String], only: Option<&str>) -> Result<(), LabError> {
-    let chosen = |found: &Found| {
+    let chosen = |found: &LabProcess| {
         found.is_on(machines) && only.is_none_or(|word| found.command.iter().any(|own| own == word))
     };
     let mut killed = 0;
@@ -132,7 +132,7 @@ pub(crate) fn kill_on(lab: &Lab, machines: &[String], only: Option<&str>) -> Res
     Ok(())
 }
 
-fn end(found: &Found) -> Result<(), LabError> {
+fn end(found: &LabProcess) -> Result<(), LabError> {
     if !process::lives(found.id) {
         return Ok(());
     }
@@ -193,7 +193,7 @@ fn remove_cgroup(dir: &Path) -> Result<(), LabError> {
     loop {
         match gone(fs::remove_dir(dir)) {
             Err(error)
-                if error.kind() == ErrorKind::ResourceBusy && start.elapsed() < LONGEST_DEATH =>
+                if error.kind() == ErrorKind::ResourceBusy && start.elapsed() < KILL_TIMEOUT =>
             {
                 thread::sleep(Duration::from_millis(10));
             }

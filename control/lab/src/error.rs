@@ -47,21 +47,13 @@ pub enum LabError {
     },
     /// A product's binary is missing.
     #[error("{name} is not beside weft in {dir}: build it, or say where by --binaries")]
-    NoBinary {
-        name: String,
-        dir: PathBuf,
-    },
+    NoBinary { name: String, dir: PathBuf },
     /// No lab of that ID.
     #[error("there is no lab {id:?}: weft lab list shows those there are")]
-    NoLab {
-        id: String,
-    },
+    NoLab { id: String },
     /// No ID was given and there is no single lab.
     #[error("{count} labs are up: say which by --lab, of {ids}")]
-    WhichLab {
-        count: usize,
-        ids: String,
-    },
+    WhichLab { count: usize, ids: String },
     /// No machine or pod of that name.
     #[error("lab {id} has no machine or pod {name:?}: there are {known}")]
     NoMachine {
@@ -74,10 +66,7 @@ pub enum LabError {
     #[error(
         "{text:?} is not a delay between two sites: expected for instance cloud-edge=15ms, of {sites}"
     )]
-    Delay {
-        text: String,
-        sites: String,
-    },
+    Delay { text: String, sites: String },
     /// The mesh did not come up in time.
     #[error("lab {id} was not ready within {seconds} s: {missing}\n{logs}")]
     NotReady {

@@ -35,7 +35,7 @@ pub(crate) struct ProcessId {
 
 /// A running process of the lab.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct LabProcess {
     pub(crate) id: ProcessId,
     pub(crate) command: Vec<String>,
     /// The machine or pod whose network namespace it is in; none outside the lab's.
@@ -44,7 +44,7 @@ pub(crate) struct Found {
     pub(crate) node: Option<String>,
 }
 
-impl Found {
+impl LabProcess {
     /// Whether this is a run of `command`, whose first word is a binary's name.
     pub(crate) fn runs(&self, command: &[String]) -> bool {
         match (self.command.split_first(), command.split_first()) {
@@ -85,7 +85,7 @@ pub(crate) fn lives(id: ProcessId) -> bool {
 }
 
 /// Every process of the lab but this one.
-pub(crate) fn of_lab(lab: &Lab) -> Vec<Found> {
+pub(crate) fn of_lab(lab: &Lab) -> Vec<LabProcess> {
     let machines = namespaces(lab);
     let mark = format!("{MARK}={}", lab.id);
     let own = i32::try_from(std::process::id()).unwrap_or(0);
@@ -97,7 +97,7 @@ pub(crate) fn of_lab(lab: &Lab) -> Vec<Found> {
             if machine.is_none() && !carries(pid, &mark) {
                 return None;
             }
-            Some(Found {
+            Some(LabProcess {
                 id: of(pid)?,
                 command: words(pid, "cmdline"),
                 machine,

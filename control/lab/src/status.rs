@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::{
     error::LabError,
     folder::{Lab, Manifest},
-    process::{self, Found},
+    process::{self, LabProcess},
 };
 
 #[derive(Debug, Serialize)]
@@ -56,7 +56,7 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
     Ok(())
 }
 
-fn row(found: &Found) -> Row {
+fn row(found: &LabProcess) -> Row {
     let pid = found.id.pid;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kib = |name| field(&status, name).unwrap_or(0);
