@@ -8,19 +8,23 @@ use serde_json::Value;
 
 use crate::{
     call::Call,
+    client::NetManagerClient,
     config::Config,
     detach,
-    door::Door,
     error::Error,
     mac::Mac,
     netns::{Netns, netlink},
     pair, pending,
-    result::{self, Made},
+    result::{self, NewAttachment},
     wiring,
 };
 
 /// Attaches a pod; returns the result.
-pub(crate) async fn add(call: &Call, config: Config, door: &Door) -> Result<Value, Error> {
+pub(crate) async fn add(
+    call: &Call,
+    config: Config,
+    door: &NetManagerClient,
+) -> Result<Value, Error> {
     let ifname = config.interface(call)?;
     let key = config.key(call, &ifname);
     let mac = config.mac(call)?;
@@ -51,7 +55,7 @@ pub(crate) async fn add(call: &Call, config: Config, door: &Door) -> Result<Valu
     if let Err((error, step)) = make(&key, &netns, &reserved, door).await {
         return Err(undo(error, step, &key, &netns, door).await);
     }
-    let made = Made {
+    let made = NewAttachment {
         version: config.version,
         key: &key,
         sandbox: &sandbox,
@@ -77,7 +81,7 @@ async fn make(
     key: &AttachmentKey,
     netns: &Netns,
     reserved: &Reserved,
-    door: &Door,
+    door: &NetManagerClient,
 ) -> Result<(), (Error, Step)> {
     let at = |step| move |error| (error, step);
     let host = netlink().map_err(at(Step::Reserve))?;
@@ -106,7 +110,13 @@ async fn make(
 }
 
 /// Undoes an ADD that failed at `step`, in reverse, and reports any failure of the rollback too.
-async fn undo(error: Error, step: Step, key: &AttachmentKey, netns: &Netns, door: &Door) -> Error {
+async fn undo(
+    error: Error,
+    step: Step,
+    key: &AttachmentKey,
+    netns: &Netns,
+    door: &NetManagerClient,
+) -> Error {
     let mut failures = Vec::new();
     if step >= Step::Pair {
         failures.extend(detach::remove_pairs(&[key.mark()]).await.err());
@@ -152,7 +162,11 @@ fn free(netns: &Netns, call: &Call, ifname: &str) -> Result<(), Error> {
 }
 
 /// CHECK: the pod is wired as its result says, and the NetManager publishes it.
-pub(crate) async fn check(call: &Call, config: &Config, door: &Door) -> Result<(), Error> {
+pub(crate) async fn check(
+    call: &Call,
+    config: &Config,
+    door: &NetManagerClient,
+) -> Result<(), Error> {
     let Some(prev) = &config.prev_result else {
         return Err(Error::Config(
             "prevResult is missing: CHECK compares the pod with the result of its ADD".to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! ```json
 //! { "cniVersion": "1.1.0", "name": "weft", "type": "weft-cni",
-//!   "socket": "/run/weft/cni.sock",      the NetManager's CNI door (default)
+//!   "socket": "/run/weft/cni.sock",      the NetManager's CNI socket (default)
 //!   "ifname": "weft0",                   name of the interface when chained after another plugin (default)
 //!   "attach": "annotated",               only pods that ask for it by annotation; all pods without it
 //!   "namespaces": ["shop"],              with "annotated": pods of these too, unless their annotation says "false"

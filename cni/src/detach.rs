@@ -5,8 +5,8 @@ use rtnetlink::Handle;
 
 use crate::{
     call::Call,
+    client::NetManagerClient,
     config::Config,
-    door::Door,
     error::Error,
     netns::{Netns, netlink},
     pair, pending, wiring,
@@ -16,7 +16,11 @@ use crate::{
 ///
 /// A DEL does not say whether its ADD was chained (`prevResult` may be there or not in both cases), so it
 /// forgets both attachments that it can mean; a mark names exactly one, so nobody else's interface is hit.
-pub(crate) async fn del(call: &Call, config: &Config, door: &Door) -> Result<(), Error> {
+pub(crate) async fn del(
+    call: &Call,
+    config: &Config,
+    door: &NetManagerClient,
+) -> Result<(), Error> {
     let mut keys = vec![config.key(call, &call.ifname)];
     if config.ifname != call.ifname {
         keys.push(config.key(call, &config.ifname));
@@ -35,7 +39,7 @@ pub(crate) async fn del(call: &Call, config: &Config, door: &Door) -> Result<(),
 }
 
 /// GC: forgets every attachment of the network that the runtime does not name.
-pub(crate) async fn gc(config: &Config, door: &Door) -> Result<(), Error> {
+pub(crate) async fn gc(config: &Config, door: &NetManagerClient) -> Result<(), Error> {
     let Some(valid) = &config.valid else {
         return Err(Error::Config(
             "cni.dev/valid-attachments is missing: GC would forget every pod".to_owned(),
@@ -75,7 +79,7 @@ pub(crate) fn clear_guards(netns: &Netns) -> Result<(), Error> {
 }
 
 /// Releases an attachment, or queues the release if the NetManager is unreachable.
-pub(crate) async fn release(key: &AttachmentKey, door: &Door) -> Result<(), Error> {
+pub(crate) async fn release(key: &AttachmentKey, door: &NetManagerClient) -> Result<(), Error> {
     match door.request(&Request::Release { key: key.clone() }).await {
         Ok(()) => pending::forget(&door.socket, key),
         Err(error) if error.code() == 11 => pending::queue(&door.socket, key),

@@ -14,9 +14,9 @@
 
 mod attach;
 mod call;
+mod client;
 mod config;
 mod detach;
-mod door;
 mod error;
 mod mac;
 mod netns;
@@ -33,8 +33,8 @@ use serde_json::{Value, json};
 
 use crate::{
     call::{Call, Command},
+    client::NetManagerClient,
     config::Config,
-    door::Door,
     version::CniVersion,
 };
 
@@ -125,7 +125,7 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
             .map(Value::Object));
     }
     netns::runtime()?.block_on(async {
-        let door = Door {
+        let door = NetManagerClient {
             socket: config.socket.clone(),
             deadline: tokio::time::Instant::now() + command.patience(),
         };
@@ -141,7 +141,7 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
 }
 
 /// STATUS: whether ADD would succeed now.
-async fn status(door: &Door) -> Result<(), Error> {
+async fn status(door: &NetManagerClient) -> Result<(), Error> {
     match door.request(&Request::Status).await {
         Err(Error::Refused(refused)) if !matches!(refused.code, 50 | 51) => {
             Err(Error::NotAvailable(refused.message))

@@ -10,7 +10,7 @@ use std::{
 
 use netmanager_api::cni::{AttachmentKey, Request, pending_dir};
 
-use crate::{door::Door, error::Error};
+use crate::{client::NetManagerClient, error::Error};
 
 /// Queues the release of `key`.
 pub(crate) fn queue(socket: &Path, key: &AttachmentKey) -> Result<(), Error> {
@@ -37,7 +37,7 @@ pub(crate) fn waits(socket: &Path, key: &AttachmentKey) -> bool {
 }
 
 /// Runs all queued releases; continues after errors and returns them all.
-pub(crate) async fn replay(door: &Door) -> Vec<Error> {
+pub(crate) async fn replay(door: &NetManagerClient) -> Vec<Error> {
     let mut failures = Vec::new();
     for file in list(&pending_dir(&door.socket)) {
         failures.extend(replay_one(door, &file).await.err());
@@ -45,7 +45,7 @@ pub(crate) async fn replay(door: &Door) -> Vec<Error> {
     failures
 }
 
-async fn replay_one(door: &Door, file: &Path) -> Result<(), Error> {
+async fn replay_one(door: &NetManagerClient, file: &Path) -> Result<(), Error> {
     let unread = |source| Error::io(format!("read the release in {}", file.display()), source);
     let line = fs::read(file).map_err(unread)?;
     let request: Request = serde_json::from_slice(&line).map_err(|error| unread(error.into()))?;

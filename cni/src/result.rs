@@ -11,12 +11,12 @@ use serde_json::{Map, Value, json};
 use crate::{
     error::Error,
     version::CniVersion,
-    wiring::{Expected, Leg},
+    wiring::{ExpectedInterface, Leg},
 };
 
 /// The attachment that an ADD created.
 #[derive(Debug)]
-pub(crate) struct Made<'a> {
+pub(crate) struct NewAttachment<'a> {
     pub(crate) version: CniVersion,
     pub(crate) key: &'a AttachmentKey,
     /// `CNI_NETNS`.
@@ -26,7 +26,10 @@ pub(crate) struct Made<'a> {
 }
 
 /// The result of an ADD, appended to the previous plugin's.
-pub(crate) fn success(made: &Made<'_>, prev: Option<Map<String, Value>>) -> Result<Value, Error> {
+pub(crate) fn success(
+    made: &NewAttachment<'_>,
+    prev: Option<Map<String, Value>>,
+) -> Result<Value, Error> {
     let mut result = prev.unwrap_or_default();
     result.insert("cniVersion".into(), made.version.name().into());
     let reserved = made.reserved;
@@ -81,7 +84,7 @@ pub(crate) fn has_interface(result: &Map<String, Value>, name: &str) -> bool {
 }
 
 /// A pod interface as a result describes it; `None` if the result omits it.
-pub(crate) fn expected(result: &Map<String, Value>, name: &str) -> Option<Expected> {
+pub(crate) fn expected(result: &Map<String, Value>, name: &str) -> Option<ExpectedInterface> {
     let (index, interface) = interface(result, name)?;
     let ips = result.get("ips").and_then(Value::as_array);
     let ips = ips.into_iter().flatten().filter_map(|ip| {
@@ -94,7 +97,7 @@ pub(crate) fn expected(result: &Map<String, Value>, name: &str) -> Option<Expect
             .and_then(|gateway| gateway.as_str()?.parse().ok());
         Some((address, gateway))
     });
-    Some(Expected {
+    Some(ExpectedInterface {
         mac: interface
             .get("mac")
             .and_then(Value::as_str)

@@ -12,7 +12,7 @@
 
 mod inspect;
 
-pub(crate) use inspect::{Expected, differences};
+pub(crate) use inspect::{ExpectedInterface, differences};
 
 use std::{fs, io, net::IpAddr, time::Duration};
 

@@ -22,7 +22,7 @@ use crate::{
 
 /// A pod's interface according to its ADD result.
 #[derive(Debug)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedInterface {
     pub(crate) mac: Option<String>,
     /// Address and gateway.
     pub(crate) ips: Vec<(IpNet, Option<IpAddr>)>,
@@ -32,7 +32,7 @@ pub(crate) struct Expected {
 pub(crate) async fn differences(
     netlink: &Handle,
     key: &AttachmentKey,
-    expected: &Expected,
+    expected: &ExpectedInterface,
 ) -> Result<Vec<String>, Error> {
     let name = &key.ifname;
     let Some(link) = by_name(netlink, name).await? else {

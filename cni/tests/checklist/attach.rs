@@ -12,9 +12,9 @@ use netmanager_api::{
 use serde_json::{Value, json};
 
 use crate::{
-    door::{FakeDoor, Mood, reservation},
     netns::Netns,
     plugin::{Plugin, finish},
+    server::{FakeCniServer, InjectedFault, reservation},
 };
 
 /// A host and a pod with a primary interface of another plugin.
@@ -44,7 +44,7 @@ fn settle(pod: &Netns) {
     }
 }
 
-fn reserve_of(door: &FakeDoor) -> Reserve {
+fn reserve_of(door: &FakeCniServer) -> Reserve {
     door.asked()
         .into_iter()
         .find_map(|request| match request {
@@ -59,7 +59,7 @@ fn reserve_of(door: &FakeDoor) -> Reserve {
 fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
     let result = add.succeed();
     let given = reservation(2);
@@ -135,7 +135,7 @@ fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
 fn the_result_has_the_shape_of_the_asked_version() {
     for version in ["0.3.1", "0.4.0", "1.0.0", "1.1.0"] {
         let (host, pod) = host_and_pod();
-        let door = FakeDoor::open();
+        let door = FakeCniServer::open();
         let add = Plugin::new("ADD", &door)
             .on(&host, &pod)
             .set("cniVersion", version);
@@ -158,7 +158,7 @@ fn a_pod_whose_default_is_no_ipv6_gets_it_on_this_interface_alone() {
     let pod = Netns::new("pod");
     let default = "/proc/sys/net/ipv6/conf/default/disable_ipv6";
     pod.exec(&["sh", "-c", &format!("echo 1 >{default}")]);
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     Plugin::new("ADD", &door).on(&host, &pod).succeed();
     assert!(pod.ip("-6 addr show net1").contains("fd00:1:2::7:0:2/128"));
     assert_eq!(pod.exec(&["cat", default]).trim(), "1");
@@ -169,7 +169,7 @@ fn a_pod_whose_default_is_no_ipv6_gets_it_on_this_interface_alone() {
 fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let prev = json!({
         "cniVersion": "1.1.0",
         "interfaces": [
@@ -236,7 +236,7 @@ fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
 fn an_interface_that_exists_is_refused_and_survives_the_del() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door)
         .on(&host, &pod)
         .env("CNI_IFNAME", "eth0");
@@ -260,7 +260,7 @@ fn an_interface_that_exists_is_refused_and_survives_the_del() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_second_attachment_of_a_pod_is_refused_and_the_first_lives_on() {
     let (host, pod) = host_and_pod();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let first = Plugin::new("ADD", &door).on(&host, &pod);
     let result = first.succeed();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
@@ -281,12 +281,16 @@ fn a_failed_add_is_rolled_back_in_full() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
     for (op, mood, code) in [
-        ("reserve", Mood::Refuse(11, "no table yet"), 11),
-        ("reserve", Mood::Garble, 102),
-        ("activate", Mood::Refuse(104, "the verifier said no"), 104),
-        ("activate", Mood::Garble, 102),
+        ("reserve", InjectedFault::Refuse(11, "no table yet"), 11),
+        ("reserve", InjectedFault::Garble, 102),
+        (
+            "activate",
+            InjectedFault::Refuse(104, "the verifier said no"),
+            104,
+        ),
+        ("activate", InjectedFault::Garble, 102),
     ] {
-        let door = FakeDoor::open();
+        let door = FakeCniServer::open();
         door.mood(op, mood.clone());
         let add = Plugin::new("ADD", &door).on(&host, &pod);
         let (got, message) = add.fail();
@@ -296,7 +300,7 @@ fn a_failed_add_is_rolled_back_in_full() {
         assert_eq!(pod.snapshot(), pod_before, "{op} {mood:?}");
         add.command("DEL").succeed();
     }
-    let away = FakeDoor::closed();
+    let away = FakeCniServer::closed();
     let (code, message) = Plugin::new("ADD", &away).on(&host, &pod).fail();
     assert_eq!(code, 11);
     assert!(
@@ -312,7 +316,7 @@ fn a_read_only_proc_sys_is_named_unless_the_settings_are_right_already() {
     let read_only = "mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys";
     let (host, pod) = host_and_pod();
     let pod_before = pod.snapshot();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod).after(read_only);
     let (code, message) = add.fail();
     assert_eq!(code, 5, "{message}");
@@ -338,7 +342,7 @@ fn a_pod_without_a_reverse_path_filter_gets_none() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let off = "echo 0 | tee /proc/sys/net/ipv4/conf/all/rp_filter /proc/sys/net/ipv4/conf/default/rp_filter";
     pod.exec(&["sh", "-c", off]);
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     Plugin::new("ADD", &door).on(&host, &pod).succeed();
     let rp_filter = pod.exec(&["cat", "/proc/sys/net/ipv4/conf/net1/rp_filter"]);
     assert_eq!(rp_filter.trim(), "0");
@@ -390,7 +394,7 @@ fn the_identity_and_the_mac_reach_the_netmanager_in_any_order() {
     ];
     for (change, instance, mac) in cases {
         let (host, pod) = host_and_pod();
-        let door = FakeDoor::open();
+        let door = FakeCniServer::open();
         let add = change(Plugin::new("ADD", &door).on(&host, &pod));
         let result = add.succeed();
         let reserve = reserve_of(&door);
@@ -415,7 +419,7 @@ fn the_identity_and_the_mac_reach_the_netmanager_in_any_order() {
 fn del_finds_the_pair_when_the_runtime_lost_the_namespace() {
     let (host, pod) = host_and_pod();
     let before = host.snapshot();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
     add.succeed();
     // Somebody still holds the namespace; its file is gone.
@@ -431,9 +435,9 @@ fn del_finds_the_pair_when_the_runtime_lost_the_namespace() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_add_takes_back_the_queued_release_of_its_attachment() {
     let (host, pod) = host_and_pod();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
-    door.mood("release", Mood::Refuse(11, "restarting"));
+    door.mood("release", InjectedFault::Refuse(11, "restarting"));
     add.clone().command("DEL").succeed();
     let key = AttachmentKey {
         network: "weft".into(),
@@ -453,7 +457,7 @@ fn an_add_takes_back_the_queued_release_of_its_attachment() {
 fn parallel_adds_and_dels_do_not_meet() {
     let host = Netns::new("host");
     let before = host.snapshot();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let pods: Vec<_> = (0..6).map(|_| Netns::new("pod")).collect();
     let adds: Vec<_> = pods
         .iter()

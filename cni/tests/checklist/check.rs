@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use crate::{
     attach::host_and_pod,
-    door::{FakeDoor, Mood},
     plugin::Plugin,
+    server::{FakeCniServer, InjectedFault},
 };
 
 #[test]
@@ -39,7 +39,7 @@ fn check_names_what_is_gone() {
         ),
     ] {
         let (host, pod) = host_and_pod();
-        let door = FakeDoor::open();
+        let door = FakeCniServer::open();
         let add = Plugin::new("ADD", &door).on(&host, &pod);
         let check = add
             .clone()
@@ -58,7 +58,7 @@ fn check_names_what_is_gone() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn check_fails_without_registration_result_or_netmanager() {
     let (host, pod) = host_and_pod();
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
     let check = add
         .clone()
@@ -76,7 +76,7 @@ fn check_fails_without_registration_result_or_netmanager() {
         .set("socket", "/run/weft-cni-nowhere/cni.sock")
         .fail();
     assert_eq!(code, 11);
-    door.mood("check", Mood::Refuse(100, "not published"));
+    door.mood("check", InjectedFault::Refuse(100, "not published"));
     let (code, message) = check.fail();
     assert_eq!((code, &*message), (101, "not published"));
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::{
-    door::{FakeDoor, Mood},
     plugin::Plugin,
+    server::{FakeCniServer, InjectedFault},
 };
 
 #[test]
 fn the_environment_is_refused_with_all_names_at_once() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).env("CNI_NETNS", "/run/netns/gone");
     let bare = add
         .clone()
@@ -87,7 +87,7 @@ fn the_environment_is_refused_with_all_names_at_once() {
 
 #[test]
 fn a_wrong_configuration_is_refused_by_its_key_and_value() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).env("CNI_NETNS", "/run/netns/gone");
     let ips = json!({"ips": ["10.16.0.9/32"]});
     let annotations = json!({"io.kubernetes.cri.pod-annotations": {"weft.dev/service": "a/b/c"}});
@@ -145,22 +145,22 @@ fn a_wrong_configuration_is_refused_by_its_key_and_value() {
 
 #[test]
 fn status_is_truthful() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let status = Plugin::new("STATUS", &door)
         .unset("CNI_CONTAINERID")
         .unset("CNI_IFNAME");
     assert_eq!(status.succeed(), Value::Null);
     for (mood, code) in [
-        (Mood::Refuse(50, "no table yet"), 50),
-        (Mood::Refuse(51, "the tunnel is down"), 51),
-        (Mood::Refuse(100, "no programs"), 50),
-        (Mood::Garble, 50),
+        (InjectedFault::Refuse(50, "no table yet"), 50),
+        (InjectedFault::Refuse(51, "the tunnel is down"), 51),
+        (InjectedFault::Refuse(100, "no programs"), 50),
+        (InjectedFault::Garble, 50),
     ] {
         door.mood("status", mood.clone());
         let (got, message) = status.fail();
         assert_eq!(got, code, "{mood:?}: {message}");
     }
-    let away = FakeDoor::closed();
+    let away = FakeCniServer::closed();
     let (code, message) = Plugin::new("STATUS", &away).fail();
     assert_eq!(code, 50);
     assert!(
@@ -171,8 +171,8 @@ fn status_is_truthful() {
 
 #[test]
 fn a_netmanager_that_never_answers_is_given_up_in_time() {
-    let door = FakeDoor::open();
-    door.mood("status", Mood::Hang);
+    let door = FakeCniServer::open();
+    door.mood("status", InjectedFault::Hang);
     let start = Instant::now();
     let (code, message) = Plugin::new("STATUS", &door).fail();
     assert_eq!(code, 50, "{message}");

@@ -4,8 +4,8 @@ use netmanager_api::cni::{AttachmentKey, Request};
 use serde_json::{Value, json};
 
 use crate::{
-    door::{FakeDoor, Mood},
     plugin::Plugin,
+    server::{FakeCniServer, InjectedFault},
 };
 
 fn key(ifname: &str) -> AttachmentKey {
@@ -18,7 +18,7 @@ fn key(ifname: &str) -> AttachmentKey {
 
 #[test]
 fn del_succeeds_when_there_is_nothing_to_delete() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let del = Plugin::new("DEL", &door);
     let cases = [
         del.clone(),
@@ -45,7 +45,7 @@ fn del_succeeds_when_there_is_nothing_to_delete() {
 
 #[test]
 fn del_queues_the_release_when_nobody_is_at_the_door() {
-    let door = FakeDoor::closed();
+    let door = FakeCniServer::closed();
     for _ in 0..2 {
         Plugin::new("DEL", &door).succeed();
     }
@@ -62,8 +62,8 @@ fn del_queues_the_release_when_nobody_is_at_the_door() {
 
 #[test]
 fn del_queues_the_release_when_the_netmanager_hangs_or_is_busy() {
-    for mood in [Mood::Hang, Mood::Refuse(11, "starting")] {
-        let door = FakeDoor::open();
+    for mood in [InjectedFault::Hang, InjectedFault::Refuse(11, "starting")] {
+        let door = FakeCniServer::open();
         door.mood("release", mood);
         Plugin::new("DEL", &door).succeed();
         assert_eq!(std::fs::read_dir(door.pending()).unwrap().count(), 2);
@@ -79,8 +79,8 @@ fn del_queues_the_release_when_the_netmanager_hangs_or_is_busy() {
 
 #[test]
 fn del_goes_on_after_an_error_and_reports_it() {
-    let door = FakeDoor::open();
-    door.mood("release", Mood::Refuse(100, "the disk is full"));
+    let door = FakeCniServer::open();
+    door.mood("release", InjectedFault::Refuse(100, "the disk is full"));
     let (code, message) = Plugin::new("DEL", &door).fail();
     assert_eq!(code, 100);
     assert_eq!(message, "the disk is full the disk is full");
@@ -89,7 +89,7 @@ fn del_goes_on_after_an_error_and_reports_it() {
 
 #[test]
 fn gc_keeps_the_valid_attachments_chained_or_not() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let gc = Plugin::new("GC", &door)
         .unset("CNI_CONTAINERID")
         .unset("CNI_IFNAME");
@@ -107,7 +107,7 @@ fn gc_keeps_the_valid_attachments_chained_or_not() {
 
 #[test]
 fn gc_without_the_list_is_an_error_and_an_empty_list_is_none() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let (code, message) = Plugin::new("GC", &door).fail();
     assert_eq!(code, 7);
     assert!(message.contains("cni.dev/valid-attachments"), "{message}");
@@ -120,8 +120,8 @@ fn gc_without_the_list_is_an_error_and_an_empty_list_is_none() {
 
 #[test]
 fn gc_carries_out_queued_releases_and_goes_on_after_errors() {
-    let door = FakeDoor::open();
-    door.mood("release", Mood::Refuse(11, "busy"));
+    let door = FakeCniServer::open();
+    door.mood("release", InjectedFault::Refuse(11, "busy"));
     Plugin::new("DEL", &door).succeed();
     std::fs::write(door.pending().join("0-broken.json"), "{").unwrap();
     std::fs::write(door.pending().join(".half-written"), "{").unwrap();

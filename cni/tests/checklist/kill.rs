@@ -6,9 +6,9 @@ use std::{
 };
 
 use crate::{
-    door::{FakeDoor, Mood},
     netns::Netns,
     plugin::Plugin,
+    server::{FakeCniServer, InjectedFault},
 };
 
 fn kill(mut child: Child) {
@@ -22,8 +22,8 @@ fn killed_while_the_netmanager_thinks() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
     for op in ["reserve", "activate"] {
-        let door = FakeDoor::open();
-        door.mood(op, Mood::Hang);
+        let door = FakeCniServer::open();
+        door.mood(op, InjectedFault::Hang);
         let add = Plugin::new("ADD", &door).on(&host, &pod);
         let child = add.start();
         door.wait_for(op);
@@ -49,7 +49,7 @@ fn killed_while_the_netmanager_thinks() {
 fn killed_at_any_moment() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
     let del = add.clone().command("DEL");
     for step in 0..40 {
@@ -77,8 +77,8 @@ fn killed_at_any_moment() {
 fn a_netmanager_that_hangs_ends_the_add_in_time_with_everything_undone() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeDoor::open();
-    door.mood("activate", Mood::Hang);
+    let door = FakeCniServer::open();
+    door.mood("activate", InjectedFault::Hang);
     let start = Instant::now();
     let (code, message) = Plugin::new("ADD", &door).on(&host, &pod).fail();
     assert_eq!(code, 11, "{message}");

@@ -5,10 +5,10 @@
 
 mod attach;
 mod check;
-mod door;
 mod errors;
 mod forget;
 mod kill;
 mod netns;
 mod plugin;
+mod server;
 mod version;

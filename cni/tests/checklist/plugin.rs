@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{door::FakeDoor, netns::Netns};
+use crate::{netns::Netns, server::FakeCniServer};
 
 /// One call, to be changed and then made.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct Answer {
 }
 
 impl Plugin {
-    pub(crate) fn new(command: &str, door: &FakeDoor) -> Self {
+    pub(crate) fn new(command: &str, door: &FakeCniServer) -> Self {
         let env = [
             ("CNI_COMMAND", command),
             ("CNI_CONTAINERID", "c1"),

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use crate::{door::FakeDoor, plugin::Plugin};
+use crate::{plugin::Plugin, server::FakeCniServer};
 
 #[test]
 fn version_answers_whatever_is_on_stdin() {
-    let door = FakeDoor::closed();
+    let door = FakeCniServer::closed();
     for (stdin, version) in [
         (r#"{"cniVersion":"1.0.0"}"#, "1.0.0"),
         (r#"{"cniVersion":"0.4.0","name":7}"#, "0.4.0"),
@@ -34,7 +34,7 @@ fn version_answers_whatever_is_on_stdin() {
 
 #[test]
 fn a_command_that_a_version_lacks_is_refused_with_the_version_that_has_it() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     for (command, version, since) in [
         ("CHECK", "0.3.1", "0.4.0"),
         ("GC", "1.0.0", "1.1.0"),
@@ -53,7 +53,7 @@ fn a_command_that_a_version_lacks_is_refused_with_the_version_that_has_it() {
 
 #[test]
 fn an_unknown_version_is_refused_with_the_known_ones() {
-    let door = FakeDoor::open();
+    let door = FakeCniServer::open();
     for version in [json!("0.2.0"), json!("2.0.0"), json!(null)] {
         let (code, message) = Plugin::new("DEL", &door).set("cniVersion", version).fail();
         assert_eq!(code, 1, "{message}");

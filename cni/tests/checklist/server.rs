@@ -14,7 +14,7 @@ use netmanager_api::cni::{AttachmentKey, Refused, Reply, Request, Reserved};
 
 /// The fault to inject for one kind of request.
 #[derive(Clone, Debug)]
-pub(crate) enum Mood {
+pub(crate) enum InjectedFault {
     Refuse(u32, &'static str),
     /// Takes the request and never answers.
     Hang,
@@ -25,19 +25,19 @@ pub(crate) enum Mood {
 #[derive(Default)]
 struct State {
     asked: Vec<Request>,
-    moods: BTreeMap<&'static str, Mood>,
+    moods: BTreeMap<&'static str, InjectedFault>,
     reserved: BTreeMap<AttachmentKey, Reserved>,
     active: BTreeMap<AttachmentKey, u32>,
     /// Hung connections, kept open.
     held: Vec<UnixStream>,
 }
 
-pub(crate) struct FakeDoor {
+pub(crate) struct FakeCniServer {
     dir: tempfile::TempDir,
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
-impl FakeDoor {
+impl FakeCniServer {
     pub(crate) fn open() -> Self {
         let door = Self::closed();
         let listener = UnixListener::bind(door.socket()).unwrap();
@@ -70,7 +70,7 @@ impl FakeDoor {
         self.dir.path()
     }
 
-    pub(crate) fn mood(&self, op: &'static str, mood: Mood) {
+    pub(crate) fn mood(&self, op: &'static str, mood: InjectedFault) {
         self.state.0.lock().unwrap().moods.insert(op, mood);
     }
 
@@ -138,12 +138,12 @@ fn serve(mut stream: UnixStream, state: &(Mutex<State>, Condvar)) {
     state.asked.push(request.clone());
     changed.notify_all();
     let answer = match mood {
-        Some(Mood::Hang) => {
+        Some(InjectedFault::Hang) => {
             state.held.push(stream);
             return;
         }
-        Some(Mood::Garble) => "{\"hello\":1}".to_owned(),
-        Some(Mood::Refuse(code, message)) => reply(&refused(code, message)),
+        Some(InjectedFault::Garble) => "{\"hello\":1}".to_owned(),
+        Some(InjectedFault::Refuse(code, message)) => reply(&refused(code, message)),
         None => reply(&state.answer(request)),
     };
     drop(state);

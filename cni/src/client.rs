@@ -12,12 +12,12 @@ use tokio::{
 use crate::error::Error;
 
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct NetManagerClient {
     pub(crate) socket: PathBuf,
     pub(crate) deadline: Instant,
 }
 
-impl Door {
+impl NetManagerClient {
     /// Reserves addresses; the same ones when asked again.
     pub(crate) async fn reserve(&self, reserve: Reserve) -> Result<Reserved, Error> {
         match self.ask(&Request::Reserve(reserve)).await? {
