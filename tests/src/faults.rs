@@ -11,7 +11,7 @@
 //! simulation (`cargo xtask sim`).
 
 mod client;
-pub mod crowd;
+pub mod pool;
 mod nemesis;
 mod registers;
 
@@ -26,10 +26,10 @@ use tokio::{runtime::Builder, time::sleep};
 use weft_history::random::Random;
 
 use self::{
-    crowd::{CLIENTS, Crowd, Record, Seen},
+    pool::{CLIENTS, ClientPool, Record, ClientStats},
     nemesis::{Machines, Nemesis},
 };
-use crate::leads::{Leads, NAMES, Place, apart::Apart};
+use crate::leads::{Leads, NAMES, LeadHosts, apart::LeadNetwork};
 
 /// The lead whose file system is small.
 const SMALL: usize = 2;
@@ -56,7 +56,7 @@ pub struct Faults {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub faults: usize,
-    pub seen: Seen,
+    pub seen: ClientStats,
 }
 
 impl fmt::Display for Summary {
@@ -77,7 +77,7 @@ impl Faults {
             .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
         let small = folder.path().join(format!("weft/data-{}", NAMES[SMALL]));
         let disk = nemesis::Disk::mount(&small, SIZE)?;
-        let machines = Apart::new(self.rtt)?;
+        let machines = LeadNetwork::new(self.rtt)?;
         // Processes that this thread starts die with it.
         machines.hub().run(|| {
             let runtime = Builder::new_current_thread()
@@ -88,10 +88,10 @@ impl Faults {
         })
     }
 
-    async fn live(&self, folder: &Path, machines: &Apart, disk: nemesis::Disk) -> Result<Summary> {
+    async fn live(&self, folder: &Path, machines: &LeadNetwork, disk: nemesis::Disk) -> Result<Summary> {
         let mut random = Random::new(self.seed);
-        let leads = Leads::start(&self.binaries, folder, &[], Place::apart(machines)).await?;
-        let mut crowd = Crowd::gather(&leads, &mut random);
+        let leads = Leads::start(&self.binaries, folder, &[], LeadHosts::apart(machines)).await?;
+        let mut crowd = ClientPool::gather(&leads, &mut random);
         let mut nemesis = Nemesis::new(
             Machines {
                 leads,
@@ -116,7 +116,7 @@ impl Faults {
     }
 
     /// Injects faults until the time is up, heals them, and requires every lead to serve all acknowledged writes.
-    async fn torment(&self, nemesis: &mut Nemesis<'_>, crowd: &mut Crowd) -> Result<()> {
+    async fn torment(&self, nemesis: &mut Nemesis<'_>, crowd: &mut ClientPool) -> Result<()> {
         let end = Instant::now() + self.time;
         while Instant::now() < end {
             nemesis.strike().await?;

@@ -27,8 +27,8 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use self::{
-    apart::Apart,
-    client::{Answer, Connection, Door, request},
+    apart::LeadNetwork,
+    client::{Answer, Connection, MemberEndpoint, request},
 };
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -50,18 +50,18 @@ pub struct Leads {
     /// Each lead's command prefix.
     within: Vec<Vec<String>>,
     running: Vec<Process>,
-    doors: Vec<Door>,
+    doors: Vec<MemberEndpoint>,
 }
 
 /// The hosts that the leads run on.
 #[derive(Debug)]
-pub struct Place {
+pub struct LeadHosts {
     /// Listen addresses.
     addresses: Vec<SocketAddr>,
     within: Vec<Vec<String>>,
 }
 
-impl Place {
+impl LeadHosts {
     /// On this machine.
     pub fn here() -> Result<Self> {
         Ok(Self {
@@ -72,7 +72,7 @@ impl Place {
 
     /// Each on its own of these machines.
     #[must_use]
-    pub fn apart(machines: &Apart) -> Self {
+    pub fn apart(machines: &LeadNetwork) -> Self {
         let enter = |number| {
             let netns = machines.lead(number).path();
             let netns = format!("--net={}", netns.display());
@@ -87,7 +87,7 @@ impl Place {
 
 impl Leads {
     /// Creates a mesh, starts three leads and waits until each serves. `init` has extra arguments for `weft init`.
-    pub async fn start(binaries: &Path, data: &Path, init: &[&str], place: Place) -> Result<Self> {
+    pub async fn start(binaries: &Path, data: &Path, init: &[&str], place: LeadHosts) -> Result<Self> {
         let program = program(binaries)?;
         let dir = data.join("weft");
         fs::create_dir_all(&dir)?;
@@ -103,8 +103,8 @@ impl Leads {
         }
         let credentials = Credentials::load(&dir.join("user-ann"))?;
         let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
-        let Place { addresses, within } = place;
-        let door = |address| Door {
+        let LeadHosts { addresses, within } = place;
+        let door = |address| MemberEndpoint {
             address,
             tls: tls.clone(),
         };
@@ -175,7 +175,7 @@ impl Leads {
     }
 
     #[must_use]
-    pub fn doors(&self) -> &[Door] {
+    pub fn doors(&self) -> &[MemberEndpoint] {
         &self.doors
     }
 

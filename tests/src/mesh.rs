@@ -36,7 +36,7 @@ mod underlay;
 pub mod watch;
 
 pub use node::{Node, reasons};
-pub use pod::{Plain, Pod};
+pub use pod::{PlainPod, Pod};
 pub use underlay::Underlay;
 
 /// A daemon that starts loads programs; a debug build on a busy machine takes a second.
@@ -162,8 +162,8 @@ impl Mesh {
 
     /// A pod on node `node` that has a primary interface only.
     #[must_use]
-    pub fn plain(&self, node: u32, name: &str) -> Plain {
-        Plain::new(self.node(node), name)
+    pub fn plain(&self, node: u32, name: &str) -> PlainPod {
+        PlainPod::new(self.node(node), name)
     }
 
     /// The next table of a node: these services, every other node as a peer. It is not handed out.

@@ -22,8 +22,8 @@ use tokio::{runtime::Builder, time::sleep};
 use weft_history::random::Random;
 
 use crate::{
-    faults::crowd::{Crowd, Record, Seen},
-    leads::{Leads, NAMES, Place},
+    faults::pool::{ClientPool, Record, ClientStats},
+    leads::{Leads, NAMES, LeadHosts},
 };
 
 /// Upgrade order. A leader hands over to the first of the others, so with this order both versions get to lead in both
@@ -36,7 +36,7 @@ const COMPARES: Duration = Duration::from_secs(900);
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
-pub struct Mixed {
+pub struct MixedVersionRun {
     /// The folder with the older `weft`.
     pub older: PathBuf,
     /// The folder with the newer one.
@@ -56,7 +56,7 @@ pub struct Summary {
     pub levels: (u64, u64),
     /// The entry at which the upgraded leads had the same state.
     pub compared: u64,
-    pub seen: Seen,
+    pub seen: ClientStats,
 }
 
 impl fmt::Display for Summary {
@@ -72,14 +72,14 @@ impl fmt::Display for Summary {
 
 /// The leads, and what was done to them.
 struct Upgrade<'a> {
-    what: &'a Mixed,
+    what: &'a MixedVersionRun,
     leads: Leads,
     newer: BTreeSet<usize>,
     began: Instant,
     told: String,
 }
 
-impl Mixed {
+impl MixedVersionRun {
     /// # Errors
     /// A check fails (the error names the file with the record), or a prerequisite is missing.
     pub fn run(&self) -> Result<Summary> {
@@ -95,8 +95,8 @@ impl Mixed {
     }
 
     async fn live(&self, folder: &Path) -> Result<Summary> {
-        let leads = Leads::start(&self.older, folder, &[], Place::here()?).await?;
-        let mut crowd = Crowd::gather(&leads, &mut Random::new(self.seed));
+        let leads = Leads::start(&self.older, folder, &[], LeadHosts::here()?).await?;
+        let mut crowd = ClientPool::gather(&leads, &mut Random::new(self.seed));
         let mut upgrade = Upgrade {
             what: self,
             leads,
@@ -127,7 +127,7 @@ impl Mixed {
 
 impl Upgrade<'_> {
     /// Upgrades the leads in turn. Returns the feature levels and the index at which the states were compared.
-    async fn run(&mut self, crowd: &mut Crowd) -> Result<((u64, u64), u64)> {
+    async fn run(&mut self, crowd: &mut ClientPool) -> Result<((u64, u64), u64)> {
         self.work(crowd).await?;
         let before = self.status("level").await?;
         for lead in ORDER {
@@ -179,7 +179,7 @@ impl Upgrade<'_> {
     }
 
     /// Lets the clients work for a while.
-    async fn work(&mut self, crowd: &mut Crowd) -> Result<()> {
+    async fn work(&mut self, crowd: &mut ClientPool) -> Result<()> {
         let before = crowd.acknowledged();
         let end = Instant::now() + self.what.time;
         while Instant::now() < end {

@@ -9,21 +9,21 @@ use tempfile::TempDir;
 use weft_netmanager::datapath::{BpfDatapath, HookMode, Options, Sizes};
 
 /// A datapath in a BPF file system of its own.
-pub struct Pinned {
+pub struct DatapathFixture {
     /// The datapath; `None` only while it is opened again.
     datapath: Option<BpfDatapath>,
     folder: TempDir,
     flows: u32,
 }
 
-impl Drop for Pinned {
+impl Drop for DatapathFixture {
     fn drop(&mut self) {
         // Fails only where it was never mounted.
         let _ = umount2(self.folder.path(), MntFlags::MNT_DETACH);
     }
 }
 
-impl Pinned {
+impl DatapathFixture {
     /// A datapath of small sizes; panics where the kernel refuses it.
     #[must_use]
     pub fn open() -> Self {

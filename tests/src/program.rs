@@ -54,7 +54,7 @@ pub struct Outcome {
 
 /// The maps in which a node stores its endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum EndpointMaps {
     /// Hash and direct-mapped, as the daemon writes them.
     Both,
     /// Only by hash (`ENDPOINTS`, `LOCAL`).
@@ -92,7 +92,7 @@ pub struct Node {
     ebpf: Ebpf,
     /// The kernel empties a program array when the last descriptor of it is closed.
     _programs: ProgramArray<MapData>,
-    known: Known,
+    known: EndpointMaps,
 }
 
 impl Node {
@@ -135,7 +135,7 @@ impl Node {
         Self {
             ebpf,
             _programs: programs,
-            known: Known::Both,
+            known: EndpointMaps::Both,
         }
     }
 
@@ -166,12 +166,12 @@ impl Node {
             if address == Addr::default() {
                 continue;
             }
-            if self.known != Known::ByPlace {
+            if self.known != EndpointMaps::ByPlace {
                 self.hash::<16, 64>("LOCAL")
                     .insert(address.to_array::<16>(), value, 0)
                     .expect("LOCAL has room");
             }
-            if self.known != Known::ByHash {
+            if self.known != EndpointMaps::ByHash {
                 self.array::<64>("LOCAL_DIRECT")
                     .set(address.direct(), value, 0)
                     .expect("every address has a place");
@@ -180,7 +180,7 @@ impl Node {
     }
 
     /// Clears the local endpoints and selects the maps for those attached later.
-    pub fn know(&mut self, known: Known) {
+    pub fn know(&mut self, known: EndpointMaps) {
         self.known = known;
         for (hash, places) in [("ENDPOINTS", "ENDPOINTS_DIRECT"), ("LOCAL", "LOCAL_DIRECT")] {
             for place in 0..DIRECT_PLACES {
@@ -261,12 +261,12 @@ impl Node {
     /// Makes an endpoint the one that sends by the device with this index.
     pub fn link(&mut self, device: u32, sender: &Endpoint) {
         let value = sender.to_array::<64>();
-        if self.known != Known::ByPlace {
+        if self.known != EndpointMaps::ByPlace {
             self.hash::<4, 64>("ENDPOINTS")
                 .insert(device.to_ne_bytes(), value, 0)
                 .expect("ENDPOINTS has room");
         }
-        if self.known != Known::ByHash {
+        if self.known != EndpointMaps::ByHash {
             self.array::<64>("ENDPOINTS_DIRECT")
                 .set(direct_link(device), value, 0)
                 .expect("every link has a place");

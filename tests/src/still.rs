@@ -23,9 +23,9 @@ const TICK: Duration = Duration::from_millis(10);
 /// Wake-up delay tolerated on a busy machine.
 const BUSY: Duration = Duration::from_millis(40);
 
-static STOOD: LazyLock<Mutex<Stood>> = LazyLock::new(|| {
+static STOOD: LazyLock<Mutex<StallTracker>> = LazyLock::new(|| {
     let cpus = own_cpus();
-    let stood = Stood::new(cpus.len(), Instant::now());
+    let stood = StallTracker::new(cpus.len(), Instant::now());
     for (number, cpu) in cpus.into_iter().enumerate() {
         thread::spawn(move || {
             // An unpinned thread still detects stalls of the whole machine.
@@ -39,7 +39,7 @@ static STOOD: LazyLock<Mutex<Stood>> = LazyLock::new(|| {
     Mutex::new(stood)
 });
 
-fn lock() -> MutexGuard<'static, Stood> {
+fn lock() -> MutexGuard<'static, StallTracker> {
     STOOD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -65,7 +65,7 @@ pub fn stood_still() -> Duration {
     lock().until(Instant::now())
 }
 
-struct Stood {
+struct StallTracker {
     sum: Duration,
     /// Stalls before this instant are in `sum`.
     summed: Instant,
@@ -73,7 +73,7 @@ struct Stood {
     woke: Vec<Instant>,
 }
 
-impl Stood {
+impl StallTracker {
     fn new(threads: usize, now: Instant) -> Self {
         Self {
             sum: Duration::ZERO,
@@ -114,7 +114,7 @@ mod tests {
     fn who_wakes_too_late_tells_by_how_much_and_two_at_once_tell_it_once() {
         let start = Instant::now();
         let at = |number| start + ms(number);
-        let mut stood = Stood::new(2, start);
+        let mut stood = StallTracker::new(2, start);
         // In time, and late by what a busy machine may add.
         for (number, now) in [(0, 10), (1, 50), (0, 51), (1, 60)] {
             stood.wake(number, at(now));

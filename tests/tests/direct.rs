@@ -3,7 +3,7 @@
 use aya::maps::{Array, Map};
 use ebpf_common::layout::{Addr, DIRECT_PLACES, Endpoint, direct_link};
 use weft_netmanager::{datapath::Datapath, plan::Op};
-use weft_tests::{pinned::Pinned, program::bytes::Bytes};
+use weft_tests::{pinned::DatapathFixture, program::bytes::Bytes};
 
 const NOBODY: [u8; 64] = [0; 64];
 
@@ -34,20 +34,20 @@ fn places(endpoint: &Endpoint) -> [(&'static str, u32); 3] {
     ]
 }
 
-fn array(pinned: &Pinned, name: &str) -> Array<aya::maps::MapData, [u8; 64]> {
+fn array(pinned: &DatapathFixture, name: &str) -> Array<aya::maps::MapData, [u8; 64]> {
     Map::Array(pinned.map(name))
         .try_into()
         .expect("an array of endpoints")
 }
 
-fn read(pinned: &Pinned, endpoint: &Endpoint) -> [[u8; 64]; 3] {
+fn read(pinned: &DatapathFixture, endpoint: &Endpoint) -> [[u8; 64]; 3] {
     places(endpoint).map(|(name, place)| array(pinned, name).get(&place, 0).expect("a place"))
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_place_follows_its_endpoint_and_is_nobodys_afterwards() {
-    let mut pinned = Pinned::open();
+    let mut pinned = DatapathFixture::open();
     let first = endpoint(3);
     let changed = Endpoint { flags: 2, ..first };
     // Collides with the first in all three slots.
@@ -81,7 +81,7 @@ fn a_place_follows_its_endpoint_and_is_nobodys_afterwards() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_next_daemon_puts_places_right() {
-    let mut pinned = Pinned::open();
+    let mut pinned = DatapathFixture::open();
     let (there, gone) = (endpoint(3), endpoint(4));
     pinned.datapath().apply(&puts(there)).expect("room");
     for (name, place) in places(&gone) {

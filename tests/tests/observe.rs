@@ -33,7 +33,7 @@ use weft_tests::{
         Mesh, Node, Options, SOON,
         service::{addresses, service},
     },
-    pinned::Pinned,
+    pinned::DatapathFixture,
     traffic::{HTTP, call, call_at, datagram, echo},
     wait_for,
 };
@@ -45,7 +45,7 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_count_that_goes_to_another_owner_starts_from_zero_and_no_other_does() {
-    let mut pinned = Pinned::open();
+    let mut pinned = DatapathFixture::open();
     let cpus = nr_cpus().unwrap();
     for name in ["VIP_COUNTS", "BACKEND_COUNTS"] {
         let map = Map::PerCpuArray(pinned.map(name));

@@ -5,12 +5,12 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
-#[path = "operators/desk.rs"]
-mod desk;
+#[path = "operators/workstation.rs"]
+mod workstation;
 #[path = "operators/slow_line.rs"]
 mod slow_line;
 
-use desk::Desk;
+use workstation::Workstation;
 
 const PEERS: &str =
     "--mesh ca/mesh.json --peer a=a.test:7001 --peer b=b.test:7002 --peer c=c.test:7003";
@@ -18,7 +18,7 @@ const AHEAD: &str = "LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Starts a lead of three that know each other by name, at 127.0.0.`host`.
-fn start(desk: &mut Desk, env: &str, number: usize, host: u8) {
+fn start(desk: &mut Workstation, env: &str, number: usize, host: u8) {
     let (name, port) = (NAMES[number], 7_001 + number);
     desk.kill(name);
     desk.done(&format!("others=$(grep -v ' {name}.test' hosts); printf '%s\\n' \"$others\" '127.0.0.{host} {name}.test' >hosts"));
@@ -30,8 +30,8 @@ fn start(desk: &mut Desk, env: &str, number: usize, host: u8) {
     );
 }
 
-fn three(label: &str) -> Desk {
-    let mut desk = Desk::new(label);
+fn three(label: &str) -> Workstation {
+    let mut desk = Workstation::new(label);
     for number in 0..3 {
         start(&mut desk, "", number, 1);
     }
@@ -43,7 +43,7 @@ fn three(label: &str) -> Desk {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn leads_whose_names_get_other_addresses_serve_again_one_by_one_and_together() {
     let mut desk = three("names");
-    let known = |desk: &Desk, host, count| {
+    let known = |desk: &Workstation, host, count| {
         let lead = format!("--lead 127.0.0.{host}:7001");
         desk.soon(&format!(
             "test $(weft lead list {lead} | grep -c '127.0.0.{host}:.* yes') = {count}"

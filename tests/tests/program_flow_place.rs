@@ -13,7 +13,7 @@ use weft_netmanager::{
     janitor::{FlowSource, Page},
 };
 use weft_tests::{
-    pinned::Pinned,
+    pinned::DatapathFixture,
     program::{
         bytes::Bytes,
         packet::{ACK, FIN, Packet, SYN},
@@ -290,7 +290,7 @@ fn places(data: MapData) -> Array<MapData, [u8; PLACE]> {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn user_space_walks_judges_and_removes_both_entries_of_a_place_as_one() {
-    let pinned = Pinned::open();
+    let pinned = DatapathFixture::open();
     let mut places = places(pinned.map("FLOWS_DIRECT"));
     assert_eq!(places.len(), FEW);
     let mut put = |connection: &Connection| {
@@ -342,7 +342,7 @@ fn user_space_walks_judges_and_removes_both_entries_of_a_place_as_one() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
-    let mut pinned = Pinned::open();
+    let mut pinned = DatapathFixture::open();
     let [
         [
             Connection {
@@ -404,7 +404,7 @@ fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn connections_in_places_come_along_when_the_table_is_resized_and_give_way_there() {
     const ESTABLISHED: u32 = FLOW_SYN | FLOW_SYN_ACK | FLOW_ESTABLISHED | FLOW_QUEUED;
-    let mut pinned = Pinned::open();
+    let mut pinned = DatapathFixture::open();
     let [[opening, _], [mut established, _]] = connections()[..2] else {
         panic!("there are more places");
     };

@@ -33,7 +33,7 @@ struct Side {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Lives {
+struct RaceStats {
     /// Refused SYNs, which a client retransmits.
     refused: u32,
     /// Connections whose source port was rewritten.
@@ -90,7 +90,7 @@ impl Side {
     }
 
     /// One connection, from its first SYN to its last acknowledgement.
-    fn live(self, node: &Node, isn: u32, lives: &mut Lives) {
+    fn live(self, node: &Node, isn: u32, lives: &mut RaceStats) {
         let syn = self.says(SYN, isn, 0);
         let port = loop {
             match self.asks(node, &syn) {
@@ -116,14 +116,14 @@ impl Side {
 }
 
 /// Runs each side on its own CPU.
-fn race(stage: &Stage, sides: [Side; 2]) -> [Lives; 2] {
+fn race(stage: &Stage, sides: [Side; 2]) -> [RaceStats; 2] {
     let start = Barrier::new(2);
     let run = |(cpu, side): (usize, Side)| {
         let mut only = CpuSet::new();
         only.set(cpu).expect("a small number");
-        // Where there is one CPU alone, they take turns.
+        // With only one CPU they take turns.
         let _ = sched_setaffinity(Pid::from_raw(0), &only);
-        let mut lives = Lives::default();
+        let mut lives = RaceStats::default();
         start.wait();
         for life in 0..LIVES {
             side.live(&stage.node, life * 100, &mut lives);

@@ -27,9 +27,9 @@ use weft_tests::program::{
 const BACKENDS: [u32; 4] = [13, 14, 10 + CLIENT, REMOTE_BACKEND];
 
 /// The maps of a load, read as a NetManager reads its own.
-struct Loaded<'a>(RefCell<&'a mut Stage>);
+struct StageMaps<'a>(RefCell<&'a mut Stage>);
 
-impl Maps for Loaded<'_> {
+impl Maps for StageMaps<'_> {
     fn vip(&self, key: &VipKey) -> Option<Vip> {
         self.0.borrow_mut().node.entry::<20, 20, _>("VIPS", key)
     }
@@ -71,12 +71,12 @@ fn ask(stage: &mut Stage, request: &TraceRequest) -> Trace {
         endpoint: &endpoint,
         names: &names,
     };
-    trace::trace(&Loaded(RefCell::new(stage)), asker, request).expect("a right request")
+    trace::trace(&StageMaps(RefCell::new(stage)), asker, request).expect("a right request")
 }
 
 /// One packet that a client may send.
 #[derive(Clone, Copy, Debug)]
-struct Shot {
+struct TraceCase {
     family: Family,
     policy: Policy,
     service: u16,
@@ -86,7 +86,7 @@ struct Shot {
     sport: u16,
 }
 
-fn shots() -> impl Strategy<Value = Shot> {
+fn shots() -> impl Strategy<Value = TraceCase> {
     let policies = [Policy::Balanced, Policy::Closest, Policy::Sticky];
     (
         prop::bool::ANY,
@@ -96,7 +96,7 @@ fn shots() -> impl Strategy<Value = Shot> {
         prop::sample::select(vec![PORT, PORT, PORT, 81]),
         1..u16::MAX,
     )
-        .prop_map(|(is_v4, policy, service, protocol, port, sport)| Shot {
+        .prop_map(|(is_v4, policy, service, protocol, port, sport)| TraceCase {
             family: if is_v4 { Family::V4 } else { Family::V6 },
             policy,
             service,
@@ -106,7 +106,7 @@ fn shots() -> impl Strategy<Value = Shot> {
         })
 }
 
-impl Shot {
+impl TraceCase {
     fn to(&self) -> IpAddr {
         vip_address(self.family, self.policy, self.service)
     }
@@ -133,7 +133,7 @@ impl Shot {
 }
 
 /// The program's result: the reason, or the receiving endpoint (0 is the tunnel) and port.
-fn did(stage: &mut Stage, shot: &Shot) -> Result<(u32, IpAddr, u16), String> {
+fn did(stage: &mut Stage, shot: &TraceCase) -> Result<(u32, IpAddr, u16), String> {
     let before: BTreeMap<_, _> = stage.node.counts().into_iter().collect();
     let packet = shot.packet();
     let outcome = stage.send(CLIENT, &packet);

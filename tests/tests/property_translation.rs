@@ -30,7 +30,7 @@ const PAYLOAD: Range<usize> = 0..TUNNEL_MTU as usize - 40 - 60 - 32;
 
 /// Generated parameters of a packet. Each direction costs one hop.
 #[derive(Clone, Debug)]
-struct Drawn {
+struct PacketSpec {
     family: Family,
     service: u16,
     kind: Kind,
@@ -102,7 +102,7 @@ fn tcp_options() -> impl Strategy<Value = Vec<TcpOption>> {
     prop::collection::vec(one, 0..5)
 }
 
-fn drawn() -> impl Strategy<Value = Drawn> {
+fn drawn() -> impl Strategy<Value = PacketSpec> {
     let family = prop_oneof![Just(Family::V4), Just(Family::V6)];
     let payload = prop_oneof![
         3 => prop::collection::vec(any::<u8>(), 0..64),
@@ -130,7 +130,7 @@ fn drawn() -> impl Strategy<Value = Drawn> {
         .prop_map(|(what, header, (seq, window), body)| {
             let ((family, service, kind), (port, tos, ttl, mark)) = (what, header);
             let (options, extensions, payload, cut) = body;
-            Drawn {
+            PacketSpec {
                 family,
                 service,
                 kind,
@@ -148,7 +148,7 @@ fn drawn() -> impl Strategy<Value = Drawn> {
         })
 }
 
-impl Drawn {
+impl PacketSpec {
     fn client(&self) -> IpAddr {
         endpoint_address(self.family, NODE, CLIENT)
     }
@@ -326,7 +326,7 @@ fn stage() -> Stage {
 
 /// Sends a packet and its mirror image back; returns the result. `None` if the program does not parse the packet's
 /// headers.
-fn there_and_back(stage: &mut Stage, drawn: &Drawn, sent: &[u8]) -> Option<Vec<u8>> {
+fn there_and_back(stage: &mut Stage, drawn: &PacketSpec, sent: &[u8]) -> Option<Vec<u8>> {
     let unwalked = stage.node.count(Reason::HeaderChain);
     let outcome = stage.node.from_pod(&Stage::endpoint(CLIENT), &framed(sent));
     if stage.node.count(Reason::HeaderChain) > unwalked {
@@ -368,7 +368,7 @@ fn delivered(stage: &mut Stage, outcome: Outcome, packet: &[u8]) -> Vec<u8> {
 }
 
 /// Opens the connection of a segment, or ends it.
-fn handshake(stage: &mut Stage, drawn: &Drawn, flags: &[(bool, u8)]) {
+fn handshake(stage: &mut Stage, drawn: &PacketSpec, flags: &[(bool, u8)]) {
     let client = (drawn.client(), drawn.port);
     let mut backend: Option<(u32, Vec<u8>)> = None;
     for &(from_client, flags) in flags {

@@ -6,12 +6,12 @@ use anyhow::{Context, Result};
 use clap::Args;
 use serde::Serialize;
 
-use crate::fetch::Question;
+use crate::fetch::RequestArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClientArgs {
     #[command(flatten)]
-    question: Question,
+    question: RequestArgs,
     /// Number of requests.
     #[arg(long, default_value_t = 1)]
     count: u32,

@@ -51,7 +51,7 @@ impl fmt::Display for Failure {
 
 /// The response format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum ResponseFormat {
     /// The sample application's JSON, which names every server.
     #[default]
     Bookinfo,
@@ -73,27 +73,27 @@ pub(crate) async fn fetch(url: &Uri, deadline: Duration) -> Result<Answer, Failu
 
 /// Options of a request.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Question {
+pub(crate) struct RequestArgs {
     /// The URL to request, `http://ADDRESS:PORT/PATH`.
     url: Uri,
     /// The response format.
     #[arg(long, value_enum, default_value_t)]
-    answers: Form,
+    answers: ResponseFormat,
     /// Request timeout, seconds.
     #[arg(long, default_value_t = DEADLINE.as_secs())]
     within: u64,
 }
 
-impl Question {
+impl RequestArgs {
     /// Sends one request on a new connection; returns the instances that served it.
     pub(crate) async fn ask(&self) -> Result<Vec<String>, Failure> {
         let deadline = Duration::from_secs(self.within);
         match self.answers {
-            Form::Bookinfo => {
+            ResponseFormat::Bookinfo => {
                 let answer = fetch(&self.url, deadline).await?;
                 Ok(answer.servers().iter().map(|s| s.place()).collect())
             }
-            Form::Text => {
+            ResponseFormat::Text => {
                 let (status, bytes) = ask(&self.url, deadline).await?;
                 if status != StatusCode::OK {
                     return Err(Failure::Status(status, String::new()));

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    fetch::Question,
+    fetch::RequestArgs,
     load_record::{Outcome, Record},
 };
 
@@ -28,7 +28,7 @@ const UNDER_WAY: usize = 4096;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadArgs {
     #[command(flatten)]
-    question: Question,
+    question: RequestArgs,
     /// Requests per second.
     #[arg(long, default_value_t = 250)]
     rate: u32,

@@ -34,7 +34,7 @@ pub(crate) struct Counts {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Failed {
+pub(crate) struct FailedRequest {
     /// Milliseconds since the start.
     pub(crate) sent_ms: u64,
     pub(crate) took_ms: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Sum {
     pub(crate) counts: Counts,
     pub(crate) lasted_ms: u64,
     /// The first failures.
-    pub(crate) first_failures: Vec<Failed>,
+    pub(crate) first_failures: Vec<FailedRequest>,
 }
 
 /// Everything seen so far.
@@ -57,7 +57,7 @@ pub(crate) struct Record {
     second: Counts,
     all: Counts,
     last_success: Duration,
-    first_failures: Vec<Failed>,
+    first_failures: Vec<FailedRequest>,
 }
 
 impl Record {
@@ -70,7 +70,7 @@ impl Record {
         } else if let Err(reason) = &outcome.result
             && self.first_failures.len() < KEPT
         {
-            self.first_failures.push(Failed {
+            self.first_failures.push(FailedRequest {
                 sent_ms: millis(outcome.sent),
                 took_ms,
                 reason: reason.clone(),
@@ -154,7 +154,7 @@ mod tests {
         record.add(outcome(150, 160, Err("refused")));
         let sum = record.sum(Duration::from_millis(900));
         assert_eq!(sum.counts.gap_ms, 800);
-        let failed = Failed {
+        let failed = FailedRequest {
             sent_ms: 150,
             took_ms: 10,
             reason: "refused".into(),

@@ -54,9 +54,9 @@ struct Service {
 
 /// The address on which a request arrived.
 #[derive(Clone, Copy, Debug)]
-struct Arrived(Option<SocketAddr>);
+struct LocalAddress(Option<SocketAddr>);
 
-impl Connected<IncomingStream<'_, TcpListener>> for Arrived {
+impl Connected<IncomingStream<'_, TcpListener>> for LocalAddress {
     fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
         Self(stream.io().local_addr().ok().map(unmapped))
     }
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     let mut stop = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
     axum::serve(
         listener,
-        app.into_make_service_with_connect_info::<Arrived>(),
+        app.into_make_service_with_connect_info::<LocalAddress>(),
     )
     .with_graceful_shutdown(async move {
         stop.recv().await;
@@ -105,7 +105,7 @@ pub(crate) async fn idle() -> Result<()> {
 
 async fn answer(
     State(service): State<Arc<Service>>,
-    ConnectInfo(Arrived(address)): ConnectInfo<Arrived>,
+    ConnectInfo(LocalAddress(address)): ConnectInfo<LocalAddress>,
 ) -> (StatusCode, [(HeaderName, &'static str); 1], Json<Answer>) {
     let results = match service.calls {
         Calls::Nobody => vec![],

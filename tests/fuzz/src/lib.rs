@@ -8,7 +8,7 @@
 
 mod address;
 mod cni;
-mod doors;
+mod requests;
 mod leads;
 mod programs;
 mod stream;
@@ -42,7 +42,7 @@ pub const TARGETS: [Target; 14] = [
     },
     Target {
         name: "backup",
-        run: doors::backup,
+        run: requests::backup,
     },
     Target {
         name: "commands",
@@ -54,11 +54,11 @@ pub const TARGETS: [Target; 14] = [
     },
     Target {
         name: "join",
-        run: doors::join,
+        run: requests::join,
     },
     Target {
         name: "lead",
-        run: doors::lead,
+        run: requests::lead,
     },
     Target {
         name: "names",
@@ -74,7 +74,7 @@ pub const TARGETS: [Target; 14] = [
     },
     Target {
         name: "token",
-        run: doors::token,
+        run: requests::token,
     },
     Target {
         name: "programs",

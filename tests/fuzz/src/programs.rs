@@ -27,8 +27,8 @@ use weft_tests::program::{
 };
 
 use self::{
-    draw::Drawn,
-    judge::{Judge, Place},
+    draw::FuzzPacket,
+    judge::{PacketOracle, PacketPort},
 };
 
 /// Local endpoints that send.
@@ -84,9 +84,9 @@ thread_local! {
 /// One step of a sequence.
 enum Step {
     /// A local endpoint sends.
-    Send { from: u8, packet: Drawn },
+    Send { from: u8, packet: FuzzPacket },
     /// A packet arrives from the tunnel.
-    Bring(Drawn),
+    Bring(FuzzPacket),
     /// The receiver of an earlier packet mirrors it, with other flags if it is TCP.
     Answer { which: u8, flags: u8 },
     /// An earlier packet is sent once more, with other flags where it is a segment.
@@ -127,10 +127,10 @@ impl<'a> Arbitrary<'a> for Step {
 }
 
 /// A packet that was sent, and where it went.
-struct Past {
-    from: Place,
+struct PastPacket {
+    from: PacketPort,
     sent: Vec<u8>,
-    to: Place,
+    to: PacketPort,
     seen: Vec<u8>,
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn run(data: &[u8]) {
 
 fn sequence(stage: &mut Stage, input: &mut Unstructured<'_>) {
     stage.node.forget_flows();
-    let mut judge = Judge::default();
+    let mut judge = PacketOracle::default();
     for number in [0, CLIENT, 3, 4] {
         turn(stage, &mut judge, number, BACKEND_LIVE);
     }
@@ -193,9 +193,9 @@ fn sequence(stage: &mut Stage, input: &mut Unstructured<'_>) {
         let (from, packets) = match step {
             Step::Send { from, packet } => {
                 let from = SENDERS[usize::from(from) % SENDERS.len()];
-                (Place::Pod(from), vec![packet.bytes(Some(from))])
+                (PacketPort::Pod(from), vec![packet.bytes(Some(from))])
             }
-            Step::Bring(packet) => (Place::Tunnel, vec![packet.bytes(None)]),
+            Step::Bring(packet) => (PacketPort::Tunnel, vec![packet.bytes(None)]),
             Step::Answer { which, flags } => match earlier(&past, which) {
                 Some(earlier) => (earlier.to, vec![draw::answer(&earlier.seen, flags)]),
                 None => continue,
@@ -223,7 +223,7 @@ fn sequence(stage: &mut Stage, input: &mut Unstructured<'_>) {
             let judged = judge.judge(from, &bytes, &outcome);
             tell(stage, from, &bytes, judged.as_ref().map(|(to, _)| *to));
             if let Some((to, seen)) = judged {
-                past.push(Past {
+                past.push(PastPacket {
                     from,
                     sent: bytes,
                     to,
@@ -235,14 +235,14 @@ fn sequence(stage: &mut Stage, input: &mut Unstructured<'_>) {
     ledger::check(stage);
 }
 
-fn earlier(past: &[Past], which: u8) -> Option<&Past> {
+fn earlier(past: &[PastPacket], which: u8) -> Option<&PastPacket> {
     // The newest has the smallest number.
     past.iter()
         .rev()
         .nth(usize::from(which) % past.len().max(1))
 }
 
-fn turn(stage: &mut Stage, judge: &mut Judge, number: u32, flags: u32) {
+fn turn(stage: &mut Stage, judge: &mut PacketOracle, number: u32, flags: u32) {
     let has_own = number == OTHER_TARGET.0 && flags != 0;
     let backend = Backend {
         flags: flags | if has_own { BACKEND_TARGETS } else { 0 },
@@ -256,18 +256,18 @@ fn turn(stage: &mut Stage, judge: &mut Judge, number: u32, flags: u32) {
     judge.turned(number, flags);
 }
 
-fn send(stage: &mut Stage, from: Place, bytes: &[u8]) -> Outcome {
+fn send(stage: &mut Stage, from: PacketPort, bytes: &[u8]) -> Outcome {
     match from {
-        Place::Pod(number) => {
+        PacketPort::Pod(number) => {
             let sender = stage.limited(number);
             stage.node.from_pod(&sender, &framed(bytes))
         }
-        Place::Tunnel => stage.node.from_tunnel(bytes),
+        PacketPort::Tunnel => stage.node.from_tunnel(bytes),
     }
 }
 
 /// Tells the listener what sort of outcome a packet had.
-fn tell(stage: &mut Stage, from: Place, bytes: &[u8], to: Option<Place>) {
+fn tell(stage: &mut Stage, from: PacketPort, bytes: &[u8], to: Option<PacketPort>) {
     let Some(listener) = LISTENER.get() else {
         return;
     };

@@ -41,15 +41,15 @@ fn corpus(target: Target) -> Vec<Vec<u8>> {
 
 /// Runs one input and prints it on a panic.
 fn run(target: Target, input: &[u8]) {
-    struct Shown<'a>(&'a [u8]);
-    impl Drop for Shown<'_> {
+    struct InputPrinter<'a>(&'a [u8]);
+    impl Drop for InputPrinter<'_> {
         fn drop(&mut self) {
             if thread::panicking() {
                 eprintln!("the input: b\"{}\"", self.0.escape_ascii());
             }
         }
     }
-    let _shown = Shown(input);
+    let _shown = InputPrinter(input);
     (target.run)(input);
 }
 

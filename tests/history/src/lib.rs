@@ -9,7 +9,7 @@ pub mod random;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub use self::linear::{Deed, MOST, Operation, Shown, is_linearizable};
+pub use self::linear::{RegisterOp, MOST, Operation, RegisterState, is_linearizable};
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -38,7 +38,7 @@ impl History {
 
     /// Records an invocation and returns its index.
     #[must_use]
-    pub fn begin(&self, register: u64, deed: Deed) -> usize {
+    pub fn begin(&self, register: u64, deed: RegisterOp) -> usize {
         self.with(|inner| {
             inner.moment += 1;
             let operation = Operation {
@@ -55,7 +55,7 @@ impl History {
     ///
     /// # Panics
     /// If `at` is out of range.
-    pub fn end(&self, at: usize, deed: Deed) {
+    pub fn end(&self, at: usize, deed: RegisterOp) {
         self.with(|inner| {
             inner.moment += 1;
             inner.operations[at].1.deed = deed;

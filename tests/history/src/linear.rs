@@ -6,11 +6,11 @@
 use std::collections::HashSet;
 
 /// A register's value and the number of writes since its creation.
-pub type Shown = Option<(u64, u64)>;
+pub type RegisterState = Option<(u64, u64)>;
 
 /// An operation and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum RegisterOp {
     /// It wrote a value that nobody else writes.
     Write(u64),
     /// It removed the register, which was there.
@@ -18,7 +18,7 @@ pub enum Deed {
     /// It tried to remove the register, which was not there.
     Miss,
     /// It saw the register.
-    Read(Shown),
+    Read(RegisterState),
     /// A read without a result yet.
     Look,
 }
@@ -26,21 +26,21 @@ pub enum Deed {
 /// An operation with its invocation and response times, on one logical clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    pub deed: Deed,
+    pub deed: RegisterOp,
     pub began: u64,
     /// `None` if there was no response.
     pub ended: Option<u64>,
 }
 
 /// The register after `deed`; `None` when it cannot have happened to it.
-fn step(shown: Shown, deed: Deed) -> Option<Shown> {
+fn step(shown: RegisterState, deed: RegisterOp) -> Option<RegisterState> {
     match (deed, shown) {
-        (Deed::Write(value), None) => Some(Some((value, 1))),
-        (Deed::Write(value), Some((_, times))) => Some(Some((value, times + 1))),
-        (Deed::Remove, Some(_)) | (Deed::Miss, None) => Some(None),
-        (Deed::Remove, None) | (Deed::Miss, Some(_)) => None,
-        (Deed::Read(seen), shown) => (seen == shown).then_some(shown),
-        (Deed::Look, shown) => Some(shown),
+        (RegisterOp::Write(value), None) => Some(Some((value, 1))),
+        (RegisterOp::Write(value), Some((_, times))) => Some(Some((value, times + 1))),
+        (RegisterOp::Remove, Some(_)) | (RegisterOp::Miss, None) => Some(None),
+        (RegisterOp::Remove, None) | (RegisterOp::Miss, Some(_)) => None,
+        (RegisterOp::Read(seen), shown) => (seen == shown).then_some(shown),
+        (RegisterOp::Look, shown) => Some(shown),
     }
 }
 
@@ -54,15 +54,15 @@ const UNSEEN: u64 = u64::MAX;
 fn known(operations: &[Operation]) -> Vec<Operation> {
     let seen_at = |value: u64| {
         let sees =
-            |it: &&Operation| matches!(it.deed, Deed::Read(Some((seen, _))) if seen == value);
+            |it: &&Operation| matches!(it.deed, RegisterOp::Read(Some((seen, _))) if seen == value);
         let seen = operations.iter().filter(sees).filter_map(|it| it.ended);
         seen.min()
     };
     let known = |operation: &Operation| match operation.deed {
-        Deed::Look => None,
-        Deed::Write(value) => Some(match (seen_at(value), operation.ended) {
+        RegisterOp::Look => None,
+        RegisterOp::Write(value) => Some(match (seen_at(value), operation.ended) {
             (None, _) => Operation {
-                deed: Deed::Write(UNSEEN),
+                deed: RegisterOp::Write(UNSEEN),
                 ..*operation
             },
             (seen, None) => Operation {
@@ -103,7 +103,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
 }
 
 /// The successors of `done`, most promising last.
-fn next(operations: &[Operation], done: u128, shown: Shown) -> Vec<(u128, Shown)> {
+fn next(operations: &[Operation], done: u128, shown: RegisterState) -> Vec<(u128, RegisterState)> {
     let left = || (0..operations.len()).filter(|at| done & (1 << at) == 0);
     let first_end = left().filter_map(|at| operations[at].ended).min();
     let may_be_next = |at: &usize| first_end.is_none_or(|end| operations[*at].began < end);
@@ -116,7 +116,7 @@ fn next(operations: &[Operation], done: u128, shown: Shown) -> Vec<(u128, Shown)
             continue;
         };
         let step = (done | 1 << at, after);
-        if matches!(deed, Deed::Read(_) | Deed::Miss) {
+        if matches!(deed, RegisterOp::Read(_) | RegisterOp::Miss) {
             // It changes nothing, so it need not wait.
             return vec![step];
         }
@@ -136,7 +136,7 @@ fn next(operations: &[Operation], done: u128, shown: Shown) -> Vec<(u128, Shown)
 mod tests {
     use super::*;
 
-    fn operation(deed: Deed, began: u64, ended: u64) -> Operation {
+    fn operation(deed: RegisterOp, began: u64, ended: u64) -> Operation {
         Operation {
             deed,
             began,
@@ -144,7 +144,7 @@ mod tests {
         }
     }
 
-    fn unanswered(deed: Deed, began: u64) -> Operation {
+    fn unanswered(deed: RegisterOp, began: u64) -> Operation {
         Operation {
             deed,
             began,
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_what_one_register_could_have_shown_is_linearizable() {
-        use Deed::{Miss, Read, Remove, Write};
+        use RegisterOp::{Miss, Read, Remove, Write};
         let cases: [(&str, Vec<Operation>, bool); 11] = [
             ("nothing", vec![], true),
             (

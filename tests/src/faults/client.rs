@@ -15,12 +15,12 @@ use http::{Request, StatusCode};
 use http_body_util::Full;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use weft_history::{Deed, Shown, random::Random};
+use weft_history::{RegisterOp, RegisterState, random::Random};
 
 use super::registers::{AT_A_TIME, Registers};
 use crate::leads::{
     NAMESPACE,
-    client::{Answer, Connection, Door, request},
+    client::{Answer, Connection, MemberEndpoint, request},
 };
 
 /// Retry budget of one change; longer than any fault.
@@ -34,13 +34,13 @@ const REST: u64 = 400;
 
 pub(super) struct Client {
     pub(super) number: usize,
-    pub(super) doors: Vec<Door>,
+    pub(super) doors: Vec<MemberEndpoint>,
     pub(super) registers: Arc<Registers>,
     pub(super) random: Random,
     pub(super) stop: Arc<AtomicBool>,
 }
 
-enum Wish {
+enum Mutation {
     Write(u64),
     Remove,
 }
@@ -63,13 +63,13 @@ impl Client {
                     self.read(&mut connections, lead, place).await?;
                 }
                 40..94 => {
-                    let wish = Wish::Write(self.registers.value());
+                    let wish = Mutation::Write(self.registers.value());
                     self.change(&mut connections, (lead, place), &key, wish)
                         .await?;
                 }
                 _ => {
                     let to = (lead, place);
-                    self.change(&mut connections, to, &key, Wish::Remove)
+                    self.change(&mut connections, to, &key, Mutation::Remove)
                         .await?;
                 }
             }
@@ -125,13 +125,13 @@ impl Client {
         lead: usize,
         place: u64,
     ) -> Result<bool> {
-        let begun = self.registers.begin(place, Deed::Look);
+        let begun = self.registers.begin(place, RegisterOp::Look);
         let request = request("GET", "/v1/applications", "application/json", Bytes::new());
         let answer = self.ask(&mut connections[lead], lead, request).await;
         let shown = match answer {
             Ok(answer) if answer.status == StatusCode::OK => {
                 let list: Value = serde_json::from_slice(&answer.body)?;
-                Some(Deed::Read(shown(&list, begun.register)?))
+                Some(RegisterOp::Read(shown(&list, begun.register)?))
             }
             _ => None,
         };
@@ -144,11 +144,11 @@ impl Client {
         connections: &mut [Option<Connection>],
         (first, place): (usize, u64),
         key: &str,
-        wish: Wish,
+        wish: Mutation,
     ) -> Result<()> {
         let deed = match wish {
-            Wish::Write(value) => Deed::Write(value),
-            Wish::Remove => Deed::Remove,
+            Mutation::Write(value) => RegisterOp::Write(value),
+            Mutation::Remove => RegisterOp::Remove,
         };
         let begun = self.registers.begin(place, deed);
         let end = Instant::now() + PATIENCE;
@@ -156,11 +156,11 @@ impl Client {
         let mut done = None;
         while done.is_none() && Instant::now() < end {
             let mut request = match wish {
-                Wish::Write(value) => {
+                Mutation::Write(value) => {
                     let goal = goal(begun.register, value).into();
                     request("POST", "/v1/applications", "application/yaml", goal)
                 }
-                Wish::Remove => {
+                Mutation::Remove => {
                     let path = format!("/v1/applications/{NAMESPACE}/r{}", begun.register);
                     request("DELETE", &path, "application/json", Bytes::new())
                 }
@@ -181,10 +181,10 @@ impl Client {
 }
 
 /// Interprets the response to a change; `None` means retry at another lead.
-fn outcome(deed: Deed, answer: &Answer) -> Result<Option<Deed>> {
+fn outcome(deed: RegisterOp, answer: &Answer) -> Result<Option<RegisterOp>> {
     match (answer.status, deed) {
         (StatusCode::OK, deed) => Ok(Some(deed)),
-        (StatusCode::NOT_FOUND, Deed::Remove) => Ok(Some(Deed::Miss)),
+        (StatusCode::NOT_FOUND, RegisterOp::Remove) => Ok(Some(RegisterOp::Miss)),
         (status, _) if status.is_server_error() => Ok(None),
         (status, _) => {
             let said = String::from_utf8_lossy(&answer.body);
@@ -201,7 +201,7 @@ fn goal(register: u64, value: u64) -> String {
 }
 
 /// Extracts a register's state from the application list.
-fn shown(list: &Value, register: u64) -> Result<Shown> {
+fn shown(list: &Value, register: u64) -> Result<RegisterState> {
     let name = format!("{NAMESPACE}/r{register}");
     let items = list["items"].as_array().context("a list has items")?;
     let Some(found) = items.iter().find(|it| it["name"] == name.as_str()) else {

@@ -17,7 +17,7 @@ use nix::{
 use tokio::time::sleep;
 use weft_history::random::Random;
 
-use crate::leads::{Leads, NAMES, apart::Apart};
+use crate::leads::{Leads, NAMES, apart::LeadNetwork};
 
 /// Range of a fault's duration, milliseconds.
 const LASTS: (u64, u64) = (300, 6_000);
@@ -103,7 +103,7 @@ impl Drop for Disk {
 #[derive(Debug)]
 pub(super) struct Machines<'a> {
     pub(super) leads: Leads,
-    pub(super) apart: &'a Apart,
+    pub(super) apart: &'a LeadNetwork,
     pub(super) disk: Disk,
     /// The lead on that disk.
     pub(super) small: usize,

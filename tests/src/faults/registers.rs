@@ -10,9 +10,9 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use weft_history::{Deed, History, MOST, is_linearizable};
+use weft_history::{RegisterOp, History, MOST, is_linearizable};
 
-use super::crowd::Seen;
+use super::pool::ClientStats;
 
 /// Number of live registers.
 pub(super) const AT_A_TIME: u64 = 10;
@@ -50,7 +50,7 @@ struct Inner {
 pub(super) struct Registers(Mutex<Inner>);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Begun {
+pub(super) struct PendingOperation {
     pub(super) register: u64,
     at: usize,
 }
@@ -68,7 +68,7 @@ impl Registers {
     }
 
     /// Records the start of an operation on the register at `place`.
-    pub(super) fn begin(&self, place: u64, deed: Deed) -> Begun {
+    pub(super) fn begin(&self, place: u64, deed: RegisterOp) -> PendingOperation {
         let mut inner = self.inner();
         let known = inner.places.get(&place).copied();
         let number = known.unwrap_or_else(|| {
@@ -92,16 +92,16 @@ impl Registers {
             inner.places.remove(&place);
             inner.retired.insert(number);
         }
-        Begun {
+        PendingOperation {
             register: number,
             at,
         }
     }
 
     /// Records an operation's result; `None` if there was no response.
-    pub(super) fn end(&self, begun: Begun, deed: Option<Deed>) {
+    pub(super) fn end(&self, begun: PendingOperation, deed: Option<RegisterOp>) {
         let mut inner = self.inner();
-        if let Some(Deed::Write(_) | Deed::Remove) = deed {
+        if let Some(RegisterOp::Write(_) | RegisterOp::Remove) = deed {
             let now = Instant::now();
             let last = inner.last_write.replace(now).unwrap_or(now);
             inner.longest_pause = inner.longest_pause.max(now - last);
@@ -161,9 +161,9 @@ impl Registers {
         self.inner().judged.pop()
     }
 
-    pub(super) fn seen(&self) -> Seen {
+    pub(super) fn seen(&self) -> ClientStats {
         let inner = self.inner();
-        Seen {
+        ClientStats {
             registers: inner.count,
             answered: inner.answered,
             unanswered: inner.unanswered,
@@ -194,14 +194,14 @@ mod tests {
     use super::*;
 
     fn write(registers: &Registers, value: u64, is_answered: bool) {
-        let deed = Deed::Write(value);
+        let deed = RegisterOp::Write(value);
         let begun = registers.begin(0, deed);
         registers.end(begun, is_answered.then_some(deed));
     }
 
     fn read(registers: &Registers, shown: Option<(u64, u64)>) {
-        let begun = registers.begin(0, Deed::Look);
-        registers.end(begun, Some(Deed::Read(shown)));
+        let begun = registers.begin(0, RegisterOp::Look);
+        registers.end(begun, Some(RegisterOp::Read(shown)));
     }
 
     #[test]
@@ -241,18 +241,18 @@ mod tests {
     #[test]
     fn a_register_is_retired_and_judged_once_nothing_is_open() {
         let registers = Registers::default();
-        let open = registers.begin(0, Deed::Look);
+        let open = registers.begin(0, RegisterOp::Look);
         for value in 1..=RETIRED as u64 {
             write(&registers, value, true);
         }
         registers.judge_retired().unwrap();
         assert_eq!(registers.take_judged(), None);
-        registers.end(open, Some(Deed::Read(None)));
+        registers.end(open, Some(RegisterOp::Read(None)));
         registers.judge_retired().unwrap();
         assert_eq!(registers.take_judged(), Some(1));
         let seen = registers.seen();
         assert_eq!((seen.registers, seen.answered), (1, RETIRED));
-        let next = registers.begin(0, Deed::Look);
+        let next = registers.begin(0, RegisterOp::Look);
         assert_eq!(next.register, 2);
     }
 }

@@ -27,7 +27,7 @@ const DELAYED: u32 = 100;
 
 /// The namespaces; removed on drop.
 #[derive(Debug)]
-pub struct Apart {
+pub struct LeadNetwork {
     hub: Netns,
     leads: Vec<Netns>,
 }
@@ -38,7 +38,7 @@ fn line(number: usize) -> [Ipv4Addr; 2] {
     [31, 1].map(|host| Ipv4Addr::new(100, 64, site, host))
 }
 
-impl Apart {
+impl LeadNetwork {
     /// Makes them, with `rtt` between any two leads.
     pub fn new(rtt: Duration) -> Result<Self> {
         let hub = Netns::new("hub")?;

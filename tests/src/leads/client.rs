@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(15);
 
 /// A member's address and the TLS configuration to reach it.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct MemberEndpoint {
     pub address: SocketAddr,
     pub tls: Arc<ClientConfig>,
 }
@@ -45,7 +45,7 @@ impl Drop for Connection {
     }
 }
 
-impl Door {
+impl MemberEndpoint {
     pub async fn open(&self) -> Result<Connection> {
         let opened = timeout(LIMIT, self.connect()).await;
         opened

@@ -25,7 +25,7 @@ use crate::{Netns, topology, traffic::Server};
 
 /// A namespace with a default route through its node, and nothing of Weft's.
 #[derive(Debug)]
-pub struct Plain {
+pub struct PlainPod {
     servers: Mutex<Vec<Server>>,
     pub netns: Netns,
     /// The primary interface's addresses.
@@ -34,7 +34,7 @@ pub struct Plain {
     pub primary_link: String,
 }
 
-impl Plain {
+impl PlainPod {
     pub(super) fn new(node: &Node, name: &str) -> Self {
         let netns = Netns::new(name).unwrap();
         let (cluster, number) = (node.pods, node.next_pod());
@@ -96,7 +96,7 @@ impl Plain {
 /// A pod that is attached to the mesh.
 #[derive(Debug)]
 pub struct Pod {
-    pub plain: Plain,
+    pub plain: PlainPod,
     /// Its node's number.
     pub node: u32,
     /// Its IPv4 address in the mesh.
@@ -112,16 +112,16 @@ pub struct Pod {
 }
 
 impl std::ops::Deref for Pod {
-    type Target = Plain;
+    type Target = PlainPod;
 
-    fn deref(&self) -> &Plain {
+    fn deref(&self) -> &PlainPod {
         &self.plain
     }
 }
 
 impl Pod {
     pub(super) fn attach(node: &Node, name: &str, instance: Option<&InstanceRef>) -> Self {
-        let plain = Plain::new(node, name);
+        let plain = PlainPod::new(node, name);
         let result = Self::call(node, &plain.netns, instance, |call| call.add());
         let addresses: Vec<IpAddr> = result["ips"]
             .as_array()

@@ -14,7 +14,7 @@ use crate::{Netns, topology};
 #[derive(Debug)]
 pub struct Underlay {
     pub router: Netns,
-    /// Looks at every frame that the router receives or sends.
+    /// Inspects every frame that the router receives or sends.
     pub watch: Watch,
     mtu: u32,
 }

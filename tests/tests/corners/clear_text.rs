@@ -11,7 +11,7 @@ use weft_tests::{
     Netns,
     capture::Capture,
     mesh::{
-        Mesh, Options, Plain, Pod, SOON, TUNNEL_PORT,
+        Mesh, Options, PlainPod, Pod, SOON, TUNNEL_PORT,
         service::{balanced, service},
         watch::in_clear,
     },
@@ -23,7 +23,7 @@ use weft_tests::{
 struct Stage {
     mesh: Mesh,
     client: Pod,
-    plain: Plain,
+    plain: PlainPod,
     far: Pod,
 }
 

@@ -11,13 +11,13 @@ use weft_tests::{
 };
 
 /// Two nodes, a client on the first and a server on each.
-pub(super) struct Two {
+pub(super) struct TwoNodes {
     pub(super) mesh: Mesh,
     client: Pod,
     _servers: [Pod; 2],
 }
 
-impl Two {
+impl TwoNodes {
     /// `prepare` changes each node's namespace before its daemon starts.
     pub(super) fn start(label: &str, prepare: impl Fn(&Netns)) -> Self {
         let mut mesh = Mesh::prepare(label, Options::default());
@@ -76,7 +76,7 @@ table inet cluster {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn no_overlay_packet_crosses_forward_whose_policy_drops() {
-    let two = Two::start("forward", |netns| {
+    let two = TwoNodes::start("forward", |netns| {
         nft(netns, NFT_FORWARD);
         for program in ["iptables", "ip6tables"] {
             for rule in [
@@ -138,7 +138,7 @@ fn forwarded(netns: &Netns) -> u64 {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn strict_reverse_path_filters_on_the_host_drop_nothing() {
-    let two = Two::start("rpfilter", |netns| {
+    let two = TwoNodes::start("rpfilter", |netns| {
         for scope in ["all", "default"] {
             netns
                 .sysctl(&format!("ipv4.conf.{scope}.rp_filter"), "1")
@@ -168,7 +168,7 @@ fn filtered(netns: &Netns) -> u64 {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_bridge_that_calls_iptables_sees_no_overlay_packet() {
-    let two = Two::start("bridge", |netns| {
+    let two = TwoNodes::start("bridge", |netns| {
         for family in ["iptables", "ip6tables"] {
             netns
                 .sysctl(&format!("bridge.bridge-nf-call-{family}"), "1")

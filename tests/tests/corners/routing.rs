@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_tests::{Netns, mesh::service::balanced, wait_for};
 
-use super::host::Two;
+use super::host::TwoNodes;
 
 const FAMILIES: [&str; 2] = ["-4", "-6"];
 /// Shorter than the daemon's full resync interval.
@@ -40,7 +40,7 @@ fn vpn(host: &Netns, verb: &str) {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn removed_routes_and_rules_come_back_and_without_the_daemon_nothing_leaves() {
-    let mut two = Two::start("networkd", |_| {});
+    let mut two = TwoNodes::start("networkd", |_| {});
     let host = &two.mesh.node(1).netns;
     let before = both(host, "rule");
     // Repeat enough to outlast the new links' own events, which would also trigger a repair.
@@ -67,7 +67,7 @@ fn removed_routes_and_rules_come_back_and_without_the_daemon_nothing_leaves() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_vpn_that_takes_all_traffic_gets_none_of_the_mesh() {
-    let mut two = Two::start("vpn", |host| {
+    let mut two = TwoNodes::start("vpn", |host| {
         host.ip("link add vpn up type veth peer name vpn-far")
             .unwrap();
         host.ip("link set vpn-far up").unwrap();
@@ -90,7 +90,7 @@ fn a_vpn_that_takes_all_traffic_gets_none_of_the_mesh() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_rules_of_the_first_release_are_replaced_and_those_of_others_stay() {
-    let two = Two::start("release", |host| {
+    let two = TwoNodes::start("release", |host| {
         host.ip("rule add to 203.0.113.0/24 unreachable protocol kernel")
             .unwrap();
         for rule in [

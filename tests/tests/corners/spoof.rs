@@ -30,17 +30,17 @@ const BROADCAST: [u8; 6] = [0xff; 6];
 const NOBODY: [u8; 6] = [2, 0xde, 0xad, 0, 0, 1];
 
 /// Addresses of both families.
-type Both = [IpAddr; 2];
+type DualAddress = [IpAddr; 2];
 
-fn both(v4: &str, v6: &str) -> Both {
+fn both(v4: &str, v6: &str) -> DualAddress {
     [v4.parse().unwrap(), v6.parse().unwrap()]
 }
 
 /// One forbidden packet, in each family.
 struct Case {
     what: &'static str,
-    from: Both,
-    to: Both,
+    from: DualAddress,
+    to: DualAddress,
     port: u16,
     reason: &'static str,
 }
@@ -90,7 +90,7 @@ fn heard_nothing(ear: &UdpSocket) {
     assert_eq!(heard.unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
-fn node_addresses(node: &Node) -> Both {
+fn node_addresses(node: &Node) -> DualAddress {
     let first = node.block4().hosts().next().unwrap();
     [first.into(), node.address6().into()]
 }

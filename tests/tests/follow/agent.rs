@@ -87,13 +87,13 @@ impl Drop for Agent {
     }
 }
 
-struct Door {
+struct FakeNodeService {
     said: mpsc::UnboundedSender<FromNode>,
     told: Mutex<Option<mpsc::Receiver<Result<ToNode, Status>>>>,
 }
 
 #[tonic::async_trait]
-impl NodeDoor for Door {
+impl NodeDoor for FakeNodeService {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<ToNode, Status>> + Send>>;
 
     async fn follow(
@@ -135,7 +135,7 @@ impl Agent {
         let (tell, told) = mpsc::channel(8);
         let (refused_sender, refused) = mpsc::unbounded_channel();
         let (streams, incoming) = mpsc::channel::<io::Result<DuplexStream>>(8);
-        let door = Door {
+        let door = FakeNodeService {
             said: said_sender,
             told: Mutex::new(Some(told)),
         };

@@ -39,7 +39,7 @@ use super::{
 /// In a namespace of its own, any port is free.
 pub(crate) const PORT: u16 = 27_460;
 
-/// Which tunnel devices a node has.
+/// The generations of a node's tunnel devices.
 fn generations(node: &Node) -> Generations {
     let text = fs::read(node.path("state/tunnel.json")).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
@@ -65,14 +65,14 @@ pub(crate) struct Mesh {
     pub(crate) there: Pod,
     index: u64,
     /// Direct by default.
-    way: Way,
+    way: TunnelPath,
     /// Carbon intensity of the power of each node.
     carbon: [u32; 2],
 }
 
 /// The path between the two nodes' tunnels.
 #[derive(Clone, Copy)]
-pub(crate) enum Way {
+pub(crate) enum TunnelPath {
     Direct,
     /// Through a relay at this port of the first node.
     Relay(u16),
@@ -81,11 +81,11 @@ pub(crate) enum Way {
 impl Mesh {
     /// A client and a server on one node, another server on the other.
     pub(crate) fn start(label: &str) -> Self {
-        Self::start_by(label, |_| Way::Direct, [50, 50])
+        Self::start_by(label, |_| TunnelPath::Direct, [50, 50])
     }
 
     /// The same, with the way that `lay` makes from the first node's namespace.
-    pub(crate) fn start_by(label: &str, lay: impl FnOnce(&Netns) -> Way, carbon: [u32; 2]) -> Self {
+    pub(crate) fn start_by(label: &str, lay: impl FnOnce(&Netns) -> TunnelPath, carbon: [u32; 2]) -> Self {
         let (netns_a, netns_b) = pair(label).unwrap();
         let way = lay(&netns_a);
         let mut nodes = [(netns_a, 1), (netns_b, 2)].map(|(netns, number)| {
@@ -146,8 +146,8 @@ impl Mesh {
 
     fn endpoint(&self, number: u32, direct: u16) -> SocketAddr {
         let (host, port) = match self.way {
-            Way::Direct => (number as u8, direct),
-            Way::Relay(relay) => (1, relay),
+            TunnelPath::Direct => (number as u8, direct),
+            TunnelPath::Relay(relay) => (1, relay),
         };
         SocketAddr::from(([192, 0, 2, host], port))
     }

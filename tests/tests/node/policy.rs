@@ -21,8 +21,8 @@ use weft_tests::{
 
 use super::{
     machine::{AT_ONCE, Node, Pod, SOON, table, vip},
-    mesh::{Mesh, PORT, Way},
-    stream::Followed,
+    mesh::{Mesh, PORT, TunnelPath},
+    stream::NodeWithAgent,
 };
 
 /// Sample size: five standard deviations of a 0.25 share are 0.11.
@@ -72,7 +72,7 @@ const NAMES: [&str; 4] = ["s0", "s1", "s2", "s3"];
 
 /// One node with a client and four backends, as an agent's table shows them.
 struct Lab {
-    followed: Followed,
+    followed: NodeWithAgent,
     client: Pod,
     servers: Vec<Pod>,
     index: u64,
@@ -81,7 +81,7 @@ struct Lab {
 impl Lab {
     /// The backends stand on `nodes`; the node starts with these round-trip times, microseconds.
     fn start(label: &str, nodes: [u32; 4], rtt_us: &str) -> Self {
-        let followed = Followed::start_with(label, |node| {
+        let followed = NodeWithAgent::start_with(label, |node| {
             std::fs::create_dir_all(node.path("state")).unwrap();
             let sight = format!(r#"{{"rtt_us":{{{rtt_us}}},"unreachable":[]}}"#);
             std::fs::write(node.path("state").join("sight.json"), sight).unwrap();
@@ -281,7 +281,7 @@ fn an_instance_is_that_instance_or_refused_and_never_another() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn greenest_prefers_the_cleaner_node_by_its_carbon() {
-    let mesh = Mesh::start_by("green", |_| Way::Direct, [100, 50]);
+    let mesh = Mesh::start_by("green", |_| TunnelPath::Direct, [100, 50]);
     mesh.wait_connected();
     // The first answers come through a tunnel that is just being set up.
     wait_for("the other node is near", SOON, || {
@@ -303,7 +303,7 @@ fn greenest_prefers_the_cleaner_node_by_its_carbon() {
 }
 
 /// Relays datagrams between two nodes' tunnels, delayed by `late`.
-fn relay(netns: &Netns, late: Duration) -> Way {
+fn relay(netns: &Netns, late: Duration) -> TunnelPath {
     let socket = netns.run(|| UdpSocket::bind("192.0.2.1:0").unwrap());
     let port = socket.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -319,7 +319,7 @@ fn relay(netns: &Netns, late: Duration) -> Way {
             });
         }
     });
-    Way::Relay(port)
+    TunnelPath::Relay(port)
 }
 
 #[test]

@@ -25,14 +25,14 @@ use super::{
 };
 
 /// A node that follows an agent, which is the test.
-pub(crate) struct Followed {
+pub(crate) struct NodeWithAgent {
     pub(crate) node: Node,
     agent: Agent,
     runtime: Runtime,
     _authority: Authority,
 }
 
-impl Followed {
+impl NodeWithAgent {
     pub(crate) fn start(label: &str) -> Self {
         Self::start_with(label, |_| {})
     }
@@ -108,7 +108,7 @@ impl Followed {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_probing_backend_that_listens_on_ipv4_alone_is_reached() {
-    let mut lab = Followed::start("ipv4");
+    let mut lab = NodeWithAgent::start("ipv4");
     lab.apply(table(1, Vec::new()));
     let server = lab.node.attach("s");
     let listener = server.netns.run(|| TcpListener::bind("0.0.0.0:8080"));
@@ -129,7 +129,7 @@ fn a_probing_backend_that_listens_on_ipv4_alone_is_reached() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_says_who_it_is_what_it_holds_and_what_it_measured() {
-    let mut lab = Followed::start("agent");
+    let mut lab = NodeWithAgent::start("agent");
     let hello = lab.hear(|word| match word {
         FromNode::Hello(hello) => Some(hello),
         _ => None,

@@ -114,14 +114,14 @@ fn layouts_change_under_load(label: &str, args: &[&str], calls: usize) {
             !node.path("bpf/v1/maps/FLOWS").exists(),
             "what is dead is collected"
         );
-        // Where the previous version looks for the switch, it finds it.
+        // The program array is at the path that the previous version expects.
         assert!(node.path("bpf/v1/maps/PROGRAMS").exists());
         thread::sleep(CALM);
     }
     let report = load.end();
     counts.push(refused(&node, "v2"));
     eprintln!("refused, by layout in turn: {counts:?}");
-    // Where layout 1's small table is full, it may evict half of what opens: that SYN is sent again.
+    // Layout 1's small table, when full, may evict one entry of an opening connection, whose SYN is then retransmitted.
     let retransmitted = if calls == 0 { report.retransmitted } else { 0 };
     unharmed(&Report {
         retransmitted,

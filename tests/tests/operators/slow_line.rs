@@ -11,7 +11,7 @@ use std::{
 use tun_rs::{DeviceBuilder, SyncDevice};
 use weft_tests::Netns;
 
-use super::desk::Desk;
+use super::workstation::Workstation;
 
 const BYTE: Duration = Duration::from_micros(8);
 const ONE_WAY: Duration = Duration::from_millis(100);
@@ -64,9 +64,9 @@ fn connect(near: &Netns, far: &Netns) {
 fn goals_backups_and_snapshots_cross_a_slow_line() {
     let megabytes: u32 = env::var("WEFT_TEST_MEGABYTES").map_or(2, |it| it.parse().unwrap());
     let far = Netns::new("far").unwrap();
-    let mut desk = Desk::new("slow");
+    let mut desk = Workstation::new("slow");
     connect(&desk.machine, &far);
-    let across = |desk: &Desk, command: &str| {
+    let across = |desk: &Workstation, command: &str| {
         let start = Instant::now();
         desk.run(
             Some(&far),

@@ -31,7 +31,7 @@ const FLAGS: [u8; 8] = [
 
 /// Generated parameters of a packet.
 #[derive(Debug)]
-pub(super) struct Drawn {
+pub(super) struct FuzzPacket {
     v6: bool,
     src: End,
     dst: End,
@@ -43,7 +43,7 @@ pub(super) struct Drawn {
     extensions: Vec<(u8, [u8; 6])>,
     fragment: Option<(u16, bool)>,
     payload: u16,
-    noise: Noise,
+    noise: Corruption,
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ enum Kind {
 
 /// An optional corruption of a packet.
 #[derive(Debug)]
-enum Noise {
+enum Corruption {
     None,
     Octets([(u16, u8); 3]),
     Cut(u16),
@@ -90,7 +90,7 @@ enum Noise {
 
 // Biased: uniform draws would rarely produce a valid packet that reaches the deeper code.
 
-impl<'a> Arbitrary<'a> for Drawn {
+impl<'a> Arbitrary<'a> for FuzzPacket {
     fn arbitrary(u: &mut Unstructured<'a>) -> Result<Self> {
         Ok(Self {
             v6: u.arbitrary()?,
@@ -116,7 +116,7 @@ impl<'a> Arbitrary<'a> for Drawn {
             } else {
                 u.int_in_range(0..=15)?
             },
-            noise: rarely(u, Unstructured::arbitrary)?.unwrap_or(Noise::None),
+            noise: rarely(u, Unstructured::arbitrary)?.unwrap_or(Corruption::None),
         })
     }
 }
@@ -176,7 +176,7 @@ impl<'a> Arbitrary<'a> for Kind {
     }
 }
 
-impl<'a> Arbitrary<'a> for Noise {
+impl<'a> Arbitrary<'a> for Corruption {
     fn arbitrary(u: &mut Unstructured<'a>) -> Result<Self> {
         Ok(match u.int_in_range(0..=3)? {
             0..=1 => Self::Octets(u.arbitrary()?),
@@ -208,7 +208,7 @@ fn rarely<'a, T>(
     Ok(if u.ratio(1, 8)? { Some(draw(u)?) } else { None })
 }
 
-impl Drawn {
+impl FuzzPacket {
     /// The packet that the local endpoint `sender` sends, or that the tunnel brings.
     pub(super) fn bytes(&self, sender: Option<u32>) -> Vec<u8> {
         let own = match sender {
@@ -375,7 +375,7 @@ impl Drawn {
     }
 }
 
-impl Noise {
+impl Corruption {
     fn put_on(&self, packet: &mut Vec<u8>) {
         packet.resize(packet.len().max(40), 0);
         match self {

@@ -25,7 +25,7 @@ const GATEWAY: [u8; 12] = [2, 0, 0, 9, 9, 9, 2, 0, 0, 8, 8, 8];
 
 /// A packet's ingress or egress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Place {
+pub(super) enum PacketPort {
     Pod(u32),
     Tunnel,
 }
@@ -34,11 +34,11 @@ pub(super) enum Place {
 type Tuple = (IpAddr, IpAddr, u8, [u16; 2]);
 
 /// Identifies a datagram's fragments: sender, both addresses, identification and protocol.
-type Datagram = (Place, IpAddr, IpAddr, u32, u8);
+type Datagram = (PacketPort, IpAddr, IpAddr, u32, u8);
 
 /// The oracle's state within a sequence.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(super) struct PacketOracle {
     /// Backends that are dead, by the local endpoint's number, 0 for the other node's.
     dead: BTreeSet<u32>,
     /// Tuples sent to a VIP, each with its client.
@@ -46,20 +46,20 @@ pub(super) struct Judge {
     /// Datagrams that were delivered as they were sent.
     delivered: BTreeSet<Tuple>,
     /// Egress and translated addresses of first fragments.
-    firsts: BTreeMap<Datagram, (Place, IpAddr, IpAddr)>,
+    firsts: BTreeMap<Datagram, (PacketPort, IpAddr, IpAddr)>,
 }
 
 /// A forwarded packet, before and after the program.
-struct Moved<'a> {
-    from: Place,
+struct ForwardedPacket<'a> {
+    from: PacketPort,
     was: &'a Layout,
     sent: &'a [u8],
-    to: Place,
+    to: PacketPort,
     is: &'a Layout,
     seen: &'a [u8],
 }
 
-impl Judge {
+impl PacketOracle {
     pub(super) fn turned(&mut self, backend: u32, flags: u32) {
         if flags == 0 {
             self.dead.insert(backend);
@@ -75,10 +75,10 @@ impl Judge {
     /// When it broke a rule.
     pub(super) fn judge(
         &mut self,
-        from: Place,
+        from: PacketPort,
         sent: &[u8],
         outcome: &Outcome,
-    ) -> Option<(Place, Vec<u8>)> {
+    ) -> Option<(PacketPort, Vec<u8>)> {
         if outcome.action == DROPPED {
             return None;
         }
@@ -87,7 +87,7 @@ impl Judge {
         let was = wire::walk(sent).unwrap_or_else(|error| panic!("{error}: {}", story()));
         // An answer into the tunnel has no Ethernet header; ours begin with a MAC address that is no IP version.
         let ethernet = match (from, outcome.bytes[0] >> 4) {
-            (Place::Tunnel, 4 | 6) => 0,
+            (PacketPort::Tunnel, 4 | 6) => 0,
             _ => 14,
         };
         let (ethernet, seen) = outcome.bytes.split_at(ethernet);
@@ -95,7 +95,7 @@ impl Judge {
         if wire::check(sent).is_ok() {
             wire::check(seen).unwrap_or_else(|error| panic!("{error}: {}", story()));
         }
-        if let Place::Pod(number) = from {
+        if let PacketPort::Pod(number) = from {
             assert_eq!(was.src, local(&was, number), "spoofed: {}", story());
         }
         if ethernet.is_empty() {
@@ -104,7 +104,7 @@ impl Judge {
         }
         let turned = [&GATEWAY[6..], &GATEWAY[..6]].concat();
         if ethernet[..12] == turned[..] {
-            let Place::Pod(number) = from else {
+            let PacketPort::Pod(number) = from else {
                 panic!("the tunnel was answered: {}", story());
             };
             assert!(is_answer(&was, &is, seen, number), "{}", story());
@@ -113,9 +113,9 @@ impl Judge {
         let to = match receiver(&outcome.bytes) {
             0 => {
                 assert_eq!(ethernet[..12], GATEWAY, "{}", story());
-                Place::Tunnel
+                PacketPort::Tunnel
             }
-            number => Place::Pod(number),
+            number => PacketPort::Pod(number),
         };
         let hops = [sent, seen].map(wire::hops);
         assert!(
@@ -123,7 +123,7 @@ impl Judge {
             "a hop is one less: {}",
             story()
         );
-        let moved = Moved {
+        let moved = ForwardedPacket {
             from,
             was: &was,
             sent,
@@ -138,8 +138,8 @@ impl Judge {
     }
 
     /// Checks that the delivery was permitted.
-    fn allows(&mut self, moved: &Moved<'_>) -> Result<(), &'static str> {
-        let Moved {
+    fn allows(&mut self, moved: &ForwardedPacket<'_>) -> Result<(), &'static str> {
+        let ForwardedPacket {
             from, was, is, to, ..
         } = *moved;
         // IPv4 without DF leaves in fragments.
@@ -150,17 +150,17 @@ impl Judge {
             TUNNEL_MTU as usize
         };
         match to {
-            Place::Tunnel if from == Place::Tunnel => return Err("out of a tunnel into a tunnel"),
-            Place::Tunnel if !is_remote(is.dst) => return Err("to nobody behind the tunnel"),
-            Place::Tunnel if is.l4.end > largest => {
+            PacketPort::Tunnel if from == PacketPort::Tunnel => return Err("out of a tunnel into a tunnel"),
+            PacketPort::Tunnel if !is_remote(is.dst) => return Err("to nobody behind the tunnel"),
+            PacketPort::Tunnel if is.l4.end > largest => {
                 return Err("too big for the tunnel");
             }
-            Place::Pod(number) if is.dst != local(is, number) => {
+            PacketPort::Pod(number) if is.dst != local(is, number) => {
                 return Err("to another than its destination");
             }
             _ => {}
         }
-        if from == Place::Tunnel && !is_remote(was.src) {
+        if from == PacketPort::Tunnel && !is_remote(was.src) {
             return Err("the tunnel brought a foreign source");
         }
         if let Some((offset, _)) = was.fragment {
@@ -184,17 +184,17 @@ impl Judge {
     }
 
     /// A client's packet to a VIP, at a backend.
-    fn allows_to_vip(&mut self, moved: &Moved<'_>, service: &Service) -> Result<(), &'static str> {
-        let Place::Pod(client) = moved.from else {
+    fn allows_to_vip(&mut self, moved: &ForwardedPacket<'_>, service: &Service) -> Result<(), &'static str> {
+        let PacketPort::Pod(client) = moved.from else {
             return Err("the tunnel brought a packet to a VIP");
         };
         if !service.callers.contains(&client) {
             return Err("to a VIP of a service without a link");
         }
         let backend = match moved.to {
-            Place::Pod(number) => number,
-            Place::Tunnel if moved.is.dst == remote(moved.is, 2) => 0,
-            Place::Tunnel => return Err("to no backend"),
+            PacketPort::Pod(number) => number,
+            PacketPort::Tunnel if moved.is.dst == remote(moved.is, 2) => 0,
+            PacketPort::Tunnel => return Err("to no backend"),
         };
         if !service.backends.contains(&backend) {
             return Err("to a pod that is no backend of the VIP");
@@ -226,13 +226,13 @@ impl Judge {
     }
 
     /// A backend's packet, as the VIP's, at a client.
-    fn allows_from_vip(&self, moved: &Moved<'_>) -> Result<(), &'static str> {
-        let Place::Pod(client) = moved.to else {
+    fn allows_from_vip(&self, moved: &ForwardedPacket<'_>) -> Result<(), &'static str> {
+        let PacketPort::Pod(client) = moved.to else {
             return Err("a VIP is a source in the tunnel");
         };
         let backend = match moved.from {
-            Place::Pod(number) => number,
-            Place::Tunnel => 0,
+            PacketPort::Pod(number) => number,
+            PacketPort::Tunnel => 0,
         };
         if !service(moved.is.src).is_some_and(|it| it.backends.contains(&backend)) {
             return Err("in the name of a VIP by no backend of it");
@@ -254,8 +254,8 @@ impl Judge {
     }
 
     /// From endpoint to endpoint, untranslated.
-    fn allows_directly(&mut self, moved: &Moved<'_>) -> Result<(), &'static str> {
-        let Moved { was, is, .. } = *moved;
+    fn allows_directly(&mut self, moved: &ForwardedPacket<'_>) -> Result<(), &'static str> {
+        let ForwardedPacket { was, is, .. } = *moved;
         if (was.src, was.dst) != (is.src, is.dst) {
             return Err("translated without a VIP");
         }
@@ -273,11 +273,11 @@ impl Judge {
             _ => true,
         };
         let may = match moved.from {
-            Place::Tunnel if moved.to == Place::Pod(NODE_ENDPOINT) => {
+            PacketPort::Tunnel if moved.to == PacketPort::Pod(NODE_ENDPOINT) => {
                 is_for_host(was, moved.sent) || is_answer && was.proto != UDP
             }
-            Place::Tunnel => true,
-            Place::Pod(number) => number == NODE_ENDPOINT || is_answer,
+            PacketPort::Tunnel => true,
+            PacketPort::Pod(number) => number == NODE_ENDPOINT || is_answer,
         };
         if !may {
             return Err("called an endpoint directly");

@@ -17,7 +17,7 @@ use weft_tests::program::{
 
 use super::AGEING;
 
-/// Looks through both tables.
+/// Checks both flow tables.
 ///
 /// # Panics
 ///

@@ -26,10 +26,10 @@ use weft_agent::{
 use crate::{
     host::{cluster_name, runtime},
     line::Lines,
-    network::{HOP, HostId, Network, Parcel, address, host_at},
+    network::{HOP, HostId, Network, SimMessage, address, host_at},
     plant::{Plant, Serving},
     random::Random,
-    shelf::SimShelf,
+    state_dir::SimStateDir,
     time::HostClock,
     trace::Trace,
 };
@@ -56,7 +56,7 @@ pub(crate) struct AgentHost {
     drift: i64,
     /// The time up to which it has run.
     ran: u64,
-    shelf: SimShelf,
+    shelf: SimStateDir,
     pub(crate) plant: Plant,
     lines: Lines,
     events: Option<mpsc::Sender<Event>>,
@@ -102,15 +102,15 @@ fn capacity(host: HostId) -> impl Iterator<Item = (String, Requests)> {
 
 /// An agent's host and cluster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seat {
+pub(crate) struct AgentPosition {
     pub(crate) host: HostId,
     pub(crate) cluster: usize,
     pub(crate) leads: usize,
 }
 
 impl AgentHost {
-    pub(crate) fn new(seat: Seat, network: Network, mut random: Random, trace: Trace) -> Self {
-        let Seat {
+    pub(crate) fn new(seat: AgentPosition, network: Network, mut random: Random, trace: Trace) -> Self {
+        let AgentPosition {
             host,
             cluster,
             leads,
@@ -124,7 +124,7 @@ impl AgentHost {
             clock: HostClock::default(),
             drift: *random.pick(&DRIFTS),
             ran: 0,
-            shelf: SimShelf::new(random.fork(), own.clone()),
+            shelf: SimStateDir::new(random.fork(), own.clone()),
             own,
             plant: Plant::new(node_names(host), random.fork()),
             lines: Lines::new(host, HostClock::default(), network.clone()),
@@ -279,7 +279,7 @@ impl AgentHost {
             if self.has_power {
                 self.clock.stop(now);
                 for (_, parcel) in arrivals {
-                    if let Parcel::Line { from, line, piece } = parcel {
+                    if let SimMessage::Line { from, line, piece } = parcel {
                         self.lines.take(from, line, piece, false);
                     }
                 }
@@ -298,7 +298,7 @@ impl AgentHost {
             self.own.set(own, start);
             for (at, parcel) in arrivals {
                 let due = start + Duration::from_millis(at.saturating_sub(now)).min(hop);
-                let Parcel::Line { from, line, piece } = parcel else {
+                let SimMessage::Line { from, line, piece } = parcel else {
                     continue;
                 };
                 let lines = self.lines.clone();

@@ -10,7 +10,7 @@ use control_api::http::{Application, Changed, Lead, List};
 use http::{Method, Request, StatusCode};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use weft_history::{Deed, History, Shown};
+use weft_history::{RegisterOp, History, RegisterState};
 
 use crate::{
     host,
@@ -53,7 +53,7 @@ impl Client {
         answer.ok()?.ok()
     }
 
-    fn note(&self, register: u64, what: Option<Deed>, status: Option<StatusCode>) {
+    fn note(&self, register: u64, what: Option<RegisterOp>, status: Option<StatusCode>) {
         let (client, now) = (self.number, self.wire.clock.now());
         let status = status.map_or("no answer".to_owned(), |status| status.to_string());
         self.trace.note(
@@ -66,9 +66,9 @@ impl Client {
     async fn act(
         &self,
         (register, lead): (u64, u64),
-        deed: Deed,
+        deed: RegisterOp,
         request: Request<Bytes>,
-        read: impl FnOnce(StatusCode, &Bytes) -> Option<Deed>,
+        read: impl FnOnce(StatusCode, &Bytes) -> Option<RegisterOp>,
     ) -> bool {
         let operation = self.history.begin(register, deed);
         let answer = self.ask(lead, request).await;
@@ -89,7 +89,7 @@ impl Client {
              spec: {{ services: [{{ name: v{value}, command: [x], ports: [{{ name: http, port: 80 }}] }}] }}"
         );
         let request = request(Method::POST, "/v1/applications", goal);
-        let deed = Deed::Write(value);
+        let deed = RegisterOp::Write(value);
         let read = |status, _: &Bytes| (status == StatusCode::OK).then_some(deed);
         self.act((register, lead), deed, request, read).await
     }
@@ -101,12 +101,12 @@ impl Client {
             StatusCode::OK => {
                 let changed: Changed = serde_json::from_slice(body).expect("the API says so");
                 assert!(changed.changed, "a deletion that changed nothing");
-                Some(Deed::Remove)
+                Some(RegisterOp::Remove)
             }
-            StatusCode::NOT_FOUND => Some(Deed::Miss),
+            StatusCode::NOT_FOUND => Some(RegisterOp::Miss),
             _ => None,
         };
-        self.act((register, lead), Deed::Remove, request, read)
+        self.act((register, lead), RegisterOp::Remove, request, read)
             .await
     }
 
@@ -118,9 +118,9 @@ impl Client {
                 StatusCode::OK => serde_json::from_slice(body).expect("the API says so"),
                 _ => return None,
             };
-            Some(Deed::Read(shown(&list, register)))
+            Some(RegisterOp::Read(shown(&list, register)))
         };
-        self.act((register, lead), Deed::Look, request, read).await
+        self.act((register, lead), RegisterOp::Look, request, read).await
     }
 }
 
@@ -238,7 +238,7 @@ fn request(method: Method, path: &str, body: String) -> Request<Bytes> {
         .expect("the parts are valid")
 }
 
-fn shown(list: &List<Application>, register: u64) -> Shown {
+fn shown(list: &List<Application>, register: u64) -> RegisterState {
     let name = format!("default/r{register}");
     let application = list.items.iter().find(|it| it.name == name)?;
     let service = application.services.first()?;

@@ -25,17 +25,17 @@ const SECTOR: usize = 512;
 
 /// A change that is not synced.
 #[derive(Debug)]
-enum Unsynced {
+enum UnsyncedChange {
     Write { offset: usize, data: Vec<u8> },
     Length(usize),
 }
 
 #[derive(Debug)]
-struct Platter {
+struct DiskContents {
     random: Random,
     durable: Vec<u8>,
     now: Vec<u8>,
-    unsynced: Vec<Unsynced>,
+    unsynced: Vec<UnsyncedChange>,
     /// Writes and syncs until the power goes.
     fuse: Option<u64>,
     /// Whether the next sync fails.
@@ -50,7 +50,7 @@ struct Platter {
 /// A disk, as one start of a lead holds it.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
-    platter: Arc<Mutex<Platter>>,
+    platter: Arc<Mutex<DiskContents>>,
     /// The longest that a write usually waits, milliseconds.
     slowness: u64,
 }
@@ -58,7 +58,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// A disk with these bytes on it.
     pub(crate) fn new(image: Vec<u8>, slowness: u64, random: Random) -> Self {
-        let platter = Platter {
+        let platter = DiskContents {
             random,
             now: image.clone(),
             durable: image,
@@ -76,7 +76,7 @@ impl Disk {
         }
     }
 
-    fn platter(&self) -> MutexGuard<'_, Platter> {
+    fn platter(&self) -> MutexGuard<'_, DiskContents> {
         self.platter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,7 +113,7 @@ impl Disk {
         platter.durable.clone()
     }
 
-    /// Flips a bit in the first written byte after `from`, wrapping around, while the power is off. Returns its offset.
+    /// Flips a bit in the first non-zero durable byte at or after `from`, modulo the disk's size. Returns its offset.
     pub(crate) fn rot(&self, from: usize, bit: u32) -> Option<usize> {
         let mut platter = self.platter();
         let from = from % platter.durable.len().max(1);
@@ -129,7 +129,7 @@ impl Disk {
     }
 }
 
-impl Platter {
+impl DiskContents {
     /// Counts down to a scheduled power cut; fails once the disk is dead.
     fn work(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.fuse {
@@ -155,12 +155,12 @@ impl Platter {
         let kept = *self.random.pick(&[0, 0, 300, 500, 900, 1000]);
         for change in unsynced {
             match change {
-                Unsynced::Length(length) => {
+                UnsyncedChange::Length(length) => {
                     if self.random.chance(kept.max(500)) {
                         self.durable.resize(length, 0);
                     }
                 }
-                Unsynced::Write { offset, data } => {
+                UnsyncedChange::Write { offset, data } => {
                     for (number, sector) in data.chunks(SECTOR).enumerate() {
                         if self.random.chance(kept) {
                             put(&mut self.durable, offset + number * SECTOR, sector);
@@ -203,7 +203,7 @@ impl StorageBackend for Disk {
         platter.work()?;
         let length = position(len);
         platter.now.resize(length, 0);
-        platter.unsynced.push(Unsynced::Length(length));
+        platter.unsynced.push(UnsyncedChange::Length(length));
         Ok(())
     }
 
@@ -217,8 +217,8 @@ impl StorageBackend for Disk {
         platter.syncs += 1;
         for change in std::mem::take(&mut platter.unsynced) {
             match change {
-                Unsynced::Length(length) => platter.durable.resize(length, 0),
-                Unsynced::Write { offset, data } => put(&mut platter.durable, offset, &data),
+                UnsyncedChange::Length(length) => platter.durable.resize(length, 0),
+                UnsyncedChange::Write { offset, data } => put(&mut platter.durable, offset, &data),
             }
         }
         Ok(())
@@ -231,7 +231,7 @@ impl StorageBackend for Disk {
         let offset = position(offset);
         put(&mut platter.now, offset, data);
         let data = data.to_vec();
-        platter.unsynced.push(Unsynced::Write { offset, data });
+        platter.unsynced.push(UnsyncedChange::Write { offset, data });
         Ok(())
     }
 }

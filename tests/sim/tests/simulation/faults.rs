@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     host::agent_host,
-    network::{HostId, Weather},
+    network::{HostId, LinkQuality},
     random::Random,
 };
 
 /// Directed links, as (from, to).
-pub(crate) type Ways = BTreeSet<(HostId, HostId)>;
+pub(crate) type DirectedLinks = BTreeSet<(HostId, HostId)>;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// Cuts these links.
-    Cut(Ways),
+    Cut(DirectedLinks),
     /// Restores these links.
-    Mend(Ways),
-    Weather(Weather),
+    Mend(DirectedLinks),
+    Weather(LinkQuality),
     /// The power goes.
     Crash(HostId),
     /// The power goes at one of the next writes.
@@ -62,7 +62,7 @@ const STALL: u64 = 300;
 pub(crate) type Plan = BTreeMap<u64, Vec<Event>>;
 
 /// A network without faults.
-pub(crate) const CALM: Weather = Weather {
+pub(crate) const CALM: LinkQuality = LinkQuality {
     delay: 4,
     loss: 0,
     twice: 0,
@@ -74,7 +74,7 @@ pub(crate) fn among_leads(random: &mut Random, leads: usize, span: &Span, pause:
     let mut at = |when: u64, event: Event| plan.entry(when).or_default().push(event);
     at(
         0,
-        Event::Weather(Weather {
+        Event::Weather(LinkQuality {
             delay: random.within(1, 30),
             ..CALM
         }),
@@ -91,7 +91,7 @@ pub(crate) fn among_leads(random: &mut Random, leads: usize, span: &Span, pause:
                 at(until, Event::Mend(ways));
             }
             1 => {
-                let weather = Weather {
+                let weather = LinkQuality {
                     delay: *random.pick(&[30, 100, 400]),
                     loss: *random.pick(&[0, 50, 300]),
                     twice: *random.pick(&[0, 100, 400]),
@@ -247,7 +247,7 @@ fn lose(random: &mut Random, plan: &mut Plan, (leads, cluster): (usize, usize), 
     let agent = agent_host(leads, cluster);
     let to = (0..leads).map(|lead| (agent, lead));
     let from = (0..leads).map(|lead| (lead, agent));
-    let ways: Ways = match random.within(0, 4) {
+    let ways: DirectedLinks = match random.within(0, 4) {
         0 => to.collect(),
         1 => from.collect(),
         _ => to.chain(from).collect(),

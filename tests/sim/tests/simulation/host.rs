@@ -28,8 +28,8 @@ use weft_lead::{Aside, Clock, Join, Running, Settings, World};
 
 use crate::{
     disk::Disk,
-    line::{Lines, Piece},
-    network::{Answer, HOP, HostId, HostWire, Network, Parcel, Waiting, address},
+    line::{Lines, SimSegment},
+    network::{Answer, HOP, HostId, HostWire, Network, SimMessage, ReplySlot, address},
     random::Random,
     time::HostClock,
 };
@@ -51,7 +51,7 @@ pub(crate) fn name(host: HostId) -> String {
 
 /// A lead that is up.
 #[derive(Clone)]
-struct Up {
+struct LiveLead {
     running: Arc<Running>,
     routes: Router,
 }
@@ -61,7 +61,7 @@ struct Up {
 enum Stage {
     #[default]
     Starting,
-    Up(Up),
+    Up(LiveLead),
     /// It exited with this error.
     Ended(String),
 }
@@ -219,17 +219,17 @@ impl LeadHost {
         let Some(runtime) = &self.runtime else {
             for (at, parcel) in arrivals {
                 match parcel {
-                    Parcel::Request { from, waiting, .. } => {
+                    SimMessage::Request { from, waiting, .. } => {
                         let refused = Err(io::Error::from(io::ErrorKind::ConnectionRefused).into());
                         self.network.answer(at, (self.id, from), refused, waiting);
                     }
-                    Parcel::Line { from, line, piece } => {
-                        if matches!(piece, Piece::Open) {
+                    SimMessage::Line { from, line, piece } => {
+                        if matches!(piece, SimSegment::Open) {
                             let way = (self.id, from);
-                            self.network.send_piece(at, way, line, Piece::Reset);
+                            self.network.send_piece(at, way, line, SimSegment::Reset);
                         }
                     }
-                    Parcel::Answer { .. } => {}
+                    SimMessage::Answer { .. } => {}
                 }
             }
             return;
@@ -243,7 +243,7 @@ impl LeadHost {
             self.clock.set(now, start);
             for (at, parcel) in arrivals {
                 let due = start + Duration::from_millis(at.saturating_sub(now));
-                let receive = Receive {
+                let receive = InboundHandler {
                     host: self.id,
                     leads: self.leads,
                     stage: self.stage.clone(),
@@ -268,7 +268,7 @@ async fn live(settings: Settings, world: World, stage: SharedStage) {
         Ok(running) => {
             let running = Arc::new(running);
             let routes = running.routes();
-            *lock(&stage) = Stage::Up(Up {
+            *lock(&stage) = Stage::Up(LiveLead {
                 running: running.clone(),
                 routes,
             });
@@ -292,7 +292,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// A host's handler of incoming messages.
-struct Receive {
+struct InboundHandler {
     host: HostId,
     leads: usize,
     stage: SharedStage,
@@ -302,10 +302,10 @@ struct Receive {
     lines: Lines,
 }
 
-impl Receive {
-    async fn parcel(self, parcel: Parcel) {
+impl InboundHandler {
+    async fn parcel(self, parcel: SimMessage) {
         match parcel {
-            Parcel::Line { from, line, piece } => {
+            SimMessage::Line { from, line, piece } => {
                 let up = match &*lock(&self.stage) {
                     Stage::Up(up) => Some(up.clone()),
                     _ => None,
@@ -315,8 +315,8 @@ impl Receive {
                     up.running.serve(end, self.identity(from)).await;
                 }
             }
-            Parcel::Answer { answer, waiting } => give(waiting, answer),
-            Parcel::Request {
+            SimMessage::Answer { answer, waiting } => give(waiting, answer),
+            SimMessage::Request {
                 from,
                 request,
                 waiting,
@@ -384,7 +384,7 @@ pub(crate) fn agent_host(leads: usize, cluster: usize) -> HostId {
 struct Connection {
     network: Network,
     way: (HostId, HostId),
-    waiting: Option<Waiting>,
+    waiting: Option<ReplySlot>,
 }
 
 impl Drop for Connection {
@@ -396,7 +396,7 @@ impl Drop for Connection {
 }
 
 /// Delivers a response unless one was delivered already.
-fn give(waiting: Waiting, answer: Answer) {
+fn give(waiting: ReplySlot, answer: Answer) {
     let waiting = waiting
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
@@ -450,7 +450,7 @@ impl ClientHost {
             self.clock.set(now, start);
             for (at, parcel) in arrivals {
                 let due = start + Duration::from_millis(at.saturating_sub(now));
-                if let Parcel::Answer { answer, waiting } = parcel {
+                if let SimMessage::Answer { answer, waiting } = parcel {
                     tokio::spawn(async move {
                         sleep_until(due).await;
                         give(waiting, answer);

@@ -29,22 +29,22 @@ const SETTLES: u64 = 20_000;
 
 /// Preconditions of the guarantees that hold only with healthy leads.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Calm {
+pub(crate) struct LeadStability {
     /// Start of the current period with all leads up, connected and fast; `None` outside one.
     pub(crate) leads: Option<u64>,
 }
 
 /// A cluster's state when it was lost.
 #[derive(Debug)]
-struct Gone {
+struct ClusterOutage {
     since: u64,
     /// Its slots, each with whether it has one writer and its epoch.
     slots: BTreeMap<Slot, (bool, u64)>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
-    gone: BTreeMap<usize, Gone>,
+pub(crate) struct ClusterChecker {
+    gone: BTreeMap<usize, ClusterOutage>,
     /// Clusters that are at least partly unavailable.
     away: BTreeSet<usize>,
     /// The last time that more than one cluster was away or lost.
@@ -64,14 +64,14 @@ pub(crate) struct Judge {
     pub(crate) returns: u64,
 }
 
-impl Judge {
+impl ClusterChecker {
     /// Checks the invariants at `now`.
     pub(crate) fn look(
         &mut self,
         now: u64,
         agents: &[AgentHost],
         base: Option<&KnowledgeBase>,
-        calm: Calm,
+        calm: LeadStability,
     ) -> Result<(), String> {
         self.deeds(agents, calm, now)?;
         let mut has_changed = false;
@@ -122,7 +122,7 @@ impl Judge {
         Ok(())
     }
 
-    fn deeds(&mut self, agents: &[AgentHost], calm: Calm, now: u64) -> Result<(), String> {
+    fn deeds(&mut self, agents: &[AgentHost], calm: LeadStability, now: u64) -> Result<(), String> {
         for agent in agents {
             for deed in agent.plant.deeds() {
                 match deed {
@@ -225,7 +225,7 @@ impl Judge {
             bound.collect::<Vec<_>>()
         });
         let slots = slots.collect();
-        self.gone.insert(cluster, Gone { since: now, slots });
+        self.gone.insert(cluster, ClusterOutage { since: now, slots });
     }
 
     /// Records a cluster's return.
@@ -240,13 +240,13 @@ impl Judge {
         &mut self,
         now: u64,
         base: &KnowledgeBase,
-        calm: Calm,
+        calm: LeadStability,
     ) -> Result<(), String> {
         if self.away.union(&self.lost).count() > 1 {
             self.several = now;
         }
         let well_since = calm.leads.map(|since| since.max(self.several));
-        let alone = |gone: &Gone| well_since.is_some_and(|since| since < gone.since);
+        let alone = |gone: &ClusterOutage| well_since.is_some_and(|since| since < gone.since);
         for (cluster, gone) in self.gone.iter().filter(|(_, gone)| alone(gone)) {
             let name = cluster_name(*cluster);
             for (slot, (one, epoch)) in &gone.slots {

@@ -34,7 +34,7 @@ pub(crate) type LineId = u64;
 
 /// A segment of a connection.
 #[derive(Clone, Debug)]
-pub(crate) enum Piece {
+pub(crate) enum SimSegment {
     /// Like SYN.
     Open,
     /// Like SYN-ACK.
@@ -49,7 +49,7 @@ pub(crate) enum Piece {
 
 /// The receive state of one end.
 #[derive(Debug, Default)]
-struct Heard {
+struct ReceiveBuffer {
     /// The next piece in order.
     next: u64,
     /// Segments that arrived out of order.
@@ -60,7 +60,7 @@ struct Heard {
     reader: Option<Waker>,
 }
 
-impl Heard {
+impl ReceiveBuffer {
     /// Takes a piece; `None` is the end.
     fn take(&mut self, number: u64, piece: Option<Bytes>) {
         self.early.insert(number, piece);
@@ -81,7 +81,7 @@ impl Heard {
     }
 }
 
-type Shared = Arc<Mutex<Heard>>;
+type Shared = Arc<Mutex<ReceiveBuffer>>;
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
@@ -128,7 +128,7 @@ impl Lines {
         self.silent.store(true, Ordering::Relaxed);
     }
 
-    fn send(&self, to: HostId, line: LineId, piece: Piece) {
+    fn send(&self, to: HostId, line: LineId, piece: SimSegment) {
         if !self.silent.load(Ordering::Relaxed) {
             let way = (self.host, to);
             self.network.send_piece(self.clock.now(), way, line, piece);
@@ -154,7 +154,7 @@ impl Lines {
         let (sender, opened) = oneshot::channel();
         let end = self.end(to, line);
         lock(&self.ends).opening.insert(line, sender);
-        self.send(to, line, Piece::Open);
+        self.send(to, line, SimSegment::Open);
         match opened.await {
             Ok(true) => Ok(end),
             _ => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -166,35 +166,35 @@ impl Lines {
         &self,
         from: HostId,
         line: LineId,
-        piece: Piece,
+        piece: SimSegment,
         listens: bool,
     ) -> Option<End> {
         let heard = lock(&self.ends).up.get(&line).map(|(_, it)| it.clone());
         match (piece, heard) {
-            (Piece::Open, None) if listens => {
+            (SimSegment::Open, None) if listens => {
                 let end = self.end(from, line);
-                self.send(from, line, Piece::Opened);
+                self.send(from, line, SimSegment::Opened);
                 return Some(end);
             }
-            (Piece::Opened, Some(_)) => {
+            (SimSegment::Opened, Some(_)) => {
                 if let Some(opened) = lock(&self.ends).opening.remove(&line) {
                     // The receiver may have given up.
                     let _ = opened.send(true);
                 }
             }
-            (Piece::Bytes(number, bytes), Some(heard)) => lock(&heard).take(number, Some(bytes)),
-            (Piece::End(number), Some(heard)) => lock(&heard).take(number, None),
-            (Piece::Reset, Some(heard)) => {
+            (SimSegment::Bytes(number, bytes), Some(heard)) => lock(&heard).take(number, Some(bytes)),
+            (SimSegment::End(number), Some(heard)) => lock(&heard).take(number, None),
+            (SimSegment::Reset, Some(heard)) => {
                 let opening = lock(&self.ends).opening.remove(&line);
                 opening.map(|opening| opening.send(false));
                 let mut heard = lock(&heard);
                 heard.broken = true;
                 heard.wake();
             }
-            (Piece::Open | Piece::Opened | Piece::Bytes(..), None) => {
-                self.send(from, line, Piece::Reset);
+            (SimSegment::Open | SimSegment::Opened | SimSegment::Bytes(..), None) => {
+                self.send(from, line, SimSegment::Reset);
             }
-            (Piece::Reset | Piece::End(_), None) | (Piece::Open, Some(_)) => {}
+            (SimSegment::Reset | SimSegment::End(_), None) | (SimSegment::Open, Some(_)) => {}
         }
         None
     }
@@ -214,7 +214,7 @@ pub(crate) struct End {
 impl End {
     fn close(&mut self) {
         if !std::mem::replace(&mut self.closed, true) {
-            self.lines.send(self.to, self.line, Piece::End(self.sent));
+            self.lines.send(self.to, self.line, SimSegment::End(self.sent));
         }
     }
 }
@@ -255,7 +255,7 @@ impl AsyncWrite for End {
         if self.closed || lock(&self.heard).broken {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let piece = Piece::Bytes(self.sent, Bytes::copy_from_slice(data));
+        let piece = SimSegment::Bytes(self.sent, Bytes::copy_from_slice(data));
         self.sent += 1;
         self.lines.send(self.to, self.line, piece);
         Poll::Ready(Ok(data.len()))

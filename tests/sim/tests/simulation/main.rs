@@ -23,7 +23,7 @@ mod line;
 mod network;
 mod plant;
 mod run;
-mod shelf;
+mod state_dir;
 mod time;
 mod trace;
 mod watch;

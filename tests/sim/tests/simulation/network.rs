@@ -18,7 +18,7 @@ use weft_lead::{Boxed, Wire, dial::DialError};
 
 use crate::{
     disk::Disk,
-    line::{LineId, Piece},
+    line::{LineId, SimSegment},
     random::Random,
     time::HostClock,
     trace::Trace,
@@ -35,29 +35,29 @@ pub(crate) type HostId = usize;
 pub(crate) type Answer = Result<(StatusCode, Bytes), DialError>;
 
 /// The channel for a response; the first of two wins.
-pub(crate) type Waiting = Arc<Mutex<Option<oneshot::Sender<Answer>>>>;
+pub(crate) type ReplySlot = Arc<Mutex<Option<oneshot::Sender<Answer>>>>;
 
 /// A message in flight.
-pub(crate) enum Parcel {
+pub(crate) enum SimMessage {
     Request {
         from: HostId,
         request: Box<Request<Bytes>>,
-        waiting: Waiting,
+        waiting: ReplySlot,
     },
     Answer {
         answer: Answer,
-        waiting: Waiting,
+        waiting: ReplySlot,
     },
     Line {
         from: HostId,
         line: LineId,
-        piece: Piece,
+        piece: SimSegment,
     },
 }
 
 /// Delay, loss and duplication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weather {
+pub(crate) struct LinkQuality {
     /// The longest that a message takes beyond a hop, milliseconds.
     pub(crate) delay: u64,
     /// Loss rate, thousandths.
@@ -70,10 +70,10 @@ struct Inner {
     /// Start of the current turn.
     turn: u64,
     random: Random,
-    weather: Weather,
+    weather: LinkQuality,
     /// Cut links, as (from, to).
     cut: BTreeSet<(HostId, HostId)>,
-    under_way: BTreeMap<(u64, u64), (HostId, Parcel)>,
+    under_way: BTreeMap<(u64, u64), (HostId, SimMessage)>,
     sent: u64,
     lines: LineId,
     trace: Trace,
@@ -87,7 +87,7 @@ impl Network {
         let inner = Inner {
             turn: 0,
             random,
-            weather: Weather::default(),
+            weather: LinkQuality::default(),
             cut: BTreeSet::new(),
             under_way: BTreeMap::new(),
             sent: 0,
@@ -106,7 +106,7 @@ impl Network {
         self.inner().turn = now;
     }
 
-    pub(crate) fn set_weather(&self, weather: Weather) {
+    pub(crate) fn set_weather(&self, weather: LinkQuality) {
         self.inner().weather = weather;
     }
 
@@ -145,7 +145,7 @@ impl Network {
         let repeatable = path.starts_with("/raft/") && path != "/raft/v1/ask";
         let again = repeatable.then(|| request.clone());
         let mut inner = self.inner();
-        let parcel = |request| Parcel::Request {
+        let parcel = |request| SimMessage::Request {
             from,
             request: Box::new(request),
             waiting: waiting.clone(),
@@ -167,13 +167,13 @@ impl Network {
         now: u64,
         (from, to): (HostId, HostId),
         answer: Answer,
-        waiting: Waiting,
+        waiting: ReplySlot,
     ) {
         let (label, body) = match &answer {
             Ok((status, body)) => (status.to_string(), body.clone()),
             Err(error) => (error.to_string(), Bytes::new()),
         };
-        let parcel = Parcel::Answer { answer, waiting };
+        let parcel = SimMessage::Answer { answer, waiting };
         self.inner().send(now, (from, to), (&label, &body), parcel);
     }
 
@@ -190,12 +190,12 @@ impl Network {
         now: u64,
         (from, to): (HostId, HostId),
         line: LineId,
-        piece: Piece,
+        piece: SimSegment,
     ) {
         let mut inner = self.inner();
         // Omit the length: the bytes include the real wall clock, so it is not deterministic.
         let label = match &piece {
-            Piece::Bytes(number, _) => format!("#{line} {number}"),
+            SimSegment::Bytes(number, _) => format!("#{line} {number}"),
             piece => format!("#{line} {piece:?}"),
         };
         let weather = inner.weather;
@@ -208,12 +208,12 @@ impl Network {
             .note(now, format_args!("{from}>{to} {label} +{delay}"));
         inner.sent += 1;
         let key = (now + delay, inner.sent);
-        let parcel = Parcel::Line { from, line, piece };
+        let parcel = SimMessage::Line { from, line, piece };
         inner.under_way.insert(key, (to, parcel));
     }
 
     /// Handles a host dying mid-request: the caller gets a reset or silence.
-    pub(crate) fn reset(&self, (from, to): (HostId, HostId), waiting: Waiting) {
+    pub(crate) fn reset(&self, (from, to): (HostId, HostId), waiting: ReplySlot) {
         let mut inner = self.inner();
         let (now, heard) = (inner.turn, inner.random.chance(700));
         drop(inner);
@@ -224,7 +224,7 @@ impl Network {
     }
 
     /// Messages that reach `to` before `until`, with their arrival times.
-    pub(crate) fn arrivals(&self, to: HostId, until: u64) -> Vec<(u64, Parcel)> {
+    pub(crate) fn arrivals(&self, to: HostId, until: u64) -> Vec<(u64, SimMessage)> {
         let mut inner = self.inner();
         let due: Vec<_> = inner
             .under_way
@@ -239,7 +239,7 @@ impl Network {
             };
             match parcel {
                 // Lost; retransmit it.
-                Parcel::Line { from, .. } if inner.cut.contains(&(from, to)) => {
+                SimMessage::Line { from, .. } if inner.cut.contains(&(from, to)) => {
                     let key = (key.0 + AGAIN, key.1);
                     inner.under_way.insert(key, (to, parcel));
                 }
@@ -256,7 +256,7 @@ impl Inner {
         now: u64,
         (from, to): (HostId, HostId),
         (label, body): (&str, &Bytes),
-        parcel: Parcel,
+        parcel: SimMessage,
     ) {
         let weather = self.weather;
         let lost = self.cut.contains(&(from, to)) || self.random.chance(weather.loss);

@@ -11,11 +11,11 @@ use weft_history::History;
 use weft_lead::{Compaction, Join, Settings, Timers};
 
 use crate::{
-    agent::{AgentHost, Seat},
+    agent::{AgentHost, AgentPosition},
     clients::{Admin, Caller, Client, Owner, REGISTERS},
     faults::{self, AgentEvent, CALM, Event, Plan, Span},
     host::{CLUSTERS, ClientHost, LeadHost, MESH, agent_host, name, peers},
-    judge::{Calm, Judge},
+    judge::{LeadStability, ClusterChecker},
     network::{HOP, Network},
     random::Random,
     trace::Trace,
@@ -192,8 +192,8 @@ struct Simulation {
     network: Network,
     leads: Vec<LeadHost>,
     agents: Vec<AgentHost>,
-    judge: Judge,
-    calm: Calm,
+    judge: ClusterChecker,
+    calm: LeadStability,
     clients: ClientHost,
     plan: Plan,
     history: History,
@@ -267,7 +267,7 @@ impl Simulation {
             .collect();
         let agents = (0..profile.agents())
             .map(|agent| {
-                let seat = Seat {
+                let seat = AgentPosition {
                     host: agent_host(LEADS, agent),
                     cluster: agent % CLUSTERS,
                     leads: LEADS,
@@ -279,8 +279,8 @@ impl Simulation {
             profile,
             now: 0,
             agents,
-            judge: Judge::default(),
-            calm: Calm { leads: None },
+            judge: ClusterChecker::default(),
+            calm: LeadStability { leads: None },
             clients: ClientHost::new(LEADS, network.clone()),
             network,
             leads,
@@ -382,7 +382,7 @@ impl Simulation {
         loop {
             self.go_on(self.now + LOOK)?;
             let base = self.watch.newest();
-            let differs = base.map(|base| Judge::differs(&self.agents, base));
+            let differs = base.map(|base| ClusterChecker::differs(&self.agents, base));
             match differs {
                 Some(None) => return Ok(()),
                 Some(Some(why)) if self.now >= end => {

@@ -6,10 +6,10 @@ use tokio::time::Instant;
 
 /// Tells the simulation's time from inside a host, milliseconds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HostClock(Arc<Mutex<Option<Shown>>>);
+pub(crate) struct HostClock(Arc<Mutex<Option<ClockAnchor>>>);
 
 /// A time, and the instant of a running clock at which it was.
-type Shown = (u64, Option<Instant>);
+type ClockAnchor = (u64, Option<Instant>);
 
 impl HostClock {
     /// The host's clock shows `instant` at `now`.

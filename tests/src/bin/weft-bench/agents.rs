@@ -31,8 +31,8 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_tests::leads::{
-    Leads, Place, check,
-    client::{Connection, Door, request},
+    Leads, LeadHosts, check,
+    client::{Connection, MemberEndpoint, request},
 };
 
 use self::{
@@ -41,7 +41,7 @@ use self::{
     shape::{Shape, cluster_name},
 };
 use crate::{
-    control::{WEFT, ms, place, push},
+    control::{WEFT, ms, disk, push},
     figures::Figures,
     memory::memory,
 };
@@ -117,7 +117,7 @@ impl Agents {
             .prefix("weft-bench-agents-")
             .tempdir_in(&self.data)
             .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
-        let place = place::of(data.path())?;
+        let place = disk::of(data.path())?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -137,7 +137,7 @@ impl Agents {
         figures: &mut Figures,
     ) -> Result<()> {
         // No IPv4: its address space suffices for only about 4,000 full nodes.
-        let mut leads = Leads::start(binaries, data, &["--no-ipv4"], Place::here()?).await?;
+        let mut leads = Leads::start(binaries, data, &["--no-ipv4"], LeadHosts::here()?).await?;
         let mut fleet = Fleet::start(shape, &leads).await?;
         let filling = Instant::now();
         let limit = Duration::from_secs(self.fill);
@@ -242,7 +242,7 @@ async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<()> {
     let goals = (0..shape.applications())
         .flat_map(|application| (0..clusters).map(move |cluster| (cluster, application)));
     let doors = leads.doors();
-    let connections = try_join_all(doors.iter().map(Door::open)).await?;
+    let connections = try_join_all(doors.iter().map(MemberEndpoint::open)).await?;
     let connections = &connections;
     let apply = stream::iter(goals.enumerate())
         .map(|(turn, (cluster, application))| {

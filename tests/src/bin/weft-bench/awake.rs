@@ -20,11 +20,11 @@ const LOOP: &str =
 
 /// The loops stop on drop, and whenever this process dies.
 #[derive(Debug)]
-pub(crate) struct Awake {
+pub(crate) struct IdleLoops {
     _loops: Vec<Process>,
 }
 
-impl Awake {
+impl IdleLoops {
     pub(crate) fn keep() -> Result<Self> {
         let loops = CPUS.map(|cpu| {
             Command::new("setsid")

@@ -8,7 +8,7 @@ use weft_tests::steal::CpuTime;
 
 use crate::{
     agents::Agents,
-    awake::Awake,
+    awake::IdleLoops,
     case::{self, Case},
     control::{self, Control},
     figures::{Figures, Series},
@@ -16,9 +16,9 @@ use crate::{
     load::{Family, Metric},
     loss::Loss,
     report::{Report, load_average},
-    rounds::{Rounds, Watched},
+    rounds::{Rounds, ProfiledCase},
     soak::Soak,
-    statistics::{self, Counting, PROGRAMS},
+    statistics::{self, BpfStatsGuard, PROGRAMS},
     table, tunnel,
 };
 
@@ -88,7 +88,7 @@ impl Name {
 }
 
 /// The figures, each series' baseline, and the gates.
-struct Measured {
+struct BenchResult {
     figures: Figures,
     reference: fn(Series) -> Series,
     gates: &'static [Gate],
@@ -96,7 +96,7 @@ struct Measured {
     place: String,
 }
 
-impl Measured {
+impl BenchResult {
     /// A result without a baseline.
     fn alone(figures: Figures, gates: &'static [Gate], place: &str) -> Self {
         Self {
@@ -116,7 +116,7 @@ impl Bench {
             self.rounds
         );
         let (load, time) = (load_average(), CpuTime::now()?);
-        let _awake = self.name.is_pinned().then(Awake::keep).transpose()?;
+        let _awake = self.name.is_pinned().then(IdleLoops::keep).transpose()?;
         let measured = match &self.name {
             Name::Vip => self.vip()?,
             Name::Datapath => self.datapath()?,
@@ -180,11 +180,11 @@ impl Bench {
         }
     }
 
-    fn control(&self, control: &Control) -> Result<Measured> {
+    fn control(&self, control: &Control) -> Result<BenchResult> {
         let mut figures = Figures::default();
         let rounds = self.rounds_of(control::LOAD);
         let place = control.measure(&self.binaries, rounds, &mut figures)?;
-        Ok(Measured {
+        Ok(BenchResult {
             figures,
             reference: |series| Series {
                 case: match series.case {
@@ -201,25 +201,25 @@ impl Bench {
         })
     }
 
-    fn agents(&self, agents: &Agents) -> Result<Measured> {
+    fn agents(&self, agents: &Agents) -> Result<BenchResult> {
         let mut figures = Figures::default();
         let place = agents.measure(&self.binaries, &mut figures)?;
-        Ok(Measured::alone(figures, gate::AGENTS, &place))
+        Ok(BenchResult::alone(figures, gate::AGENTS, &place))
     }
 
-    fn loss(&self, loss: &Loss) -> Result<Measured> {
+    fn loss(&self, loss: &Loss) -> Result<BenchResult> {
         let mut figures = Figures::default();
         let place = loss.measure(&self.binaries, self.rounds, &mut figures)?;
-        Ok(Measured::alone(figures, gate::LOSS, &place))
+        Ok(BenchResult::alone(figures, gate::LOSS, &place))
     }
 
-    fn soak(&self, soak: &Soak) -> Result<Measured> {
+    fn soak(&self, soak: &Soak) -> Result<BenchResult> {
         let mut figures = Figures::default();
         let place = soak.measure(&self.binaries, &mut figures)?;
-        Ok(Measured::alone(figures, gate::SOAK, &place))
+        Ok(BenchResult::alone(figures, gate::SOAK, &place))
     }
 
-    fn vip(&self) -> Result<Measured> {
+    fn vip(&self) -> Result<BenchResult> {
         let cases = [
             Case::direct()?,
             Case::vip(&self.binaries)?,
@@ -237,7 +237,7 @@ impl Bench {
         ]);
         let mut figures = Figures::default();
         self.rounds().values(&cases, &metrics, &mut figures)?;
-        Ok(Measured {
+        Ok(BenchResult {
             figures,
             reference: by_direct_route,
             gates: gate::VIP,
@@ -245,7 +245,7 @@ impl Bench {
         })
     }
 
-    fn datapath(&self) -> Result<Measured> {
+    fn datapath(&self) -> Result<BenchResult> {
         let same = [Case::direct()?, Case::vip(&self.binaries)?];
         let far = tunnel::vip(&self.binaries)?;
         let mut figures = Figures::default();
@@ -254,11 +254,11 @@ impl Bench {
         let (node, [client, backend]) = (&same[1].machines[0], [0, 1].map(|n| &far.machines[n]));
         let (pod, tunnel) = ("weft_dispatch_pod", "weft_dispatch_tunnel");
         let watched = [
-            Watched {
+            ProfiledCase {
                 case: &same[1],
                 programs: vec![(PROGRAMS[0], node.program(pod)?)],
             },
-            Watched {
+            ProfiledCase {
                 case: &far,
                 programs: vec![
                     (PROGRAMS[1], client.program(pod)?),
@@ -275,9 +275,9 @@ impl Bench {
             Metric::Datagrams,
         ]);
         // Only now: counting itself costs time.
-        let _counting = Counting::start()?;
+        let _counting = BpfStatsGuard::start()?;
         self.rounds().costs(&watched, &metrics, &mut figures)?;
-        Ok(Measured {
+        Ok(BenchResult {
             figures,
             reference: |series| {
                 if statistics::is_program(series.case) {
@@ -294,7 +294,7 @@ impl Bench {
         })
     }
 
-    fn tunnel(&self) -> Result<Measured> {
+    fn tunnel(&self) -> Result<BenchResult> {
         let cases = [tunnel::plain(&self.binaries)?, tunnel::vip(&self.binaries)?];
         let metrics = self.metrics(&[
             Metric::Throughput,
@@ -304,7 +304,7 @@ impl Bench {
         ]);
         let mut figures = Figures::default();
         self.rounds().values(&cases, &metrics, &mut figures)?;
-        Ok(Measured {
+        Ok(BenchResult {
             figures,
             reference: |series| Series {
                 case: match series.case {
@@ -319,10 +319,10 @@ impl Bench {
         })
     }
 
-    fn table(&self) -> Result<Measured> {
+    fn table(&self) -> Result<BenchResult> {
         let mut figures = Figures::default();
         table::measure(self.rounds, &mut figures)?;
-        Ok(Measured {
+        Ok(BenchResult {
             figures,
             reference: |series| Series {
                 case: match series.case {

@@ -13,7 +13,7 @@ use weft_tests::{Cgroup, Netns, netns::NetnsError, topology};
 use crate::{
     load::{self, Family, Metric, Path},
     mesh::{self, Machine},
-    tunnel::Plain,
+    tunnel::PlainTunnel,
 };
 
 /// A service address that only the DNAT rules know.
@@ -31,7 +31,7 @@ pub(crate) struct Case {
     pub(crate) name: &'static str,
     // Drop order: processes end before their namespace.
     pub(crate) machines: Vec<Machine>,
-    pub(crate) _plains: Vec<Plain>,
+    pub(crate) _plains: Vec<PlainTunnel>,
     pub(crate) client: Netns,
     pub(crate) server: Netns,
     pub(crate) nodes: Vec<Netns>,

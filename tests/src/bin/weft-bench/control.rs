@@ -13,8 +13,8 @@
 //! With `--rtt` each lead has its own network namespace, and only failover is measured.
 
 mod etcd;
-mod fall;
-pub(crate) mod place;
+mod failover;
+pub(crate) mod disk;
 mod writers;
 
 use std::{path::Path, path::PathBuf, time::Duration};
@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tokio::runtime::{Builder, Runtime};
 
-use weft_tests::leads::{Leads, Place, apart::Apart, member::CpuTime};
+use weft_tests::leads::{Leads, LeadHosts, apart::LeadNetwork, member::CpuTime};
 
 use self::{etcd::Etcd, writers::Writers};
 use crate::{
@@ -89,13 +89,13 @@ impl Control {
             .prefix("weft-bench-control-")
             .tempdir_in(&self.data)
             .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
-        let place = place::of(data.path())?;
+        let place = disk::of(data.path())?;
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
             .context("failed to start the runtime")?;
         let Some(rtt) = self.rtt() else {
-            let start = Leads::start(binaries, data.path(), &[], Place::here()?);
+            let start = Leads::start(binaries, data.path(), &[], LeadHosts::here()?);
             let leads = runtime.block_on(start)?;
             {
                 let etcd = runtime.block_on(Etcd::start(&self.etcd, data.path()))?;
@@ -104,10 +104,10 @@ impl Control {
             self.falls(&runtime, leads, figures)?;
             return Ok(place);
         };
-        let machines = Apart::new(rtt)?;
+        let machines = LeadNetwork::new(rtt)?;
         // Processes that this thread starts die with it.
         machines.hub().run(|| {
-            let start = Leads::start(binaries, data.path(), &[], Place::apart(&machines));
+            let start = Leads::start(binaries, data.path(), &[], LeadHosts::apart(&machines));
             self.falls(&runtime, runtime.block_on(start)?, figures)
         })?;
         Ok(format!("{place}, {rtt:?} between the leads"))
@@ -126,13 +126,13 @@ impl Control {
     /// Kills and drains the leader, again and again.
     fn falls(&self, runtime: &Runtime, mut leads: Leads, figures: &mut Figures) -> Result<()> {
         for kill in 0..self.kills {
-            let killed = runtime.block_on(fall::kill(&mut leads, kill))?;
+            let killed = runtime.block_on(failover::kill(&mut leads, kill))?;
             push(figures, (WEFT, LEADER_KILLED), "ms", ms(killed.pause));
             push(figures, (WEFT, LOST), "", killed.lost as f64);
             eprintln!("kill {} of {}", kill + 1, self.kills);
         }
         for drain in 0..self.drains {
-            let (pause, lease) = runtime.block_on(fall::drain(&leads, drain))?;
+            let (pause, lease) = runtime.block_on(failover::drain(&leads, drain))?;
             push(figures, (WEFT, DRAINED), "ms", ms(pause));
             let leases = pause.as_secs_f64() / lease.as_secs_f64();
             push(figures, (WEFT, DRAINED_LEASES), "", leases);
@@ -164,7 +164,7 @@ fn writes(
     let mut repeats = Repeats::new(rounds.count);
     rounds.each(|round| {
         let measured = repeats.undisturbed(|| {
-            let fsync = place::fsync(data)?;
+            let fsync = disk::fsync(data)?;
             let mut measured = Vec::new();
             for turn in 0..stores.len() {
                 let at = (round + turn) % stores.len();

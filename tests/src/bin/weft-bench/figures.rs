@@ -18,11 +18,11 @@ pub(crate) struct Series {
 
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
-    values: BTreeMap<Series, Measured>,
+    values: BTreeMap<Series, SeriesSamples>,
 }
 
 #[derive(Debug)]
-struct Measured {
+struct SeriesSamples {
     unit: &'static str,
     rounds: Vec<f64>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Row {
 impl Figures {
     /// Adds the value of one more round.
     pub(crate) fn push(&mut self, series: Series, unit: &'static str, value: f64) {
-        let measured = self.values.entry(series).or_insert_with(|| Measured {
+        let measured = self.values.entry(series).or_insert_with(|| SeriesSamples {
             unit,
             rounds: Vec::new(),
         });
@@ -93,7 +93,7 @@ impl Figures {
 
     /// One row per series; `reference` gives its baseline.
     pub(crate) fn rows(&self, reference: impl Fn(Series) -> Series) -> Vec<Row> {
-        let row = |(series, measured): (&Series, &Measured)| {
+        let row = |(series, measured): (&Series, &SeriesSamples)| {
             let sorted = sorted(&measured.rounds);
             let ratio = self.compare(*series, reference(*series), |own, other| own / other);
             Row {

@@ -17,13 +17,13 @@ pub(crate) struct Gate {
     case: Option<&'static str>,
     /// The metric; `None` is every one.
     metric: Option<&'static str>,
-    against: Against,
+    against: GateBaseline,
     bound: Bound,
     source: &'static str,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Against {
+enum GateBaseline {
     /// The case of this name, same metric and family.
     Case(&'static str),
     /// The same over IPv4.
@@ -63,7 +63,7 @@ const fn at_least(case: &'static str, metric: Metric, against: &'static str, lea
     Gate {
         case: Some(case),
         metric: Some(metric.name()),
-        against: Against::Case(against),
+        against: GateBaseline::Case(against),
         bound: Bound::RatioAtLeast(least),
         source: SAME_NODE,
     }
@@ -98,7 +98,7 @@ pub(crate) const DATAPATH: &[Gate] = &[
     Gate {
         case: None,
         metric: None,
-        against: Against::Ipv4,
+        against: GateBaseline::Ipv4,
         bound: Bound::RatioAtMost(1.05),
         source: PACKETS,
     },
@@ -127,14 +127,14 @@ pub(crate) const TUNNEL: &[Gate] = &[
     Gate {
         case: Some(tunnel::VIP_USERSPACE),
         metric: Some(Metric::Latency.name()),
-        against: Against::Case(tunnel::PLAIN_USERSPACE),
+        against: GateBaseline::Case(tunnel::PLAIN_USERSPACE),
         bound: Bound::RatioAtMost(1.03),
         source: TWO_NODES,
     },
     Gate {
         case: Some(tunnel::VIP_KERNEL),
         metric: Some(Metric::Latency.name()),
-        against: Against::Case(tunnel::PLAIN_KERNEL),
+        against: GateBaseline::Case(tunnel::PLAIN_KERNEL),
         bound: Bound::MoreAtMost(2.0),
         source: TWO_NODES,
     },
@@ -146,7 +146,7 @@ pub(crate) const TABLE: &[Gate] = &[
     Gate {
         case: Some(table::WHOLE),
         metric: Some(table::PACKET),
-        against: Against::Case(table::ONE),
+        against: GateBaseline::Case(table::ONE),
         bound: Bound::RatioAtMost(1.03),
         source: SCALE,
     },
@@ -158,7 +158,7 @@ const fn at_most(metric: &'static str, most: f64) -> Gate {
     Gate {
         case: Some(table::WHOLE),
         metric: Some(metric),
-        against: Against::Nothing,
+        against: GateBaseline::Nothing,
         bound: Bound::AtMost(most),
         source: SCALE,
     }
@@ -166,19 +166,19 @@ const fn at_most(metric: &'static str, most: f64) -> Gate {
 
 /// `bench control`, where the leads are near each other.
 pub(crate) const CONTROL: &[Gate] = &[
-    weft(control::WRITES, Against::Nothing, Bound::AtLeast(2_500.0)),
+    weft(control::WRITES, GateBaseline::Nothing, Bound::AtLeast(2_500.0)),
     weft(
         control::WRITES,
-        Against::Case(control::ETCD),
+        GateBaseline::Case(control::ETCD),
         Bound::RatioAtLeast(0.7),
     ),
-    weft(control::P99, Against::Nothing, Bound::AtMost(50.0)),
+    weft(control::P99, GateBaseline::Nothing, Bound::AtMost(50.0)),
     weft(
         control::LEADER_KILLED,
-        Against::Nothing,
+        GateBaseline::Nothing,
         Bound::NeverMore(1_500.0),
     ),
-    weft(control::LOST, Against::Nothing, Bound::NeverMore(0.0)),
+    weft(control::LOST, GateBaseline::Nothing, Bound::NeverMore(0.0)),
     DRAINED,
 ];
 
@@ -186,52 +186,52 @@ pub(crate) const CONTROL: &[Gate] = &[
 pub(crate) const CONTROL_FAR: &[Gate] = &[
     weft(
         control::LEADER_KILLED,
-        Against::Nothing,
+        GateBaseline::Nothing,
         Bound::NeverMore(4_000.0),
     ),
-    weft(control::LOST, Against::Nothing, Bound::NeverMore(0.0)),
+    weft(control::LOST, GateBaseline::Nothing, Bound::NeverMore(0.0)),
     DRAINED,
 ];
 
 const DRAINED: Gate = weft(
     control::DRAINED_LEASES,
-    Against::Nothing,
+    GateBaseline::Nothing,
     Bound::NeverMore(2.0),
 );
 
 /// `bench agents`, at its default size.
 pub(crate) const AGENTS: &[Gate] = &[
-    weft(agents::TOLD_P99, Against::Nothing, Bound::AtMost(300.0)),
-    weft(agents::UNCONCERNED, Against::Nothing, Bound::NeverMore(0.0)),
+    weft(agents::TOLD_P99, GateBaseline::Nothing, Bound::AtMost(300.0)),
+    weft(agents::UNCONCERNED, GateBaseline::Nothing, Bound::NeverMore(0.0)),
     weft(
         agents::LEADER_RSS,
-        Against::Nothing,
+        GateBaseline::Nothing,
         Bound::NeverMore(1_024.0),
     ),
-    weft(agents::SERVES, Against::Nothing, Bound::NeverMore(10_000.0)),
+    weft(agents::SERVES, GateBaseline::Nothing, Bound::NeverMore(10_000.0)),
 ];
 
 /// `bench loss`, at the default lease.
 pub(crate) const LOSS: &[Gate] = &[
-    weft(loss::BOUND, Against::Nothing, Bound::NeverMore(12_000.0)),
+    weft(loss::BOUND, GateBaseline::Nothing, Bound::NeverMore(12_000.0)),
     weft(
         loss::WRITER_BOUND,
-        Against::Nothing,
+        GateBaseline::Nothing,
         Bound::NeverMore(20_000.0),
     ),
 ];
 
 /// `bench soak`: flat, but for what the allocator and the page cache of the database do.
 pub(crate) const SOAK: &[Gate] = &[
-    weft(soak::RSS_GROWTH, Against::Nothing, Bound::NeverMore(5.0)),
+    weft(soak::RSS_GROWTH, GateBaseline::Nothing, Bound::NeverMore(5.0)),
     weft(
         soak::DESCRIPTORS_GROWTH,
-        Against::Nothing,
+        GateBaseline::Nothing,
         Bound::NeverMore(2.0),
     ),
 ];
 
-const fn weft(metric: &'static str, against: Against, bound: Bound) -> Gate {
+const fn weft(metric: &'static str, against: GateBaseline, bound: Bound) -> Gate {
     Gate {
         case: Some(control::WEFT),
         metric: Some(metric),
@@ -259,20 +259,20 @@ impl Gate {
             None => statistics::is_program(series.case),
         };
         let family = match self.against {
-            Against::Case(_) | Against::Nothing => true,
-            Against::Ipv4 => series.family == Family::Ipv6,
+            GateBaseline::Case(_) | GateBaseline::Nothing => true,
+            GateBaseline::Ipv4 => series.family == Family::Ipv6,
         };
         case && family && self.metric.is_none_or(|metric| metric == series.metric)
     }
 
     fn judge(&self, figures: &Figures, own: Series) -> Option<Verdict> {
         let (reference, name) = match self.against {
-            Against::Case(case) => (Series { case, ..own }, format!(" by {case}")),
-            Against::Ipv4 => {
+            GateBaseline::Case(case) => (Series { case, ..own }, format!(" by {case}")),
+            GateBaseline::Ipv4 => {
                 let family = Family::Ipv4;
                 (Series { family, ..own }, format!(" by {}", family.name()))
             }
-            Against::Nothing => (own, String::new()),
+            GateBaseline::Nothing => (own, String::new()),
         };
         let compare = match self.bound {
             Bound::RatioAtLeast(_) | Bound::RatioAtMost(_) => |own: f64, other: f64| own / other,

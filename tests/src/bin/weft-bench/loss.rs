@@ -20,14 +20,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use weft_tests::leads::{Leads, NAMESPACE, Place, check, client::request};
+use weft_tests::leads::{Leads, NAMESPACE, LeadHosts, check, client::request};
 
 use crate::{
     agents::{
         agent::{Agent, Common},
         shape::cluster_name,
     },
-    control::{WEFT, ms, place, push},
+    control::{WEFT, ms, disk, push},
     figures::Figures,
 };
 
@@ -75,12 +75,12 @@ impl Loss {
             .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(lose(binaries, data.path(), rounds, figures))?;
-        place::of(data.path())
+        disk::of(data.path())
     }
 }
 
 async fn lose(binaries: &Path, data: &Path, rounds: u32, figures: &mut Figures) -> Result<()> {
-    let leads = Leads::start(binaries, data, &[], Place::here()?).await?;
+    let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
     let mut fleet = Fleet::start(&leads).await?;
     let connection = leads.doors()[0].open().await?;
     let goal = Bytes::from(goal());

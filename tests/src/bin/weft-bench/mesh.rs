@@ -17,7 +17,7 @@ use weft_netmanager::{tunnel::key_path, wireguard::key::PrivateKey};
 use weft_tests::{Netns, Process, topology, wait_for};
 
 use crate::{
-    load::{Family, Metric, Path as Way},
+    load::{Family, Metric, Path as LoadPath},
     statistics::Program,
 };
 
@@ -144,7 +144,7 @@ impl Machine {
     pub(crate) fn wait_reached(&self, client: &Netns, server: &Netns) -> Result<()> {
         let port = Metric::Throughput.port();
         for (family, address) in Family::ALL.into_iter().zip(vips()) {
-            let way = Way {
+            let way = LoadPath {
                 client,
                 server,
                 address,

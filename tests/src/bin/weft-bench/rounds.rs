@@ -22,7 +22,7 @@ pub(crate) struct Rounds {
 
 /// A case with the programs that its packets meet, each with its name in the result.
 #[derive(Debug)]
-pub(crate) struct Watched<'a> {
+pub(crate) struct ProfiledCase<'a> {
     pub(crate) case: &'a Case,
     pub(crate) programs: Vec<(&'static str, Program)>,
 }
@@ -76,7 +76,7 @@ impl Rounds {
     /// Nanoseconds per packet of every program under each load.
     pub(crate) fn costs(
         self,
-        watched: &[Watched<'_>],
+        watched: &[ProfiledCase<'_>],
         metrics: &[Metric],
         figures: &mut Figures,
     ) -> Result<()> {
@@ -84,7 +84,7 @@ impl Rounds {
         self.each(|round| {
             for (metric, family) in pairs(metrics) {
                 for turn in 0..watched.len() {
-                    let Watched { case, programs } = &watched[(round + turn) % watched.len()];
+                    let ProfiledCase { case, programs } = &watched[(round + turn) % watched.len()];
                     let runs = || programs.iter().map(|(_, program)| program.runs());
                     let (before, after) = repeats.undisturbed(|| {
                         let before = runs().collect::<Result<Vec<_>>>()?;

@@ -23,12 +23,12 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep_until},
 };
 use weft_tests::leads::{
-    self as weft, Leads, NAMES, NAMESPACE, Place,
-    client::{Door, request},
+    self as weft, Leads, NAMES, NAMESPACE, LeadHosts,
+    client::{MemberEndpoint, request},
 };
 
 use crate::{
-    control::{P99, WEFT, WRITES, ms, place, push},
+    control::{P99, WEFT, WRITES, ms, disk, push},
     figures::Figures,
     memory::{descriptors, memory},
 };
@@ -67,7 +67,7 @@ pub(crate) struct Soak {
 
 /// One sample of the maxima over the leads.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Held {
+struct ResourceSample {
     rss: f64,
     descriptors: f64,
     database: f64,
@@ -88,11 +88,11 @@ impl Soak {
             .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(self.soak(binaries, data.path(), figures))?;
-        place::of(data.path())
+        disk::of(data.path())
     }
 
     async fn soak(&self, binaries: &Path, data: &Path, figures: &mut Figures) -> Result<()> {
-        let leads = Leads::start(binaries, data, &[], Place::here()?).await?;
+        let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
         let start = Instant::now();
         let mut seen = Vec::new();
         for minute in 1..=self.minutes {
@@ -116,7 +116,7 @@ impl Soak {
             push(figures, (WEFT, DATABASE), "MiB", held.database);
             seen.push(held);
         }
-        let quarters = |of: fn(&Held) -> f64| quarters(&seen.iter().map(of).collect::<Vec<_>>());
+        let quarters = |of: fn(&ResourceSample) -> f64| quarters(&seen.iter().map(of).collect::<Vec<_>>());
         let [second, last] = quarters(|it| it.rss);
         let growth = 100.0 * (last / second - 1.0);
         push(figures, (WEFT, RSS_GROWTH), "%", growth);
@@ -148,7 +148,7 @@ impl Soak {
 }
 
 struct Writer {
-    door: Door,
+    door: MemberEndpoint,
     name: String,
     minute: u64,
     pace: Duration,
@@ -185,8 +185,8 @@ impl Writer {
     }
 }
 
-fn held(leads: &Leads) -> Result<Held> {
-    let mut most = Held {
+fn held(leads: &Leads) -> Result<ResourceSample> {
+    let mut most = ResourceSample {
         rss: 0.0,
         descriptors: 0.0,
         database: 0.0,
@@ -194,7 +194,7 @@ fn held(leads: &Leads) -> Result<Held> {
     for (pid, database) in leads.pids().into_iter().zip(leads.databases()) {
         let size = fs::metadata(&database)
             .with_context(|| format!("failed to look at {}", database.display()))?;
-        most = Held {
+        most = ResourceSample {
             rss: most.rss.max(memory(pid, "VmRSS")?),
             descriptors: most.descriptors.max(descriptors(pid)? as f64),
             database: most.database.max(size.len() as f64 / f64::from(1 << 20)),

@@ -35,11 +35,11 @@ pub(crate) fn is_program(case: &str) -> bool {
 
 /// Programs are counted as long as this lives.
 #[derive(Debug)]
-pub(crate) struct Counting {
+pub(crate) struct BpfStatsGuard {
     _statistics: OwnedFd,
 }
 
-impl Counting {
+impl BpfStatsGuard {
     pub(crate) fn start() -> Result<Self> {
         let statistics = enable_stats(Stats::RunTime)
             .context("failed to enable the kernel's program statistics")?;

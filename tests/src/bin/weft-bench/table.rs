@@ -105,12 +105,12 @@ fn one_round(round: u32, text: &[u8], figures: &mut Figures) -> Result<()> {
         ..Table::clone(&whole)
     });
 
-    let mut node = Loaded::open(&pins.0)?;
+    let mut node = TableFixture::open(&pins.0)?;
     let started = Instant::now();
     node.load(&whole)?;
     push(WHOLE, LOAD, "ms", ms(started));
     let pins_of_one = Pins::new(&format!("{round}-one"))?;
-    let mut node_of_one = Loaded::open(&pins_of_one.0)?;
+    let mut node_of_one = TableFixture::open(&pins_of_one.0)?;
     node_of_one.load(&one)?;
     let flows = [flows(&one, 1), flows(&whole, 1), flows(&whole, FLOWS)];
     let [alone, among, of_many] = interleaved([
@@ -194,7 +194,7 @@ fn resident_kib() -> Result<u64> {
 }
 
 /// The daemon's planner and maps, without the daemon.
-struct Loaded {
+struct TableFixture {
     datapath: BpfDatapath,
     planner: Planner,
     dispatcher: SchedClassifier,
@@ -202,7 +202,7 @@ struct Loaded {
     pods: Vec<PodEndpoint>,
 }
 
-impl Loaded {
+impl TableFixture {
     fn open(pins: &Path) -> Result<Self> {
         let datapath = BpfDatapath::open(&Options {
             bpffs: pins.to_owned(),
@@ -294,7 +294,7 @@ fn flows(table: &Table, services: u32) -> Vec<Vec<u8>> {
 }
 
 /// Nanoseconds per packet of known flows, of each pair in turn, so that what disturbs the machine disturbs them alike.
-fn interleaved<const N: usize>(pairs: [(&Loaded, &Vec<Vec<u8>>); N]) -> Result<[f64; N]> {
+fn interleaved<const N: usize>(pairs: [(&TableFixture, &Vec<Vec<u8>>); N]) -> Result<[f64; N]> {
     for _ in 0..2 {
         for (node, frames) in pairs {
             node.pass(frames)?;

@@ -78,9 +78,9 @@ pub(crate) fn plain(binaries: &Path) -> Result<Case> {
         netns.ip(&format!("link set pod{number} mtu {mtu}"))?;
         netns.ip("link set up0 up")?;
         topology::address(&netns, "up0", &format!("{}/24", underlay(number)))?;
-        plains.push(Plain::start(netns, number, binaries)?);
+        plains.push(PlainTunnel::start(netns, number, binaries)?);
     }
-    let peers: Vec<_> = plains.iter().map(Plain::peer).collect();
+    let peers: Vec<_> = plains.iter().map(PlainTunnel::peer).collect();
     for (plain, peer) in plains.iter_mut().zip(peers.into_iter().rev()) {
         plain.know(peer)?;
     }
@@ -115,7 +115,7 @@ fn joined(label: &str) -> Result<[Netns; 2]> {
 }
 
 /// A node's end of a tunnel that no program of Weft's sees.
-pub(crate) struct Plain {
+pub(crate) struct PlainTunnel {
     wireguard: WireGuard,
     device: Device,
     number: u8,
@@ -123,15 +123,15 @@ pub(crate) struct Plain {
     netns: Netns,
 }
 
-impl std::fmt::Debug for Plain {
+impl std::fmt::Debug for PlainTunnel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Plain")
+        f.debug_struct("PlainTunnel")
             .field("device", &self.device)
             .finish_non_exhaustive()
     }
 }
 
-impl Plain {
+impl PlainTunnel {
     fn start(netns: Netns, number: u8, binaries: &Path) -> Result<Self> {
         let state = std::env::temp_dir().join(netns.name());
         fs::create_dir_all(&state)
@@ -182,7 +182,7 @@ impl Plain {
     }
 }
 
-impl Drop for Plain {
+impl Drop for PlainTunnel {
     fn drop(&mut self) {
         if let Err(error) = inside(&self.netns, self.wireguard.remove()) {
             eprintln!("failed to end the tunnel {}: {error}", self.device.name);

@@ -4,7 +4,7 @@
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::Parser;
-use weft_tests::mixed::Mixed;
+use weft_tests::mixed::MixedVersionRun;
 
 #[derive(Debug, Parser)]
 struct Options {
@@ -27,7 +27,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let mixed = Mixed {
+    let mixed = MixedVersionRun {
         older: options.older,
         newer: options.newer,
         data: options.data,

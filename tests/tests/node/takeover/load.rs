@@ -28,7 +28,7 @@ pub(crate) struct Load {
     openers: Vec<JoinHandle<Outcome>>,
     streams: Vec<JoinHandle<Outcome>>,
     pods: Vec<PathBuf>,
-    before: Again,
+    before: RetransmitCounters,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Load {
             .unwrap_or(RATE);
         let targets = [VIP4.into(), vip6().into()].map(|address| SocketAddr::new(address, 80));
         let pods = vec![client.netns.path(), server.netns.path()];
-        let before = Again::of(&pods);
+        let before = RetransmitCounters::of(&pods);
         let spawn = |work: Box<dyn FnOnce(&AtomicBool) -> Outcome + Send>| {
             let (stop, netns) = (stop.clone(), client.netns.path());
             thread::spawn(move || {
@@ -105,7 +105,7 @@ impl Load {
                 })
         };
         let (opened, kept) = (sum(self.openers), sum(self.streams));
-        let after = Again::of(&self.pods);
+        let after = RetransmitCounters::of(&self.pods);
         let sent = after.sent - self.before.sent;
         let received = after.received - self.before.received;
         Report {
@@ -126,14 +126,14 @@ fn enter(netns: &Path) {
 
 /// TCP's retransmission counters.
 #[derive(Clone, Copy, Debug, Default)]
-struct Again {
+struct RetransmitCounters {
     /// Segments sent again (RFC 4022, tcpRetransSegs).
     sent: u64,
     /// Duplicate segments received, caused by late ACKs (linux/snmp.h, `LINUX_MIB_DELAYEDACKLOST`).
     received: u64,
 }
 
-impl Again {
+impl RetransmitCounters {
     /// Sums the counters of these namespaces.
     fn of(netns: &[PathBuf]) -> Self {
         netns.iter().fold(Self::default(), |all, netns| Self {

@@ -15,7 +15,7 @@ const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
 const ALONE: usize = 5;
 
 /// Each application's generation, and each slot's epoch, cluster and node.
-type Known = BTreeMap<String, String>;
+type StateSummary = BTreeMap<String, String>;
 
 /// Kills every lead, lets the mesh go on alone, and starts them again.
 pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
@@ -59,8 +59,8 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     Ok(())
 }
 
-fn known(mesh: &Mesh) -> Result<Known> {
-    let mut known = Known::new();
+fn known(mesh: &Mesh) -> Result<StateSummary> {
+    let mut known = StateSummary::new();
     for app in mesh.get("applications")? {
         known.insert(text(&app, "name").to_owned(), app["generation"].to_string());
     }
@@ -76,7 +76,7 @@ fn known(mesh: &Mesh) -> Result<Known> {
     Ok(known)
 }
 
-fn difference(before: &Known, after: &Known) -> String {
+fn difference(before: &StateSummary, after: &StateSummary) -> String {
     let names: Vec<&String> = before.keys().chain(after.keys()).collect();
     let mut lines: Vec<String> = names
         .into_iter()
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn what_is_lost_and_what_is_new_is_named() {
-        let known = |entries: &[(&str, &str)]| -> Known {
+        let known = |entries: &[(&str, &str)]| -> StateSummary {
             entries
                 .iter()
                 .map(|(name, place)| ((*name).into(), (*place).into()))

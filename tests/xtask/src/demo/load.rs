@@ -36,7 +36,7 @@ pub(crate) struct Load {
 
 /// Statistics of a load over some seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct LoadStats {
     pub(crate) ok: u64,
     pub(crate) failed: u64,
     /// The longest time without a success, milliseconds.
@@ -102,12 +102,12 @@ impl Load {
     }
 
     /// Statistics since `mark`, including every request sent so far.
-    pub(crate) fn since(&self, mark: Mark) -> Result<Seen> {
+    pub(crate) fn since(&self, mark: Mark) -> Result<LoadStats> {
         self.until(mark, self.mark())
     }
 
     /// Statistics since `mark`, including every request sent before `sent`.
-    pub(crate) fn until(&self, mark: Mark, sent: Mark) -> Result<Seen> {
+    pub(crate) fn until(&self, mark: Mark, sent: Mark) -> Result<LoadStats> {
         wait("the load counts on", Duration::from_secs(30), || {
             ensure!(
                 self.seconds().len() >= sent.0 + self.tail,
@@ -117,18 +117,18 @@ impl Load {
         })?;
         Ok(self.seconds()[mark.0..]
             .iter()
-            .fold(Seen::default(), Seen::plus))
+            .fold(LoadStats::default(), LoadStats::plus))
     }
 
     /// Statistics of the last `count` seconds.
-    pub(crate) fn last(&self, count: usize) -> Seen {
+    pub(crate) fn last(&self, count: usize) -> LoadStats {
         let seconds = self.seconds();
         let first = seconds.len().saturating_sub(count);
-        seconds[first..].iter().fold(Seen::default(), Seen::plus)
+        seconds[first..].iter().fold(LoadStats::default(), LoadStats::plus)
     }
 
     /// Stops the load and returns its totals.
-    pub(crate) fn stop(mut self) -> Result<Seen> {
+    pub(crate) fn stop(mut self) -> Result<LoadStats> {
         let pid = i32::try_from(self.child.id()).context("a process number is an i32")?;
         kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to end the load")?;
         let status = self.child.wait().context("failed to wait for the load")?;
@@ -136,16 +136,16 @@ impl Load {
         let sum = self
             .lines()
             .into_iter()
-            .find_map(|line| Some(Seen::of(line.get("sum")?)));
+            .find_map(|line| Some(LoadStats::of(line.get("sum")?)));
         sum.context("the load gave no sum")
     }
 
-    fn seconds(&self) -> Vec<Seen> {
+    fn seconds(&self) -> Vec<LoadStats> {
         let lines = self.lines();
         lines
             .iter()
             .filter_map(|line| line.get("second"))
-            .map(Seen::of)
+            .map(LoadStats::of)
             .collect()
     }
 
@@ -166,7 +166,7 @@ impl Drop for Load {
     }
 }
 
-impl Seen {
+impl LoadStats {
     fn of(value: &Value) -> Self {
         let number = |name: &str| value[name].as_u64().unwrap_or(0);
         let counts = |name: &str| serde_json::from_value(value[name].clone()).unwrap_or_default();
@@ -204,7 +204,7 @@ impl Seen {
     }
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for LoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             ok,
@@ -232,8 +232,8 @@ mod tests {
 
     #[test]
     fn seconds_add_up_and_gaps_do_not() {
-        let first = Seen::of(&json!({ "ok": 2, "gap_ms": 5, "served": { "a": 2 } }));
-        let second = Seen::of(
+        let first = LoadStats::of(&json!({ "ok": 2, "gap_ms": 5, "served": { "a": 2 } }));
+        let second = LoadStats::of(
             &json!({ "ok": 1, "failed": 1, "gap_ms": 3, "served": { "a": 1 },
             "failures": { "refused": 1 } }),
         );
@@ -242,6 +242,6 @@ mod tests {
         assert_eq!(sum.served["a"], 3);
         assert!(first.flawless().is_ok());
         assert!(sum.flawless().unwrap_err().ends_with("1 x refused"));
-        assert!(Seen::default().flawless().is_err());
+        assert!(LoadStats::default().flawless().is_err());
     }
 }

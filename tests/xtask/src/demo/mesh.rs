@@ -71,7 +71,7 @@ impl Mesh {
         self.lab("down", &[]).map(drop)
     }
 
-    /// Says how to look at a lab that stays.
+    /// Leaves the lab up and prints how to inspect it.
     pub(crate) fn keep(mut self, report: &Report) {
         self.stays = true;
         let (weft, id) = (self.weft.display(), &self.id);

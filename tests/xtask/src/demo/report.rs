@@ -13,11 +13,11 @@ use serde_json::json;
 pub(crate) struct Report {
     start: Instant,
     json: bool,
-    told: Mutex<Told>,
+    told: Mutex<Transcript>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct Transcript {
     step: String,
     claims: Vec<Claim>,
     lines: Vec<String>,
@@ -117,7 +117,7 @@ impl Report {
         told.lines[told.lines.len().saturating_sub(count)..].to_vec()
     }
 
-    fn told(&self) -> std::sync::MutexGuard<'_, Told> {
+    fn told(&self) -> std::sync::MutexGuard<'_, Transcript> {
         self.told
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)

@@ -12,12 +12,12 @@ const POLICY: &str = "/usr/sbin/policy-rc.d";
 
 /// Holds back the services of packages that are installed meanwhile.
 #[derive(Debug)]
-pub(super) struct NotStarted {
+pub(super) struct ServiceStartBlocker {
     /// Whether the policy is ours: the machine's own is left as it is.
     is_ours: bool,
 }
 
-impl NotStarted {
+impl ServiceStartBlocker {
     /// From now on no package starts a service.
     pub(super) fn hold() -> io::Result<Self> {
         let file = OpenOptions::new()
@@ -55,7 +55,7 @@ impl NotStarted {
     }
 }
 
-impl Drop for NotStarted {
+impl Drop for ServiceStartBlocker {
     fn drop(&mut self) {
         if self.is_ours
             && let Err(error) = fs::remove_file(POLICY)

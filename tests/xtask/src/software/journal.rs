@@ -9,7 +9,7 @@ use crate::demo::mesh::Mesh;
 
 /// Messages to look for in a log.
 #[derive(Debug)]
-struct Words {
+struct LogMarkers {
     /// Logged at every start.
     started: &'static str,
     /// Logged at every clean shutdown.
@@ -18,7 +18,7 @@ struct Words {
     broken: &'static [&'static str],
 }
 
-const OF_POSTGRES: Words = Words {
+const OF_POSTGRES: LogMarkers = LogMarkers {
     started: "starting PostgreSQL",
     ended: "database system is shut down",
     broken: &[
@@ -29,7 +29,7 @@ const OF_POSTGRES: Words = Words {
     ],
 };
 
-const OF_REDIS: Words = Words {
+const OF_REDIS: LogMarkers = LogMarkers {
     started: "Redis is starting",
     ended: "ready to exit, bye bye",
     broken: &[
@@ -41,14 +41,14 @@ const OF_REDIS: Words = Words {
 
 /// A byte offset in a database's log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place(usize);
+pub(super) struct LogOffset(usize);
 
-pub(super) fn now(of: &Software, mesh: &Mesh) -> Result<Place> {
-    Ok(Place(read(of, mesh)?.len()))
+pub(super) fn now(of: &Software, mesh: &Mesh) -> Result<LogOffset> {
+    Ok(LogOffset(read(of, mesh)?.len()))
 }
 
 /// Checks that the database shut down at least once since `place`, and always cleanly.
-pub(super) fn clean_since(of: &Software, mesh: &Mesh, place: Place) -> Result<String, String> {
+pub(super) fn clean_since(of: &Software, mesh: &Mesh, place: LogOffset) -> Result<String, String> {
     let log = read(of, mesh).map_err(|error| format!("{error:#}"))?;
     let words = if *of == POSTGRES {
         &OF_POSTGRES
@@ -58,7 +58,7 @@ pub(super) fn clean_since(of: &Software, mesh: &Mesh, place: Place) -> Result<St
     judge(log.get(place.0..).unwrap_or_default(), words)
 }
 
-fn judge(log: &str, words: &Words) -> Result<String, String> {
+fn judge(log: &str, words: &LogMarkers) -> Result<String, String> {
     let broken = |line: &&str| words.broken.iter().any(|word| line.contains(word));
     if let Some(line) = log.lines().find(broken) {
         return Err(line.to_owned());

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{
     catalog::{ALL, NGINX, POSTGRES, REDIS, Software, TOMCAT},
-    journal::{self, Place},
+    journal::{self, LogOffset},
     writes::Writes,
 };
 use crate::demo::{
@@ -38,7 +38,7 @@ pub(super) struct Users {
 #[derive(Debug)]
 pub(super) struct Moment {
     pages: Vec<Mark>,
-    logs: Vec<Place>,
+    logs: Vec<LogOffset>,
 }
 
 /// Makes their pod, which calls all services.

@@ -15,7 +15,7 @@ use weft_tests::{
     Process,
     leads::{
         self as weft,
-        client::{Answer, Door, request},
+        client::{Answer, MemberEndpoint, request},
         member,
     },
 };
@@ -29,7 +29,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Etcd {
     running: Vec<Process>,
-    doors: Vec<Door>,
+    doors: Vec<MemberEndpoint>,
 }
 
 impl Etcd {
@@ -72,7 +72,7 @@ impl Etcd {
             let log = dir.join(format!("{name}.log"));
             running.push(member::start(program, &arguments, &log)?);
         }
-        let door = |address| Door {
+        let door = |address| MemberEndpoint {
             address,
             tls: tls.clone(),
         };
@@ -93,7 +93,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    pub(super) fn doors(&self) -> &[Door] {
+    pub(super) fn doors(&self) -> &[MemberEndpoint] {
         &self.doors
     }
 
@@ -102,7 +102,7 @@ impl Etcd {
     }
 }
 
-async fn attempt(door: &Door) -> Result<()> {
+async fn attempt(door: &MemberEndpoint) -> Result<()> {
     check(&door.open().await?.ask(put("first", 0)).await?)
 }
 

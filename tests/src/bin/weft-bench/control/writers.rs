@@ -10,7 +10,7 @@ use http_body_util::Full;
 
 use weft_tests::leads::{
     self as weft, Leads,
-    client::{Answer, Connection, Door},
+    client::{Answer, Connection, MemberEndpoint},
 };
 
 use super::etcd::{self, Etcd};
@@ -38,7 +38,7 @@ pub(super) struct Writers {
 }
 
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteStats {
     time: Duration,
     /// Sorted, shortest first.
     latencies: Vec<Duration>,
@@ -63,17 +63,17 @@ impl Writers {
         Self::connect(etcd.doors(), change).await
     }
 
-    async fn connect(doors: &[Door], change: Change) -> Result<Self> {
+    async fn connect(doors: &[MemberEndpoint], change: Change) -> Result<Self> {
         let spread = doors.iter().cycle().take(WRITERS);
         Ok(Self {
-            connections: try_join_all(spread.map(Door::open)).await?,
+            connections: try_join_all(spread.map(MemberEndpoint::open)).await?,
             change,
             turn: 0,
         })
     }
 
     /// All write for `time`.
-    pub(super) async fn write(&mut self, time: Duration) -> Result<Written> {
+    pub(super) async fn write(&mut self, time: Duration) -> Result<WriteStats> {
         let started = Instant::now();
         let end = started + time;
         let (first, change) = (self.turn, self.change);
@@ -99,7 +99,7 @@ impl Writers {
             }
         };
         let all = try_join_all(self.connections.iter().enumerate().map(writer)).await?;
-        let mut written = Written {
+        let mut written = WriteStats {
             time,
             latencies: Vec::new(),
             in_time: 0,
@@ -114,7 +114,7 @@ impl Writers {
     }
 }
 
-impl Written {
+impl WriteStats {
     pub(super) fn count(&self) -> usize {
         self.latencies.len()
     }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_percentile_is_the_smallest_time_that_so_many_did_not_exceed() {
-        let written = |count: u64| Written {
+        let written = |count: u64| WriteStats {
             time: Duration::from_secs(2),
             latencies: (1..=count).map(Duration::from_millis).collect(),
             in_time: 50,

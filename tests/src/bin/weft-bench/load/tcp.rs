@@ -90,7 +90,7 @@ fn next(listener: &TcpListener) -> Result<TcpStream> {
 }
 
 /// Bytes and duration of a stream, if the server measures it.
-type Served = Option<(u64, Duration)>;
+type ServerSample = Option<(u64, Duration)>;
 
 fn pour(target: SocketAddr, time: Duration) -> Result<f64> {
     let mut stream = open(target)?;
@@ -102,7 +102,7 @@ fn pour(target: SocketAddr, time: Duration) -> Result<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-fn drain(listener: &TcpListener) -> Result<Served> {
+fn drain(listener: &TcpListener) -> Result<ServerSample> {
     let mut stream = next(listener)?;
     let mut chunk = vec![0; CHUNK];
     let mut bytes = 0;
@@ -155,7 +155,7 @@ fn ping(stream: &mut TcpStream) -> Result<()> {
     stream.read_exact(&mut byte).context("failed to read")
 }
 
-fn answer(listener: &TcpListener) -> Result<Served> {
+fn answer(listener: &TcpListener) -> Result<ServerSample> {
     let mut stream = next(listener)?;
     let mut byte = [0];
     loop {
@@ -187,7 +187,7 @@ fn hand_over(target: SocketAddr, byte: u8) -> Result<()> {
     Ok(())
 }
 
-fn accept(listener: &TcpListener) -> Result<Served> {
+fn accept(listener: &TcpListener) -> Result<ServerSample> {
     loop {
         let mut stream = next(listener)?;
         let mut byte = [0; 2];

@@ -19,7 +19,7 @@ use crate::leads::{Leads, NAMES};
 
 pub(crate) const CLIENTS: usize = 50;
 
-pub(crate) struct Crowd {
+pub(crate) struct ClientPool {
     registers: Arc<Registers>,
     stop: Arc<AtomicBool>,
     clients: JoinSet<Result<()>>,
@@ -29,7 +29,7 @@ pub(crate) struct Crowd {
 
 /// Client statistics of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ClientStats {
     /// Registers that were judged.
     pub registers: usize,
     /// Operations that were answered.
@@ -40,7 +40,7 @@ pub struct Seen {
     pub longest_pause: Duration,
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for ClientStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             registers,
@@ -66,7 +66,7 @@ pub(crate) struct Record<'a> {
     pub(crate) told: String,
 }
 
-impl Crowd {
+impl ClientPool {
     /// Starts the clients against all leads.
     pub(crate) fn gather(leads: &Leads, random: &mut Random) -> Self {
         let registers = Arc::new(Registers::default());
@@ -112,7 +112,7 @@ impl Crowd {
     ///
     /// # Errors
     /// A check fails; the error names the file with the record.
-    pub(crate) async fn end(self, outcome: Result<()>, record: Record<'_>) -> Result<Seen> {
+    pub(crate) async fn end(self, outcome: Result<()>, record: Record<'_>) -> Result<ClientStats> {
         self.stop.store(true, Ordering::Relaxed);
         let ended: Result<Vec<()>> = self.clients.join_all().await.into_iter().collect();
         let outcome = match outcome.and(ended.map(drop)) {
@@ -132,7 +132,7 @@ impl Crowd {
 
 impl Record<'_> {
     /// Saves the record and returns the failure.
-    fn keep(&self, said: &str, seen: &str) -> Result<Seen> {
+    fn keep(&self, said: &str, seen: &str) -> Result<ClientStats> {
         let kept = self.kept.join(format!("{}.txt", self.name));
         let text = format!("{said}\n\n{}\n{seen}", self.told);
         fs::write(&kept, text).with_context(|| format!("failed to write {}", kept.display()))?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
-use weft_tests::leads::{self as weft, Leads, client::Door};
+use weft_tests::leads::{self as weft, Leads, client::MemberEndpoint};
 
 const WRITERS: usize = 8;
 /// Pause after each change, to keep the number of applications small.
@@ -16,7 +16,7 @@ const STEADY: usize = 40;
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Killed {
+pub(super) struct FailoverResult {
     /// From the kill to the first acknowledgement of a change that was begun after it.
     pub(super) pause: Duration,
     /// Acknowledged changes that are missing.
@@ -24,14 +24,14 @@ pub(super) struct Killed {
 }
 
 #[derive(Clone, Debug)]
-struct Done {
+struct AckedWrite {
     name: String,
     begun: Instant,
     at: Instant,
 }
 
 /// Kills the leader, waits for the next acknowledgement, starts it again, and reads everything back from it.
-pub(super) async fn kill(leads: &mut Leads, number: u32) -> Result<Killed> {
+pub(super) async fn kill(leads: &mut Leads, number: u32) -> Result<FailoverResult> {
     let traffic = Traffic::start(leads, &format!("k{number}"));
     traffic.until(|done| done.len() >= STEADY).await?;
     let leader = leads.leader().await?;
@@ -46,7 +46,7 @@ pub(super) async fn kill(leads: &mut Leads, number: u32) -> Result<Killed> {
     let there = leads.applications(leader).await?;
     let lost = done.iter().filter(|it| !there.contains(&it.name)).count();
     forget(leads, &done).await?;
-    Ok(Killed {
+    Ok(FailoverResult {
         pause: at.context("an acknowledgement was seen")? - killed,
         lost,
     })
@@ -68,7 +68,7 @@ pub(super) async fn drain(leads: &Leads, number: u32) -> Result<(Duration, Durat
 }
 
 /// Deletes a trial's applications, including unacknowledged ones.
-async fn forget(leads: &Leads, done: &[Done]) -> Result<()> {
+async fn forget(leads: &Leads, done: &[AckedWrite]) -> Result<()> {
     let Some(prefix) = done.first().and_then(|it| it.name.split('-').next()) else {
         return Ok(());
     };
@@ -78,7 +78,7 @@ async fn forget(leads: &Leads, done: &[Done]) -> Result<()> {
 }
 
 /// Time of the first acknowledgement of a change begun after `since`.
-fn next(done: &[Done], since: Instant) -> Option<Instant> {
+fn next(done: &[AckedWrite], since: Instant) -> Option<Instant> {
     let begun_after = done.iter().filter(|it| it.begun >= since);
     begun_after.map(|it| it.at).min()
 }
@@ -96,7 +96,7 @@ fn longest_pause(times: &[Instant], since: Instant) -> Duration {
 
 /// Writers, and what was acknowledged to them.
 struct Traffic {
-    done: watch::Sender<Vec<Done>>,
+    done: watch::Sender<Vec<AckedWrite>>,
     failure: watch::Sender<String>,
     stop: watch::Sender<bool>,
     writers: JoinSet<()>,
@@ -124,7 +124,7 @@ impl Traffic {
         traffic
     }
 
-    async fn until(&self, mut is_reached: impl FnMut(&[Done]) -> bool) -> Result<()> {
+    async fn until(&self, mut is_reached: impl FnMut(&[AckedWrite]) -> bool) -> Result<()> {
         let mut done = self.done.subscribe();
         let reached = timeout(LIMIT, done.wait_for(|done| is_reached(done))).await;
         reached.map(|_| ()).with_context(|| {
@@ -137,13 +137,13 @@ impl Traffic {
     }
 
     /// Returns the number of acknowledged changes and the result of `look` on them.
-    fn count_and<T>(&self, look: impl FnOnce(&[Done]) -> T) -> (usize, T) {
+    fn count_and<T>(&self, look: impl FnOnce(&[AckedWrite]) -> T) -> (usize, T) {
         let done = self.done.borrow();
         (done.len(), look(&done))
     }
 
     /// Ends the writers, each after its change.
-    async fn stop(self) -> Vec<Done> {
+    async fn stop(self) -> Vec<AckedWrite> {
         self.stop.send_replace(true);
         self.writers.join_all().await;
         self.done.borrow().clone()
@@ -151,10 +151,10 @@ impl Traffic {
 }
 
 struct Writer {
-    doors: Vec<Door>,
+    doors: Vec<MemberEndpoint>,
     first: usize,
     prefix: String,
-    done: watch::Sender<Vec<Done>>,
+    done: watch::Sender<Vec<AckedWrite>>,
     failure: watch::Sender<String>,
     stop: watch::Receiver<bool>,
 }
@@ -178,7 +178,7 @@ impl Writer {
                 Ok(()) => {
                     let at = Instant::now();
                     self.done
-                        .send_modify(|done| done.push(Done { name, begun, at }));
+                        .send_modify(|done| done.push(AckedWrite { name, begun, at }));
                     number += 1;
                 }
                 // The outcome is unknown: retry at the next lead.
@@ -201,7 +201,7 @@ mod tests {
     fn a_change_that_was_begun_before_the_kill_says_nothing_of_the_pause() {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
-        let done = |begun, at| Done {
+        let done = |begun, at| AckedWrite {
             name: String::new(),
             begun: after(begun),
             at: after(at),

@@ -13,7 +13,7 @@ use weft_agent::store::{Shelf, Work};
 
 use crate::{random::Random, time::HostClock};
 
-/// So long after a rename a power cut may undo it, milliseconds: file systems write their directories every few seconds.
+/// Milliseconds in which a power cut may undo a rename: file systems write their directories every few seconds.
 const DIRECTORY: u64 = 5_000;
 
 #[derive(Debug)]
@@ -38,13 +38,13 @@ struct Inner {
 
 /// The state directory of one machine.
 #[derive(Clone, Debug)]
-pub(crate) struct SimShelf {
+pub(crate) struct SimStateDir {
     inner: Arc<Mutex<Inner>>,
     /// The machine's own clock since its first boot.
     clock: HostClock,
 }
 
-impl SimShelf {
+impl SimStateDir {
     pub(crate) fn new(mut random: Random, clock: HostClock) -> Self {
         let inner = Inner {
             slowness: *random.pick(&[1, 10, 80]),
@@ -90,13 +90,13 @@ impl SimShelf {
     }
 }
 
-impl fmt::Display for SimShelf {
+impl fmt::Display for SimStateDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a simulated shelf")
     }
 }
 
-impl Shelf for SimShelf {
+impl Shelf for SimStateDir {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         Ok(self.inner().files.get(name).map(|file| file.bytes.clone()))
     }

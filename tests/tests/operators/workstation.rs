@@ -7,13 +7,13 @@ use weft_tests::{Netns, Process, binary, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
-pub(super) struct Desk {
+pub(super) struct Workstation {
     leads: BTreeMap<String, Process>,
     pub(super) machine: Netns,
     dir: TempDir,
 }
 
-impl Desk {
+impl Workstation {
     pub(super) fn new(label: &str) -> Self {
         let desk = Self {
             leads: BTreeMap::new(),
@@ -112,7 +112,7 @@ impl Desk {
     }
 }
 
-impl Drop for Desk {
+impl Drop for Workstation {
     fn drop(&mut self) {
         if thread::panicking() {
             println!("{}", self.run(None, "tail -n 20 *.log").unwrap_or_default());
