@@ -1,4 +1,4 @@
-//! Lines 4, 5 and 10: ADD and DEL on real links.
+//! ADD and DEL on real links.
 
 use std::{
     thread,

@@ -1,4 +1,4 @@
-//! Line 6: CHECK.
+//! CHECK.
 
 use serde_json::{Value, json};
 

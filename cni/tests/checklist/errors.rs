@@ -1,4 +1,4 @@
-//! Lines 2, 8 and 9: the codes of errors, STATUS, and what is let through or refused in a call.
+//! The codes of errors, STATUS, and what is let through or refused in a call.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Lines 5 and 7: DEL and GC, as far as they need no namespace.
+//! DEL and GC, as far as they need no namespace.
 
 use netmanager_api::cni::{AttachmentKey, Request};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Line 10: a plugin killed at any step leaves nothing that a DEL does not clean.
+//! A plugin killed at any step leaves nothing that a DEL does not clean.
 
 use std::{
     process::Child,

@@ -1,4 +1,4 @@
-//! Line 1 and 3: VERSION, and which version has which command.
+//! VERSION, and which version has which command.
 
 use serde_json::json;
 

@@ -228,7 +228,7 @@ impl Store {
     /// Opens `shelf` for the agent `owner`; `None` keeps nothing.
     ///
     /// # Errors
-    /// When a file on it cannot be used, or it belongs to another agent.
+    /// If a file on it cannot be used, or it belongs to another agent.
     pub fn open(
         shelf: Option<Arc<dyn StateStorage>>,
         owner: &str,

@@ -135,7 +135,7 @@ impl LabCommand {
     /// Runs the command and prints to standard output.
     ///
     /// # Errors
-    /// When the caller is not root, when a lab, machine or program is not there, and when the system refuses.
+    /// If the caller is not root, a lab, machine or program is missing, or the system refuses.
     pub fn run(self) -> Result<(), LabError> {
         if !nix::unistd::geteuid().is_root() {
             return Err(LabError::NotRoot);

@@ -105,7 +105,7 @@ impl KubernetesDriver {
     /// Finds the API server, and takes over what runs there.
     ///
     /// # Errors
-    /// When it cannot be found or does not answer.
+    /// If it cannot be found or does not answer.
     pub async fn open(config: &KubernetesConfig) -> Result<Self, KubernetesError> {
         fs::create_dir_all(&config.run_dir).map_err(|source| KubernetesError::RunDir {
             path: config.run_dir.clone(),

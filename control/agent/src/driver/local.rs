@@ -168,7 +168,7 @@ impl LocalDriver {
     /// Takes over the run directory with everything that runs in it.
     ///
     /// # Errors
-    /// When a directory cannot be used or another agent works on it, or the plugin is not there.
+    /// If a directory cannot be used or another agent works on it, or the plugin is not there.
     pub fn open(config: &LocalConfig, own: AgentPaths) -> Result<Self, LocalError> {
         let run_dir = |source| LocalError::RunDir {
             path: config.run_dir.clone(),

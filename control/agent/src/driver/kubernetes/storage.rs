@@ -102,7 +102,7 @@ fn session(charge: &[u8]) -> Option<String> {
 
 impl fmt::Debug for ConfigMapStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterShelf").finish_non_exhaustive()
+        f.debug_struct("ConfigMapStorage").finish_non_exhaustive()
     }
 }
 

@@ -89,7 +89,7 @@ pub enum FenceError {
 /// Runs `weft fence`: reads the order from standard input and returns the exit code.
 ///
 /// # Errors
-/// When no agent started it, or it cannot do its work.
+/// If no agent started it, or it cannot do its work.
 pub fn fence() -> Result<u8, FenceError> {
     if getpid() != Pid::from_raw(1) {
         return Err(FenceError::NotFirst);

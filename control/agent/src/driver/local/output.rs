@@ -181,7 +181,7 @@ pub enum OutputError {
 /// exited.
 ///
 /// # Errors
-/// When no agent started it, or it cannot do its work.
+/// If no agent started it, or it cannot do its work.
 pub fn record(run_dir: &Path) -> Result<(), OutputError> {
     let line = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     line.peer_addr().map_err(|_| OutputError::NoAgent)?;
