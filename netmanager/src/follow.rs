@@ -15,8 +15,8 @@ use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
     identity::{
-        CertificateInfo, Credentials, Guarded, IdentityError, Revoked, RevokedList, Role,
-        SERVER_NAME,
+        CertificateInfo, Credentials, IdentityError, Revoked, RevokedList, Role, SERVER_NAME,
+        VerifiedStream,
     },
     stream::{Endpoint, FromNode, Hello, Measured, NodeDoorClient, Pods, ToNode},
     table::{Revision, Table},
@@ -290,7 +290,7 @@ async fn connect(agent: &Agent, way: AgentTls) -> Result<transport::Channel, Fol
             let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
             let stream = TlsConnector::from(tls).connect(name, stream).await?;
             let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
-            let stream = Guarded::new(stream, Arc::new(shown), revoked);
+            let stream = VerifiedStream::new(stream, Arc::new(shown), revoked);
             Ok::<_, io::Error>(TokioIo::new(stream))
         }
     });

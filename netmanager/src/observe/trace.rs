@@ -69,7 +69,7 @@ pub fn trace(
     asker: TraceContext<'_>,
     request: &TraceRequest,
 ) -> Result<Trace, String> {
-    let question = TracePacket::of(asker, request)?;
+    let question = TraceQuery::of(asker, request)?;
     let tracer = Tracer { maps, asker };
     let policy = policy_of(asker.config, &question.key.dst);
     let known = tracer.itself(&question.key.dst);
@@ -102,12 +102,12 @@ enum DestinationKind {
 }
 
 /// A validated request.
-struct TracePacket {
+struct TraceQuery {
     key: FlowKey,
     has_port: bool,
 }
 
-impl TracePacket {
+impl TraceQuery {
     fn of(asker: TraceContext<'_>, request: &TraceRequest) -> Result<Self, String> {
         let is_v4 = request.to.is_ipv4();
         let icmp = if is_v4 { PROTO_ICMP } else { PROTO_ICMP6 };
@@ -165,7 +165,7 @@ struct Tracer<'a, M> {
 }
 
 impl<M: Maps> Tracer<'_, M> {
-    fn outcome(&self, question: &TracePacket, policy: DestinationKind) -> Result<Outcome, Reason> {
+    fn outcome(&self, question: &TraceQuery, policy: DestinationKind) -> Result<Outcome, Reason> {
         let policy = match policy {
             DestinationKind::Foreign => return Err(Reason::NotMesh),
             DestinationKind::Endpoint => return Err(Reason::DirectEndpoint),
@@ -387,7 +387,7 @@ fn is_over(flow: &Flow) -> bool {
     flow.flags & FLOW_RST != 0 || flow.flags & BOTH == BOTH
 }
 
-fn refused(reason: Reason, question: &TracePacket) -> Outcome {
+fn refused(reason: Reason, question: &TraceQuery) -> Outcome {
     let why = match reason {
         Reason::NotLinked => {
             "no service that the sender may call has this address: link the services, or grant access"
