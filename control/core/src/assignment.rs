@@ -1,9 +1,9 @@
-//! Assignment projection: what one cluster must run, and what it must stop.
+//! Assignment projection: the instances that one cluster must run or stop.
 //!
-//! An assignment list is complete. Its stops come first, because a cluster stops what was bound elsewhere
-//! before it starts anything (I7). An agent that is told to stop an instance which it does not know reports
-//! it as [`Phase::Stopped`](crate::report::Phase::Stopped) all the same: only that word ends a stop that is
-//! owed. An instance that is in no list and was reported as stopped may be forgotten.
+//! An assignment list is complete. Stops come first, so that a cluster stops the instances that were bound elsewhere
+//! before it starts any. An agent reports [`Phase::Stopped`](crate::report::Phase::Stopped) even for an instance that
+//! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
+//! stopped and that no list names.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -20,28 +20,22 @@ use crate::{
 
 mod callees;
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Which instance.
     pub id: InstanceId,
-    /// Run it or stop it.
     pub want: Want,
-    /// How long it has between SIGTERM and SIGKILL, milliseconds.
+    /// Time between SIGTERM and SIGKILL.
     pub grace_ms: u64,
 }
 
-/// What to do with an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Want {
     /// Stop it and report it as stopped.
     Stop,
-    /// Run it.
     Run(Box<Run>),
 }
 
-/// How to run an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Run {
     /// Container image, for drivers that have containers.
@@ -52,13 +46,11 @@ pub struct Run {
     pub env: BTreeMap<String, String>,
     /// Lines of its /etc/hosts.
     pub hosts: Vec<HostLine>,
-    /// What it needs.
     pub requests: Requests,
     /// The ports on which it answers when it is ready (`target_port`).
     pub ports: Vec<Port>,
     /// Whether it must be fenced when its node's lease ends.
     pub writers: Writers,
-    /// Its surroundings.
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
     /// The values of the secrets that `runtime` names, as far as they are set.
@@ -66,16 +58,13 @@ pub struct Run {
     pub secrets: BTreeMap<Name, Value>,
 }
 
-/// One line of /etc/hosts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HostLine {
-    /// The address.
     pub address: IpAddr,
-    /// Its names.
     pub names: Vec<String>,
 }
 
-/// What `cluster` must run and stop, stops first.
+/// The assignments of `cluster`, stops first.
 #[must_use]
 pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     let stop = |id: InstanceId, runtime: &Runtime| Assignment {
@@ -85,7 +74,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     };
     let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
     let owed = owed.map(|id| {
-        // What it ran is not known any more, only what it would run now.
+        // The instance's own template is gone; only the service's current one is known.
         let slot = Slot::of(&id).ok();
         let service = slot.and_then(|slot| kb.services.get(&slot.service));
         match service {

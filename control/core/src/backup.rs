@@ -5,9 +5,8 @@
 //!  BCJNGGBA...  the Knowledge Base: JSON, in an LZ4 frame, in base64; in version 1 the JSON itself
 //! ```
 //!
-//! The checksum is over the bytes of the second line, so that a field which a later version adds does
-//! not break it. The memory of idempotency keys is not in it. A large mesh says the same things often: packed it is a
-//! fifteenth, and goes from lead to lead in one message.
+//! The checksum covers the raw bytes of the second line, so fields added by later versions do not break it. Idempotency
+//! keys are not backed up. A large mesh compresses to a fifteenth, which fits into one message between leads.
 
 use std::io::Read;
 
@@ -17,9 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{base::KnowledgeBase, command::LEVEL, once::digest};
 
-/// What the first line says a file is.
 const FORMAT: &str = "weft-backup";
-/// The version of the form that is written here.
+/// The format version that this build writes.
 const VERSION: u32 = 2;
 /// The largest Knowledge Base that is unpacked, bytes of JSON: some ten times one of a quarter million instances.
 const MOST: u64 = 2 << 30;
@@ -27,28 +25,23 @@ const MOST: u64 = 2 << 30;
 /// The first line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// `weft-backup`.
     pub format: String,
-    /// Version of the form.
     pub version: u32,
-    /// The mesh.
     pub mesh: String,
     /// Its incarnation when the backup was taken.
     pub incarnation: u64,
     /// The last log entry that is in it.
     pub index: u64,
-    /// The feature level that reads it.
+    /// The feature level needed to read it.
     pub level: u32,
     /// Log time when it was taken.
     pub taken_ms: u64,
-    /// Of the second line.
+    /// Covers the second line.
     pub checksum: String,
 }
 
-/// Why a file is not taken for a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// It is something else.
     #[error("it is not a backup of weft backup: {0}")]
     Other(String),
     /// It was written by a later version.
@@ -56,17 +49,14 @@ pub enum BackupError {
         "it has version {version} and feature level {level}, this weft reads {VERSION} and {LEVEL}: upgrade the leads first"
     )]
     Newer {
-        /// Its version.
         version: u32,
-        /// Its feature level.
         level: u32,
     },
-    /// It is damaged.
     #[error("it is damaged: its checksum is {found}, not {said}")]
     Damaged {
-        /// Of what is there.
+        /// The computed checksum.
         found: String,
-        /// What its header says.
+        /// The checksum in the header.
         said: String,
     },
 }
@@ -98,10 +88,10 @@ pub fn write(base: &KnowledgeBase) -> Option<String> {
     Some(format!("{header}\n{body}\n"))
 }
 
-/// What is in a backup.
+/// Parses and verifies a backup.
 ///
 /// # Errors
-/// When it is none, is damaged, or is of a later version.
+/// If the text is no backup, is damaged, or comes from a later version.
 pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
     let other = |error: &dyn std::fmt::Display| BackupError::Other(error.to_string());
     let mut lines = text.lines();

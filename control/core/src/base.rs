@@ -4,9 +4,8 @@
 //!  log entry --apply(index, batch)--> state' and one Outcome per command
 //! ```
 //!
-//! `apply` is total (any batch gives an outcome, none panics) and deterministic (I1): it reads nothing but the
-//! state and the entry. What it decides about numbers is in [`Numbers`]; where things run is decided by who
-//! proposes, and only rechecked here.
+//! `apply` is total (any batch gives an outcome, none panics) and deterministic: it reads only the state and the entry.
+//! It allocates from [`Numbers`]. Placement is the proposer's decision and is only rechecked here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,31 +46,32 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
-/// How long a draining binding may keep its flows, unless they end before, milliseconds.
+/// The longest time that a draining binding keeps its flows.
 pub const DRAIN_MS: u64 = 10_000;
-/// How long an instance with one writer may take to stop when its lease has ended, unless its goal says otherwise, milliseconds.
+/// Default time for a one-writer instance to stop after its lease has expired.
 pub const STOP_GRACE_MS: u64 = 5_000;
-/// The last time and the last epoch that there are: far away, and far from where sums of them end.
+/// Upper bound on times and epochs: never reached, and low enough that sums cannot overflow.
 pub(crate) const LAST: u64 = 1 << 53;
-/// How long a cluster is not tried again for a service that did not become ready there, milliseconds.
+/// Back-off for a cluster in which a service did not become ready.
 const BARRED_MS: u64 = 600_000;
-/// How long a cluster is not tried again for a service that it refused, milliseconds: room may be back soon. Each time it
-/// refuses again this doubles, [`DOUBLED`] times at the most, which makes 17 hours.
+/// First back-off for a cluster that refused a service; short, as capacity may return soon. Each further refusal
+/// doubles it, at most [`DOUBLED`] times (17 hours).
 const REFUSED_MS: u64 = 60_000;
 const DOUBLED: u32 = 10;
 /// The feature level that tries a cluster again which refused; before, it was not tried until the goals changed.
 const TRIED_AGAIN: u32 = 6;
-/// The feature level that stops what nobody wants where it surely was ended once.
+/// The feature level that stops stray instances whose binding is known to have ended.
 pub(crate) const ENDS_STRAYS: u32 = 9;
-/// The feature level at which slots move together, and that a service gets or had one writer counts for both of its copies.
+/// The feature level at which slots move in groups, and `writers: one` on either the old or the new copy applies to
+/// both.
 pub(crate) const TOGETHER: u32 = 10;
-/// How long IPv4 numbers and blocks rest after use (DESIGN section 3), milliseconds.
+/// Quarantine of released IPv4 numbers and blocks.
 pub const REST_MS: u64 = 600_000;
 
 /// The bindings of a slot by epoch: mostly one.
-pub type Lives = LiteMap<u64, Arc<Binding>>;
+pub type SlotBindings = LiteMap<u64, Arc<Binding>>;
 
-/// All that the leads know; most of it is shared with its copies.
+/// The leads' replicated state. Clones share most of their memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnowledgeBase {
     /// The mesh; `None` before the first command.
@@ -84,14 +84,11 @@ pub struct KnowledgeBase {
     pub log_time_ms: u64,
     /// The epoch that the next binding gets; epochs are unique in the mesh, and for ever.
     pub next_epoch: u64,
-    /// The clusters.
     pub clusters: BTreeMap<Name, Cluster>,
-    /// The applications.
     pub applications: BTreeMap<AppName, Arc<AppState>>,
-    /// The services of all applications.
     pub services: BTreeMap<ServiceName, Arc<Service>>,
     /// The bindings of every slot, by epoch; without empty entries.
-    pub slots: BTreeMap<Slot, Lives>,
+    pub slots: BTreeMap<Slot, SlotBindings>,
     /// The last migration of each slot, running or ended.
     pub migrations: BTreeMap<Slot, Migration>,
     /// Moves that were decided together and have not begun.
@@ -99,7 +96,7 @@ pub struct KnowledgeBase {
     pub moves: BTreeMap<Slot, PlannedMove>,
     /// Instances that a cluster must stop when it is reached again.
     pub owed_stops: BTreeMap<Name, BTreeSet<InstanceId>>,
-    /// The numbers in use and at rest.
+    /// Allocated and quarantined numbers.
     pub numbers: Numbers,
     /// The feature level that every lead has: commands of a higher one are not proposed.
     #[serde(default)]
@@ -107,30 +104,27 @@ pub struct KnowledgeBase {
     /// Log time until which instances that nobody bound are adopted; 0 unless this state was restored.
     #[serde(default)]
     pub adopt_until_ms: u64,
-    /// What came of the last requests.
+    /// Outcomes of recent requests, by idempotency key.
     #[serde(default)]
     pub memory: Memory,
-    /// Tokens, revocations, and who changed what.
+    /// Tokens, revocations and the audit log.
     #[serde(default)]
     pub security: Security,
-    /// How much the goals of a namespace may ask for.
+    /// Keyed by namespace.
     #[serde(default)]
     pub quotas: BTreeMap<Name, Quota>,
-    /// The values that goals name.
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     /// Exported Services, attached pods, and the clusters that keep goals.
     #[serde(default, skip_serializing_if = "Declared::is_empty")]
     pub declared: Declared,
-    /// What would have to be searched for; it follows from the rest.
+    /// Secondary indexes, derived from the other fields.
     #[serde(skip)]
     pub lookup: Index,
 }
 
-/// The mesh as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mesh {
-    /// Its name.
     pub name: String,
     /// The ULA /48.
     pub prefix6: Ipv6Net,
@@ -141,7 +135,7 @@ pub struct Mesh {
     /// Raised by restore and recovery.
     #[serde(default)]
     pub incarnation: u64,
-    /// How long a cluster may be silent before it is lost, milliseconds.
+    /// A cluster that is silent for this long is lost.
     #[serde(default = "default_lease_ms")]
     pub lease_ms: u64,
 }
@@ -150,40 +144,36 @@ fn default_lease_ms() -> u64 {
     10_000
 }
 
-/// One cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// What its operator says of it.
     pub facts: ClusterFacts,
     /// The session of its agent.
     pub session: u64,
     /// Whether its agent renews its lease.
     pub state: ClusterState,
-    /// Why the cluster has no IPv4 of the mesh's; `None` where it has.
+    /// The reason why mesh IPv4 is off in this cluster, if it is.
     pub without_ipv4: Option<String>,
     /// Log time of the last report in this session; 0 before the first.
     pub reported_ms: u64,
     /// The entry of that report; 0 before the feature level of [`changes`].
     #[serde(default)]
     pub reported_index: u64,
-    /// Log time since which its operator wants it empty: it gets nothing new, and what runs there moves away.
+    /// Log time at which draining began. The cluster gets no new instances, and its own move away.
     #[serde(default)]
     pub drained_since_ms: Option<u64>,
-    /// Log time since which its operator wants it out of the mesh.
+    /// Log time at which the operator asked it to leave the mesh.
     #[serde(default)]
     pub leaving_since_ms: Option<u64>,
-    /// When the certificate ends that its agent was last seen to have, milliseconds since the Unix epoch.
+    /// Expiry of the agent's last seen certificate, Unix time.
     #[serde(default)]
     pub certificate_ends_ms: Option<u64>,
-    /// Each epoch from this one on that was given was given here, and after the cluster had said what it runs; 0 while nobody
-    /// can say that, and before level [`ENDS_STRAYS`].
+    /// Epochs from this one on were all issued by this state, after the cluster had reported its instances. 0 while
+    /// that is unknown, and before level [`ENDS_STRAYS`].
     #[serde(default)]
     pub first_epoch: u64,
-    /// The longest that an instance which is owed a stop there may take to end after its lease, milliseconds; 0 where
-    /// [`STOP_GRACE_MS`] is enough.
+    /// The longest fencing grace among the stops that the cluster owes; 0 if [`STOP_GRACE_MS`] is enough.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owed_grace_ms: u64,
-    /// Its nodes by name.
     pub nodes: BTreeMap<Atom, Node>,
 }
 
@@ -195,16 +185,13 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterState {
-    /// It does.
     Ready,
-    /// It does not.
     Lost {
-        /// Log time at which it was found.
+        /// Log time at which the loss was detected.
         since_ms: u64,
     },
 }
 
-/// One node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Its number in endpoint addresses; never used again.
@@ -219,10 +206,8 @@ pub struct Node {
     pub report: NodeReport,
 }
 
-/// One application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppState {
-    /// What its owner wants.
     pub spec: Application,
     /// Raised by every change of `spec`.
     pub generation: u64,
@@ -230,7 +215,7 @@ pub struct AppState {
     pub changed_ms: u64,
 }
 
-/// One service, as far as it is not in the specification.
+/// The state of a service beyond its specification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Its number in IPv6 VIPs.
@@ -239,10 +224,9 @@ pub struct Service {
     pub number4: Option<u32>,
     /// Its numbers in the IPv4 VIPs of policy `instance`, by slot.
     pub instance4: BTreeMap<u32, u32>,
-    /// What a new instance of it runs.
+    /// The template for new instances.
     pub template: Arc<Template>,
-    /// Why its slots are where they are: the last decision about each, by instance; none about one that an operator
-    /// moved.
+    /// The last placement decision per instance; none for one that an operator moved.
     #[serde(default)]
     pub decisions: BTreeMap<u32, Decision>,
     /// Clusters that are not tried in this generation.
@@ -250,49 +234,45 @@ pub struct Service {
     /// Instances that stay where a user moved them, until their own goals change or their cluster gives them up.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub by_hand: BTreeSet<u32>,
-    /// How often its owner had all instances replaced by new ones.
+    /// The number of restarts that the owner has requested.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restarts: u64,
 }
 
-/// Why a cluster is not tried for a service.
+/// A cluster's refusal of a service, with its back-off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedBy {
-    /// In the cluster's words, or what was seen.
+    /// The cluster's message, or the observed failure.
     pub reason: String,
     /// Log time from which it is tried again; `None`: not in this generation.
     pub until_ms: Option<u64>,
-    /// How often it refused in this generation: the next time it is left alone for longer.
+    /// Refusals in this generation; each lengthens the back-off.
     #[serde(default)]
     pub times: u32,
 }
 
 impl RefusedBy {
-    /// Whether the cluster is not tried at `now_ms`.
+    /// Whether the back-off still applies.
     #[must_use]
     pub fn counts(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
     }
 }
 
-/// What an instance runs; a change of it makes a new instance.
+/// The configuration of an instance. Changing it replaces the instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// Container image.
     pub image: Option<String>,
     /// Program and arguments.
     pub command: Vec<String>,
     /// Environment, as the user wrote it.
     pub env: BTreeMap<String, String>,
-    /// Its ports.
     pub ports: Vec<Port>,
-    /// What it needs.
     pub requests: Requests,
     /// Whether copies may overlap.
     pub writers: Writers,
-    /// The services that it calls, whose addresses it is told.
+    /// The services that it calls and gets the addresses of.
     pub calls: BTreeSet<ServiceName>,
-    /// Its surroundings.
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
     /// [`Service::restarts`] when it was made.
@@ -300,26 +280,24 @@ pub struct Template {
     pub restarts: u64,
 }
 
-/// One life of a slot.
+/// The assignment of a slot to a cluster, for one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// Where it runs.
     pub cluster: Name,
     /// The cluster's session when it was bound.
     pub session: u64,
     /// The application's generation when it was bound.
     pub generation: u64,
-    /// What it runs.
     pub template: Arc<Template>,
     /// Whether it takes traffic.
     pub state: BindingState,
     /// Log time at which it was bound.
     pub since_ms: u64,
-    /// How far it is, as last reported.
+    /// As last reported.
     pub phase: Phase,
     /// Log time of the last change of `phase`.
     pub phase_since_ms: u64,
-    /// Why it is not running, for people.
+    /// A human-readable reason while it is not running.
     pub reason: Atom,
     /// Its node; empty until one is chosen.
     pub node: Atom,
@@ -337,7 +315,7 @@ pub enum BindingState {
     Probing,
     /// It keeps its flows and gets no new ones.
     Draining {
-        /// Log time at which it is stopped all the same.
+        /// Log time at which it is stopped even if flows remain.
         deadline_ms: u64,
     },
     /// It must stop; gone when its agent says so.
@@ -347,11 +325,9 @@ pub enum BindingState {
 /// A semantic service IP of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Vip {
-    /// How it picks a backend.
     pub policy: PolicyName,
     /// The slot's number, for policy `instance`.
     pub instance: Option<u32>,
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
     /// Its IPv4 address, where the mesh has IPv4.
     pub addr4: Option<Ipv4Addr>,
@@ -433,7 +409,7 @@ impl KnowledgeBase {
                 if before < ENDS_STRAYS {
                     self.count_epochs();
                 }
-                // What is refused takes room no more from some level on.
+                // The level decides whether refused bindings use capacity.
                 self.lookup.touch_everything();
                 Ok(Applied::Changed)
             }
@@ -442,7 +418,7 @@ impl KnowledgeBase {
             Command::Restore(backup) => self.restore(backup),
             Command::RestoreText(text) => match backup::read(text) {
                 Ok((_, backup)) => self.restore(&backup),
-                // The lead that was given it has read it.
+                // The lead that received the backup has already parsed it once.
                 Err(_) => Err(Refusal::OtherBackup("it cannot be read".to_owned())),
             },
             Command::Signed(signed) => self.signed(signed),
@@ -502,8 +478,8 @@ impl KnowledgeBase {
         outcome
     }
 
-    /// A copy to try things on: without the memory of requests, which is large and not tried, and without tokens, the
-    /// audit log and the values of secrets, which nobody may read there.
+    /// A copy for dry runs. It omits the idempotency keys, which are large, and tokens, the audit log and secret
+    /// values, which are confidential.
     #[must_use]
     pub fn sketch(&self) -> Self {
         Self {
@@ -531,8 +507,8 @@ impl KnowledgeBase {
         }
     }
 
-    /// A copy to place `applications` on, and no others: what they link to, what runs of them, and the clusters, of whose
-    /// nodes only those on which it runs.
+    /// A copy reduced to the inputs for placing `applications`: their link targets, their bindings, and the clusters
+    /// with only the nodes that host them.
     pub(crate) fn excerpt<'a>(&self, applications: impl Iterator<Item = &'a AppName>) -> Self {
         let mut excerpt = Self {
             mesh: self.mesh.clone(),
@@ -597,25 +573,24 @@ impl KnowledgeBase {
         }
     }
 
-    /// The last entry that may have changed what applications are placed by, but for goals: who is there, what it can
-    /// take and what runs on it.
+    /// The last entry that may have changed placement inputs other than goals: membership, capacity and load.
     #[must_use]
     pub fn facts_index(&self) -> u64 {
         self.lookup.facts()
     }
 
-    /// Marks that anything may differ from now on.
+    /// Marks everything dirty.
     fn touch_everything(&mut self) {
         self.tables_index = self.index;
         self.lookup.touch_everything();
     }
 
-    /// Marks that some tables show another state from now on.
+    /// Advances the table revision.
     fn touch_tables(&mut self) {
         self.tables_index = self.index;
     }
 
-    /// Marks that another node of a cluster stands for it from now on.
+    /// Records that a cluster has a new landmark.
     fn touch_landmark(&mut self, cluster: &Name) {
         // Older leads do not count this.
         if self.level >= changes::LEVEL {
@@ -624,21 +599,20 @@ impl KnowledgeBase {
         self.lookup.touch_landmark(cluster);
     }
 
-    /// Marks that what is said of a service may differ from now on.
+    /// Marks a service dirty.
     pub(crate) fn touch_service(&mut self, service: &ServiceName, touch: Touch) {
         self.tables_index = self.index;
-        // What runs of one takes room from the others.
+        // Its instances take capacity from other services.
         self.lookup.touch_facts(self.index);
         self.lookup.touch_service(service, touch);
     }
 
-    /// Marks that what is said of an application and to it may differ from now on.
+    /// Marks an application dirty.
     fn touch_application(&mut self, application: &AppName) {
         self.tables_index = self.index;
         self.lookup.touch_application(application);
     }
 
-    /// What the specification says of a service.
     #[must_use]
     pub fn goal(&self, service: &ServiceName) -> Option<&crate::goal::Service> {
         self.applications
@@ -648,7 +622,7 @@ impl KnowledgeBase {
             .get(&service.service)
     }
 
-    /// Whether a binding takes room in its cluster: nothing of one that the cluster refused, or that is gone for good, does.
+    /// Whether a binding uses capacity. Refused and stopped ones do not.
     pub(crate) fn takes_room(&self, binding: &Binding) -> bool {
         self.level < TRIED_AGAIN || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
     }
@@ -660,7 +634,7 @@ impl KnowledgeBase {
         slots.flat_map(|(_, lives)| lives.values().map(|it| &it.cluster))
     }
 
-    /// The slot's live binding: the one that takes new flows (I7: there is at most one).
+    /// The slot's live binding, which takes new flows. There is at most one.
     #[must_use]
     pub fn live(&self, slot: &Slot) -> Option<(u64, &Binding)> {
         self.slots

@@ -1,7 +1,7 @@
 //! Commands: every change of the Knowledge Base, as it stands in the log.
 //!
-//! A command says what its proposer saw (session, generation, epoch), so that one which comes late, or again,
-//! changes nothing. Time and random numbers are in it as data.
+//! A command carries the session, generation or epoch that its proposer saw, so a late or repeated one changes nothing.
+//! Time and random numbers are passed in as data.
 
 use std::collections::BTreeMap;
 
@@ -23,16 +23,14 @@ use crate::{
     security::Signed,
 };
 
-/// One entry of the log: commands that waited together, with a result each.
+/// One log entry. Each of its commands has its own outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The proposer's time, milliseconds since the Unix epoch; log time never goes back.
     pub log_time_ms: u64,
-    /// The commands, in order.
     pub commands: Vec<Command>,
 }
 
-/// One change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
@@ -40,163 +38,135 @@ pub enum Command {
     InitMesh(Mesh),
     /// A cluster's agent said hello; the session is a random number of the proposer's.
     RegisterCluster {
-        /// The cluster.
         cluster: Name,
         /// The agent's new session.
         session: u64,
-        /// What its operator says of it.
         facts: Box<ClusterFacts>,
     },
-    /// What an agent reports.
     Report {
-        /// The cluster.
         cluster: Name,
         /// The agent's session; another session's report is refused.
         session: u64,
         /// The complete report.
         report: Box<Report>,
     },
-    /// What differs from the last report of the same session.
+    /// A delta against the last report of the same session.
     ReportChanges {
-        /// The cluster.
         cluster: Name,
         /// The agent's session; another session's report is refused.
         session: u64,
-        /// The entry of the report that they follow; refused where another came since.
+        /// The log index of the base report; refused if another came since.
         after: u64,
-        /// What differs.
         changes: Box<Changes>,
     },
     /// The leader missed a cluster's renewals for a whole lease.
     Lost {
-        /// The cluster.
         cluster: Name,
         /// The session that was lost; nothing happens if there is a newer one.
         session: u64,
     },
     /// An operator takes a cluster out of the mesh for good.
     ForgetCluster {
-        /// The cluster.
         cluster: Name,
-        /// Although it has not said that all it ran has stopped.
+        /// Forget it even if it has not confirmed that all its instances stopped.
         #[serde(default)]
         abandon: bool,
     },
     /// An operator wants a cluster empty.
     DrainCluster {
-        /// The cluster.
         cluster: Name,
     },
     /// A cluster is used again.
     UndrainCluster {
-        /// The cluster.
         cluster: Name,
     },
     /// A user applies a goal file.
     Apply(Box<Application>),
     /// A user deletes an application.
     Delete {
-        /// The application.
         application: AppName,
     },
-    /// A slot is bound.
     Bind(Box<Bind>),
     /// A slot starts to move; the target gets a new epoch.
     StartMigration(Box<StartMigration>),
     /// A migration goes on.
     AdvanceMigration {
-        /// The slot that moves.
         slot: Slot,
         /// The epoch of the migration's target, so that a late event of an earlier migration is nothing.
         target: u64,
-        /// What happened.
         event: Event,
     },
     /// A draining binding outside a migration (scaled down) is stopped.
     Unbind {
-        /// The slot.
         slot: Slot,
-        /// The binding.
         epoch: u64,
     },
-    /// Log time goes on.
+    /// Advances log time.
     Tick,
     /// Every lead knows the commands of this feature level.
     RaiseLevel {
-        /// The level.
         level: u32,
     },
     /// The Knowledge Base becomes what a backup says, in another incarnation.
     Restore(Box<KnowledgeBase>),
-    /// The same, as the text of the backup ([`backup`](crate::backup)): all that a large mesh is, is more than a message between leads.
+    /// A restore from the compressed [`backup`](crate::backup) text. A large mesh would not otherwise fit into a
+    /// message between leads.
     RestoreText(String),
     /// A command that came with a key: the same key is carried out once.
     Once(Box<Once>),
-    /// A command that somebody asked for: it is noted who.
+    /// A command with its caller, for the audit log.
     Signed(Box<Signed>),
     /// A token for the control API.
     CreateToken {
-        /// Its name.
         name: Name,
         /// SHA-256 of its secret, in hexadecimal digits.
         hash: String,
-        /// What its holder may do, as certificates say it.
+        /// The holder's role, in the notation of certificates.
         access: String,
-        /// How long it lasts, milliseconds.
+        /// Lifetime.
         lasts_ms: u64,
     },
-    /// A token counts no more.
     RevokeToken {
-        /// Its name.
         name: Name,
     },
-    /// Certificates count no more: all that a holder was issued until now, or the one that is named.
+    /// Revokes one certificate, or all issued to the holder so far.
     RevokeCertificate {
         /// The holder, as a URI.
         holder: String,
         /// SHA-256 of the one certificate, in hexadecimal digits.
         certificate: Option<String>,
     },
-    /// A cluster may join, once, by who shows the secret; another invitation of it ends.
+    /// Lets the holder of the secret join as this cluster, once. Replaces any earlier invitation.
     Invite {
-        /// The cluster.
         cluster: Name,
         /// SHA-256 of the secret, in hexadecimal digits.
         hash: String,
-        /// How long it lasts, milliseconds.
+        /// Lifetime.
         lasts_ms: u64,
     },
-    /// An invitation counts no more.
+    /// Withdraws an invitation.
     Withdraw {
-        /// The cluster.
         cluster: Name,
     },
-    /// A cluster joins.
     Join(Box<Join>),
     /// An agent gets another certificate.
     Renew(Box<Renewal>),
     /// An agent has shown a certificate.
     NoteCertificate {
-        /// The cluster.
         cluster: Name,
-        /// When it ends, milliseconds since the Unix epoch.
+        /// Expiry, Unix time.
         ends_ms: u64,
     },
     /// An operator wants a cluster out of the mesh: it is emptied first.
     LeaveCluster {
-        /// The cluster.
         cluster: Name,
     },
-    /// The goals of a namespace may ask for so much together; takes the place of its quota.
+    /// Sets or replaces a namespace's quota.
     SetQuota {
-        /// The namespace.
         namespace: Name,
-        /// How much.
         quota: Quota,
     },
-    /// The goals of a namespace may ask for anything.
     RemoveQuota {
-        /// The namespace.
         namespace: Name,
     },
     /// Slots of one application are to move together.
@@ -205,51 +175,39 @@ pub enum Command {
     DropMoves {
         /// One of them.
         slot: Slot,
-        /// Why, for people.
         reason: String,
     },
-    /// Every instance of a service gives way to a new one.
+    /// Replaces every instance of a service.
     Restart {
-        /// The service.
         service: ServiceName,
     },
     /// A service gets another number of replicas, until a goal file says otherwise.
     Scale {
-        /// The service.
         service: ServiceName,
-        /// How many.
         replicas: u32,
     },
-    /// A secret gets a value, in the place of the one that it had.
+    /// Creates or overwrites a secret.
     SetSecret {
         /// The namespace whose goals may name it.
         namespace: Name,
-        /// Its name.
         name: Name,
-        /// Its value.
         value: Value,
     },
-    /// A secret is no more.
     DeleteSecret {
-        /// The namespace.
         namespace: Name,
-        /// Its name.
         name: Name,
     },
     /// A cluster declares one of its own objects.
     Declare {
-        /// The cluster.
         cluster: Name,
         /// The agent's session; another session's declaration is refused.
         session: u64,
-        /// The change.
         declaration: Box<Declaration>,
     },
 }
 
 impl Command {
-    /// Whether carrying it out may change what applications are placed by beside their goals (what runs of them aside):
-    /// who is there, and what it can take.
+    /// Whether it may change cluster membership or capacity, which placement depends on.
     pub(crate) fn changes_facts(&self) -> bool {
         match self {
             Self::Apply(_)
@@ -257,7 +215,7 @@ impl Command {
             | Self::Declare { .. }
             | Self::Tick
             | Self::RaiseLevel { .. }
-            // What is in these is looked at by itself.
+            // The wrapped command is checked separately.
             | Self::Once(_)
             | Self::Signed(_)
             | Self::CreateToken { .. }
@@ -285,7 +243,7 @@ impl Command {
             | Self::StartMigration(_)
             | Self::AdvanceMigration { .. }
             | Self::Unbind { .. }
-            // What names a secret waits for it.
+            // Services wait for the secrets that they name.
             | Self::SetSecret { .. }
             | Self::DeleteSecret { .. }
             | Self::Restore(_)
@@ -295,7 +253,7 @@ impl Command {
         }
     }
 
-    /// The same as it is carried out; a backup is read, which takes long.
+    /// Parses an embedded backup, which is slow.
     #[must_use]
     pub fn unpacked(self) -> Self {
         match self {
@@ -316,7 +274,7 @@ impl Command {
         }
     }
 
-    /// Whether it is another when it is [`Command::unpacked`].
+    /// Whether [`Command::unpacked`] would change it.
     #[must_use]
     pub fn is_packed(&self) -> bool {
         match self {
@@ -327,7 +285,7 @@ impl Command {
         }
     }
 
-    /// What it does, in a few words: for the audit log.
+    /// A short description for the audit log.
     #[must_use]
     pub fn what(&self) -> String {
         match self {
@@ -375,7 +333,7 @@ impl Command {
     }
 }
 
-/// The feature level of this version: what its leads understand beyond the first one's commands.
+/// The highest feature level that this version supports.
 ///
 /// | level | adds |
 /// |---|---|
@@ -396,9 +354,7 @@ pub const LEVEL: u32 = 11;
 /// The decision that a slot runs in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
-    /// The slot.
     pub slot: Slot,
-    /// Where it will run.
     pub cluster: Name,
     /// The session of that cluster that was seen.
     pub session: u64,
@@ -406,49 +362,44 @@ pub struct Bind {
     pub generation: u64,
     /// The live binding that this one takes the place of (lost, refused, stopped); `None` for a pending slot.
     pub replaces: Option<u64>,
-    /// Why there, for `weft explain`.
+    /// Kept for `weft explain`.
     pub decision: Decision,
 }
 
 /// The decision that a slot moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartMigration {
-    /// The slot.
     pub slot: Slot,
     /// The binding that it leaves.
     pub source: u64,
-    /// Where it goes; the same cluster for an update in place.
+    /// The target; the same cluster for an in-place update.
     pub to: Name,
     /// The session of that cluster that was seen.
     pub session: u64,
     /// The generation of the application that was seen.
     pub generation: u64,
-    /// Why.
     pub reason: Reason,
-    /// Why there; `None` when a user asked for it.
+    /// `None` if a user requested the move.
     pub decision: Option<Decision>,
 }
 
 /// The decision that slots of one application move together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMoves {
-    /// The application.
     pub application: AppName,
     /// The generation of it that was seen.
     pub generation: u64,
-    /// Where each goes.
     pub moves: BTreeMap<Slot, PlannedMove>,
 }
 
-/// Why a slot moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
     /// Another cluster serves the application's goals better.
     Goal,
-    /// What it runs has changed.
+    /// Its template has changed.
     Update,
-    /// Where it runs no longer meets its constraints.
+    /// Its cluster no longer meets its constraints.
     Constraint,
     /// It did not become ready, or did not stay so, where it runs.
     NotReady,
@@ -456,22 +407,18 @@ pub enum Reason {
     User,
 }
 
-/// What came of a command.
 pub type Outcome = Result<Applied, Refusal>;
 
 /// A command that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Applied {
-    /// The Knowledge Base is as it was.
     Unchanged,
-    /// It has changed.
     Changed,
     /// An application has a new generation.
     Generation(u64),
     /// A slot has a new binding.
     Bound {
-        /// Its epoch.
         epoch: u64,
     },
 }
@@ -480,55 +427,40 @@ pub enum Applied {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// There is no mesh yet.
     #[error("the mesh is not set up: run weft init and start the leads with its mesh file")]
     NoMesh,
-    /// There is another mesh.
     #[error("this Knowledge Base already holds mesh {0:?}")]
     OtherMesh(String),
-    /// The mesh's own prefixes or name are wrong.
     #[error("mesh {field}: {problem}")]
     BadMesh {
-        /// The field.
         field: String,
-        /// The problem.
         problem: String,
     },
     /// The IPv6 prefix of the mesh overlaps a cluster's own.
     #[error("cluster {cluster}: its prefix {prefix} overlaps the mesh's {mesh}")]
     PrefixCollision {
-        /// The cluster.
         cluster: Name,
-        /// The cluster's.
         prefix: String,
-        /// The mesh's.
         mesh: String,
     },
-    /// No such cluster.
     #[error("no cluster {0}: see weft get clusters")]
     UnknownCluster(Name),
     /// The cluster has another session than the proposer saw.
     #[error("cluster {cluster} has session {current:x}, not {named:x}")]
     StaleSession {
-        /// The cluster.
         cluster: Name,
-        /// Its session.
         current: u64,
-        /// The one that was named.
         named: u64,
     },
-    /// The cluster is lost.
     #[error("cluster {0} is lost")]
     ClusterLost(Name),
     /// The cluster still runs something or is alive.
     #[error("cluster {cluster} cannot be forgotten: {problem}")]
     ClusterInUse {
-        /// The cluster.
         cluster: Name,
-        /// What is in the way.
         problem: String,
     },
-    /// Somebody is that cluster already.
+    /// The cluster already has a connected agent.
     #[error(
         "cluster {0} cannot be joined: its agent is connected; stop that agent and wait until weft cluster list says lost, or take another name"
     )]
@@ -538,74 +470,56 @@ pub enum Refusal {
         "cluster {cluster} cannot be joined: {why}; an admin makes a new token with weft cluster join-string {cluster}"
     )]
     NotInvited {
-        /// The cluster.
         cluster: Name,
-        /// Why not.
         why: String,
     },
-    /// What a holder was issued is revoked.
     #[error("what {holder} was issued is revoked")]
     Revoked {
-        /// The holder.
         holder: String,
     },
-    /// No such application.
     #[error("no application {0}: see weft get applications")]
     UnknownApplication(AppName),
-    /// No such service.
     #[error("no service {0}: see weft get services")]
     UnknownService(ServiceName),
     /// The service has fewer slots.
     #[error("no slot {slot}: the service has {replicas}")]
     UnknownSlot {
-        /// The slot.
         slot: Slot,
-        /// How many there are.
         replicas: u32,
     },
     /// The application has another generation than the proposer saw.
     #[error("{application} is at generation {current}, not {named}")]
     StaleGeneration {
-        /// The application.
         application: AppName,
-        /// Its generation.
         current: u64,
-        /// The one that was named.
         named: u64,
     },
     /// The slot's live binding is another than the proposer saw.
     #[error("{slot} is bound in epoch {current:?}, not {named:?}")]
     StaleEpoch {
-        /// The slot.
         slot: Slot,
         /// The epoch of its live binding.
         current: Option<u64>,
-        /// The one that was named.
         named: Option<u64>,
     },
     /// The live binding works; only a migration may take its place.
     #[error("{0} runs where it is: move it with a migration")]
     StillServing(Slot),
-    /// The slot is on its way already.
     #[error("{0} is already moving")]
     Migrating(Slot),
     /// The slot is not moving, or not to that epoch.
     #[error("{0} is not moving to that epoch")]
     NotMigrating(Slot),
-    /// The migration is not where the event belongs, or the event has not happened.
+    /// The event does not fit the migration's state, or has not happened.
     #[error("{slot}: {problem}")]
     WrongEvent {
-        /// The slot.
         slot: Slot,
-        /// Why not.
         problem: String,
     },
     /// The cluster does not meet the service's needs.
     #[error("{slot} cannot run in {cluster}: {}", reasons.join("; "))]
     Ineligible {
-        /// The slot.
         slot: Slot,
-        /// The cluster.
         cluster: Name,
         /// Each with its numbers.
         reasons: Box<[String]>,
@@ -613,18 +527,17 @@ pub enum Refusal {
     /// A service with one writer waits until the old copy is certainly fenced.
     #[error("{slot} has one writer: its old copy is fenced only in {wait_ms} ms")]
     NotFenced {
-        /// The slot.
         slot: Slot,
-        /// How long still, milliseconds.
+        /// The remaining wait.
         wait_ms: u64,
     },
     /// A backup does not fit.
     #[error("the backup is not this mesh's: {0}")]
     OtherBackup(String),
-    /// A key stands for another request.
+    /// The idempotency key was used for a different request.
     #[error("the idempotency key {key} was used for another request: take a new one")]
     KeyReused {
-        /// Who used it, and the key.
+        /// The caller and the key that it chose.
         key: String,
     },
     /// An asked-for address cannot be given.
@@ -632,17 +545,12 @@ pub enum Refusal {
     Vip {
         /// The field of the goal file.
         path: String,
-        /// The address.
         address: String,
-        /// Why not.
         problem: String,
     },
-    /// A number space is exhausted.
     #[error("no {what} left: all {size} are in use or resting")]
     Exhausted {
-        /// Of what.
         what: String,
-        /// How many there are.
         size: u64,
     },
     /// An application asks for more than its namespace may.
@@ -651,7 +559,6 @@ pub enum Refusal {
         problems.join("; ")
     )]
     OverQuota {
-        /// The namespace.
         namespace: Name,
         /// Each amount that is too much, with its numbers.
         problems: Box<[String]>,
@@ -659,9 +566,7 @@ pub enum Refusal {
     /// The specification breaks a rule that the goal file's parser checks.
     #[error("{path}: {problem}")]
     Invalid {
-        /// The field.
         path: String,
-        /// The problem.
         problem: String,
     },
 }

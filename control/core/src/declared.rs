@@ -25,7 +25,7 @@ use crate::{
         Application, Constraints, Grant, Grantee, PolicyName, Port, Requests, Runtime, Service,
         Weights, Writers,
     },
-    index::{Place, Thing, Touch},
+    index::{NodeKey, ObjectKey, Touch},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
     table::{Backend, BackendState},
@@ -70,7 +70,6 @@ pub struct Export {
 /// A pod behind an exported Service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportedPod {
-    /// Its node.
     pub node: Atom,
     /// Its addresses in the mesh.
     pub endpoint: EndpointFact,
@@ -202,7 +201,7 @@ impl Declared {
     }
 
     /// The nodes on which a service has pods without a binding.
-    pub(crate) fn places(&self, service: &ServiceName) -> Vec<Place> {
+    pub(crate) fn places(&self, service: &ServiceName) -> Vec<NodeKey> {
         match self.clients.get(&service.namespace) {
             Some(clusters) if service.service == Name::reserved() => clusters
                 .iter()
@@ -416,7 +415,7 @@ impl KnowledgeBase {
 
     fn touch_export(&mut self, service: &ServiceName) {
         self.touch_service(service, Touch::Backends);
-        self.mark(Thing::Service(service.clone()));
+        self.mark(ObjectKey::Service(service.clone()));
     }
 
     /// Marks the services that a cluster exports, once it is lost or back.

@@ -1,12 +1,11 @@
-//! The goal file: what an application's owner wants, as types that cannot be wrong.
+//! The goal file: an application's desired state, as validated types.
 //!
 //! ```text
 //!  YAML --serde-saphyr--> document (as written, with lines) --check--> Application (checked, with units)
 //! ```
 //!
-//! [`parse`] reports every error of every document at once, each with its path, its line and the way out. What
-//! needs the mesh to be known (is an asked-for VIP free, does the cluster of a grant exist) is not checked
-//! here but by the Knowledge Base.
+//! [`parse`] reports all errors of all documents at once, each with its path, line and a hint. Checks that need the
+//! mesh's state (is a requested VIP free, does a grant's cluster exist) are left to the Knowledge Base.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,21 +46,15 @@ pub const MAX_REPLICAS: u32 = 1000;
 /// A checked application: a graph of services and the goals of its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
-    /// Its name.
     pub name: AppName,
-    /// Its services.
     pub services: BTreeMap<Name, Service>,
-    /// Who calls whom.
     pub links: Vec<Link>,
-    /// What matters how much.
     pub weights: Weights,
-    /// Who else may call.
     pub grants: Vec<Grant>,
 }
 
 impl Application {
-    /// The rules that bind the fields to each other: [`parse`] keeps them, and a command that came another way
-    /// is held to them too.
+    /// Checks the cross-field rules, also for commands that did not come through [`parse`].
     pub fn check(&self) -> Result<(), Refusal> {
         let invalid = |path: String, problem: &str| {
             Err(Refusal::Invalid {
@@ -102,7 +95,6 @@ impl Application {
     }
 }
 
-/// One service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Container image, for drivers that have containers.
@@ -111,21 +103,16 @@ pub struct Service {
     pub command: Vec<String>,
     /// The ports its VIPs answer.
     pub ports: Vec<Port>,
-    /// How many slots it has.
     pub replicas: u32,
-    /// What one instance needs.
     pub requests: Requests,
-    /// Environment of its instances.
     pub env: BTreeMap<String, String>,
-    /// How many instances of one slot may write at a time.
+    /// The number of copies of one slot that may write at a time.
     pub writers: Writers,
-    /// Where it may run.
     pub constraints: Constraints,
     /// The policies for which it has VIPs.
     pub policies: BTreeSet<PolicyName>,
     /// Particular addresses asked for, by policy.
     pub vips: BTreeMap<PolicyName, Vec<IpAddr>>,
-    /// Where its users call from.
     pub ingress: Vec<Ingress>,
     /// Whether its connections to services on the same node that ask for it too bypass TCP.
     #[serde(default)]
@@ -133,17 +120,14 @@ pub struct Service {
     /// Whether it stays where it is unless its cluster is lost or drained, or a user moves it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
-    /// The surroundings of its instances.
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
 }
 
-/// A declared port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
     /// Its name, unique within the service.
     pub name: Name,
-    /// TCP or UDP.
     pub protocol: Protocol,
     /// The VIP's port.
     pub port: u16,
@@ -178,18 +162,15 @@ pub enum Protocol {
     Udp,
 }
 
-/// What one instance needs.
+/// Resources that one instance needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Requests {
-    /// Processing power.
     pub cpu: Cpu,
-    /// Memory.
     pub memory: Bytes,
-    /// GPUs.
     pub gpus: u32,
 }
 
-/// How many copies of one slot may write at a time.
+/// The number of copies of one slot that may write at a time.
 #[derive(
     Clone,
     Copy,
@@ -213,7 +194,7 @@ pub enum Writers {
     One,
 }
 
-/// Where a service may run; each list that is not empty must be met.
+/// Placement constraints; each non-empty list must be met.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraints {
     /// Labels that the cluster must have, with these values.
@@ -238,7 +219,7 @@ pub struct Ingress {
 pub struct Link {
     /// The caller, of this application.
     pub from: Name,
-    /// The called one, perhaps of another application.
+    /// The callee, possibly of another application.
     pub to: ServiceName,
     /// Round-trip time that must not be exceeded.
     pub max_latency: Option<Latency>,
@@ -248,16 +229,16 @@ pub struct Link {
     pub rate: u32,
 }
 
-/// What matters how much, in thousandths; not all are zero.
+/// Weights of the objective's terms, in thousandths; not all are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weights {
     /// Carbon of the power drawn.
     pub energy: u32,
     /// Money for processing power, memory and egress.
     pub cost: u32,
-    /// Time that calls spend on the way.
+    /// Network latency of calls.
     pub latency: u32,
-    /// Room to breathe.
+    /// Spare capacity in the cluster.
     pub performance: u32,
 }
 
@@ -277,11 +258,9 @@ impl Default for Weights {
 pub struct Grant {
     /// The services that may be called; empty means all of the application.
     pub services: BTreeSet<Name>,
-    /// Who may.
     pub to: Grantee,
 }
 
-/// Who may call by a grant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grantee {
@@ -318,19 +297,17 @@ impl fmt::Display for PolicyName {
     }
 }
 
-/// Everything that is wrong with a goal file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub struct GoalErrors(pub Vec<GoalError>);
 
-/// One thing that is wrong with a goal file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GoalError {
     /// The field, as in `spec.services[1].requests.cpu`; empty where the file could not be read so far.
     pub path: String,
     /// The line in the file, from 1; 0 where it is not known.
     pub line: u64,
-    /// What is wrong, the value, and the way out.
+    /// The problem, the offending value and a hint.
     pub message: String,
 }
 
@@ -348,7 +325,7 @@ impl fmt::Display for GoalError {
 
 /// The applications of a goal file, one per document; every semantic error of every document at once.
 pub fn parse(yaml: &str) -> Result<Vec<Application>, GoalErrors> {
-    // Many services may share one anchor: what counts is how much all of them together come to, which is bounded anyway.
+    // Many services may share one anchor. Only the total expanded size matters, and that is bounded anyway.
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
     };
@@ -403,8 +380,8 @@ fn written(yaml: &str, line: u64) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The parser's message with what is written there and the way out; without the location, which the error has
-/// as a field, and without advice about the parser's options.
+/// Adds the offending text and a hint to the parser's message. Strips the location, which has its own field, and advice
+/// about parser options.
 fn form(message: &str, written: Option<&str>) -> String {
     let line = message.lines().next().unwrap_or_default();
     let line = line.strip_prefix("error: ").unwrap_or(line);

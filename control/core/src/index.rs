@@ -1,12 +1,13 @@
-//! What would have to be searched for: who calls whom, what runs where, and whose tables and orders may differ.
+//! Secondary indexes: the call graph, the locations of instances, and dirty marks for tables and assignments.
 //!
 //! ```text
-//!  a command --touch--> Touched --settle--> calls, places (by service and back) --> dirt (by cluster and node)
+//!  a command --touch--> PendingChanges --settle--> calls, places (by service and back) --> dirt (by cluster and node)
 //! ```
 //!
-//! A pure function of the rest of the Knowledge Base but for the dirt, which says at which entry something last may have
-//! changed: a stream looks only at what changed after it looked last. Too much dirt costs time; too little would leave a
-//! node with an old table, so the simulated worlds compare with everything searched for anew. It is never in a snapshot.
+//! The index is derived from the rest of the Knowledge Base and is never in a snapshot. Only the dirty marks (`dirt`)
+//! have history: they hold the log index of the last possible change, so that a stream projects only newer changes. An
+//! extra mark costs time, but a missing one would leave a node with a stale table, so the simulations compare against a
+//! full recomputation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,104 +15,102 @@ use std::{
 };
 
 use self::{links::Links, trail::Trail};
-pub use self::{look::Changed, trail::Thing};
-use self::{measured::Measured, promised::Promised};
+pub use self::{query::DirtyTables, trail::ObjectKey};
+use self::{measured::ClusterRtts, promised::ReservedCapacity};
 use crate::{
-    base::{AppState, BindingState, KnowledgeBase, Lives},
+    base::{AppState, BindingState, KnowledgeBase, SlotBindings},
     name::{AppName, Atom, Name, ServiceName},
     peers,
     placement::Load,
 };
 
 mod links;
-mod look;
+mod query;
 mod measured;
 mod promised;
 mod trail;
 
-/// A node; its name is empty for what has no node yet.
-pub(crate) type Place = (Name, Atom);
+/// Cluster and node name. The node name is empty for bindings that have no node yet.
+pub(crate) type NodeKey = (Name, Atom);
 
-/// See the module.
 #[derive(Debug)]
 pub struct Index {
-    touched: Touched,
-    /// Where each service has bindings, and what is promised to them there.
-    places: BTreeMap<ServiceName, BTreeMap<Place, Load>>,
-    promised: Promised,
-    measured: Measured,
+    touched: PendingChanges,
+    /// The nodes on which each service has bindings, with the capacity reserved there.
+    places: BTreeMap<ServiceName, BTreeMap<NodeKey, Load>>,
+    promised: ReservedCapacity,
+    measured: ClusterRtts,
     /// Services with bindings that end once they are idle.
     draining: BTreeSet<ServiceName>,
     /// Services whose instances are reached by IPv6 alone.
     only6: BTreeSet<ServiceName>,
-    /// The same by cluster and node.
+    /// The inverse of `places`: services by cluster and node.
     hosted: BTreeMap<Name, BTreeMap<Atom, BTreeSet<ServiceName>>>,
-    /// How many bindings each cluster has.
+    /// The number of bindings per cluster.
     bound: BTreeMap<Name, u32>,
-    /// Who may call whom by a link.
+    /// Calls that links permit.
     calls: Links,
-    /// Whose instances are told whose addresses.
+    /// The callees whose addresses each service's instances get.
     told: Links,
     /// The applications that grant something.
     granting: BTreeSet<AppName>,
-    /// By cluster, the entry at which something last may have changed.
-    dirt: BTreeMap<Name, Dirt>,
-    /// The same for all clusters.
+    /// Dirty marks per cluster.
+    dirt: BTreeMap<Name, DirtyMarks>,
+    /// The last entry that marked all clusters dirty.
     everything: u64,
     all_tables: u64,
     /// Whether all nodes are peers.
     is_full_mesh: bool,
-    /// The entry that last changed what applications are placed by, but for goals.
+    /// The last entry that changed placement inputs other than goals.
     facts: u64,
-    /// What users are shown, as far as it changed lately.
+    /// Recently changed API objects, for watches.
     trail: Trail,
-    /// By application, the entry that last changed what it wants, runs, or moved.
+    /// The last entry that changed each application's goals, bindings or migrations.
     applications: BTreeMap<AppName, u64>,
-    /// The entry that last changed which clusters and nodes are there, and may be used.
+    /// The last entry that changed the set of usable clusters and nodes.
     standing: u64,
 }
 
 #[derive(Debug, Default)]
-struct Dirt {
+struct DirtyMarks {
     orders: u64,
     tables: u64,
     nodes: BTreeMap<Atom, u64>,
 }
 
-/// What commands changed since the index was settled.
+/// Changes that the index has not absorbed yet.
 #[derive(Debug, Default)]
-struct Touched {
+struct PendingChanges {
     everything: bool,
-    nodes: BTreeSet<Place>,
-    /// Those with another landmark.
+    nodes: BTreeSet<NodeKey>,
+    /// Clusters with a new landmark.
     landmarks: BTreeSet<Name>,
-    /// Those whose nodes measured other round-trip times.
+    /// Clusters with new round-trip times.
     measured: BTreeSet<Name>,
     services: BTreeMap<ServiceName, Touch>,
     applications: BTreeSet<AppName>,
     clusters: BTreeSet<Name>,
 }
 
-/// What changed of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Touch {
-    /// Where its instances are reached, and whether.
+    /// The addresses or readiness of its instances.
     Backends,
-    /// What must run where as well.
+    /// Its assignments too.
     Bindings,
 }
 
 impl Default for Index {
     fn default() -> Self {
-        let touched = Touched {
+        let touched = PendingChanges {
             everything: true,
-            ..Touched::default()
+            ..PendingChanges::default()
         };
         Self {
             touched,
             places: BTreeMap::new(),
-            promised: Promised::default(),
-            measured: Measured::default(),
+            promised: ReservedCapacity::default(),
+            measured: ClusterRtts::default(),
             draining: BTreeSet::new(),
             only6: BTreeSet::new(),
             hosted: BTreeMap::new(),
@@ -131,14 +130,14 @@ impl Default for Index {
     }
 }
 
-/// A copy of a Knowledge Base makes its own when it needs one.
+/// A clone of the Knowledge Base rebuilds its index on demand.
 impl Clone for Index {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-/// It follows from the rest.
+/// Derived state does not affect equality.
 impl PartialEq for Index {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -148,11 +147,11 @@ impl PartialEq for Index {
 impl Eq for Index {}
 
 impl Index {
-    /// Of `kb`, from nothing.
+    /// Builds the index from scratch.
     pub(crate) fn of(kb: &KnowledgeBase) -> Self {
         let mut index = Self::default();
         index.rebuild(kb);
-        index.touched = Touched::default();
+        index.touched = PendingChanges::default();
         index
     }
 
@@ -160,12 +159,12 @@ impl Index {
         self.touched.everything = true;
     }
 
-    /// What applications are placed by has changed at entry `index`.
+    /// Records a change of placement inputs at entry `index`.
     pub(crate) fn touch_facts(&mut self, index: u64) {
         self.facts = index;
     }
 
-    /// Other clusters or nodes are there, or may be used, since entry `index`.
+    /// Records a change of the usable clusters or nodes at entry `index`.
     pub(crate) fn touch_standing(&mut self, index: u64) {
         self.standing = index;
     }
@@ -174,13 +173,13 @@ impl Index {
         self.facts
     }
 
-    /// What others are told of a node has changed.
+    /// Records a change of a node that its peers see.
     pub(crate) fn touch_node(&mut self, cluster: &Name, node: &str) {
         let place = (cluster.clone(), node.into());
         self.touched.nodes.insert(place);
     }
 
-    /// Another node is a cluster's landmark.
+    /// Records that a cluster has a new landmark.
     pub(crate) fn touch_landmark(&mut self, cluster: &Name) {
         self.touched.landmarks.insert(cluster.clone());
     }
@@ -196,7 +195,7 @@ impl Index {
         self.touched.applications.insert(application.clone());
     }
 
-    /// What a cluster owes has changed.
+    /// Records a change of a cluster's assignments.
     pub(crate) fn touch_cluster(&mut self, cluster: &Name) {
         self.touched.clusters.insert(cluster.clone());
     }
@@ -206,13 +205,11 @@ impl Index {
         self.touched.measured.insert(cluster.clone());
     }
 
-    /// A cluster has one binding more.
     pub(crate) fn bind(&mut self, cluster: &Name) {
         let bound = self.bound.entry(cluster.clone()).or_default();
         *bound = bound.saturating_add(1);
     }
 
-    /// A cluster has one binding less.
     pub(crate) fn unbind(&mut self, cluster: &Name) {
         if let Some(bound) = self.bound.get_mut(cluster) {
             *bound = bound.saturating_sub(1);
@@ -255,12 +252,12 @@ impl Index {
         for (service, touch) in &touched.services {
             self.replace(kb, service, *touch);
         }
-        let is_gone = |(cluster, node): &Place| {
+        let is_gone = |(cluster, node): &NodeKey| {
             let cluster = kb.clusters.get(cluster);
             !cluster.is_some_and(|it| it.nodes.contains_key(node))
         };
         if touched.nodes.iter().any(is_gone) {
-            self.measured = Measured::of(kb);
+            self.measured = ClusterRtts::of(kb);
         } else {
             for place in &touched.nodes {
                 self.measured.know(kb, place);
@@ -272,7 +269,7 @@ impl Index {
         self.meet(kb, touched.nodes, &touched.landmarks);
     }
 
-    /// Asserts that it is as if made anew.
+    /// Asserts that it equals a rebuilt index.
     #[cfg(test)]
     pub(crate) fn check(&self, kb: &KnowledgeBase) {
         assert!(self.is_settled());
@@ -290,8 +287,8 @@ impl Index {
         assert_eq!(self.is_full_mesh, new.is_full_mesh);
     }
 
-    /// The peers of `nodes` are told of them, and whom `landmarks` concern of these.
-    fn meet(&mut self, kb: &KnowledgeBase, nodes: BTreeSet<Place>, landmarks: &BTreeSet<Name>) {
+    /// Marks the tables dirty that show `nodes` or the changed `landmarks`.
+    fn meet(&mut self, kb: &KnowledgeBase, nodes: BTreeSet<NodeKey>, landmarks: &BTreeSet<Name>) {
         let is_full_mesh = peers::is_full_mesh(kb);
         if std::mem::replace(&mut self.is_full_mesh, is_full_mesh) != is_full_mesh {
             self.all_tables = kb.index;
@@ -308,7 +305,7 @@ impl Index {
         if !landmarks.is_empty() {
             concerned.extend(peers::landmarks(kb));
         }
-        self.soil(kb, concerned);
+        self.mark_dirty(kb, concerned);
     }
 
     fn rebuild(&mut self, kb: &KnowledgeBase) {
@@ -316,13 +313,13 @@ impl Index {
         self.dirt.clear();
         self.applications.clear();
         self.places.clear();
-        self.promised = Promised::default();
-        self.measured = Measured::of(kb);
+        self.promised = ReservedCapacity::default();
+        self.measured = ClusterRtts::of(kb);
         self.draining.clear();
         self.only6.clear();
         self.hosted.clear();
         self.bound.clear();
-        for binding in kb.slots.values().flat_map(Lives::values) {
+        for binding in kb.slots.values().flat_map(SlotBindings::values) {
             self.bind(&binding.cluster);
         }
         (self.calls, self.told) = (Links::default(), Links::default());
@@ -333,7 +330,7 @@ impl Index {
         let mut slots = kb.slots.keys().peekable();
         while let Some(slot) = slots.next() {
             if slots.peek().is_none_or(|next| next.service != slot.service) {
-                let bound = Bound::of(kb, &slot.service);
+                let bound = BindingSummary::of(kb, &slot.service);
                 if bound.is_draining {
                     self.draining.insert(slot.service.clone());
                 }
@@ -348,7 +345,7 @@ impl Index {
             if kb.declared.has_ipv6_alone(&service) {
                 self.only6.insert(service.clone());
             }
-            self.put_places(&service, Bound::of(kb, &service).places);
+            self.put_places(&service, BindingSummary::of(kb, &service).places);
         }
         for name in kb.applications.keys() {
             for (caller, called) in links(kb, name) {
@@ -357,7 +354,7 @@ impl Index {
         }
     }
 
-    fn put_places(&mut self, service: &ServiceName, places: BTreeMap<Place, Load>) {
+    fn put_places(&mut self, service: &ServiceName, places: BTreeMap<NodeKey, Load>) {
         for (place, load) in self.places.remove(service).unwrap_or_default() {
             self.promised.take(&place, load);
             let (cluster, node) = place;
@@ -386,8 +383,7 @@ impl Index {
         }
     }
 
-    /// The links of an application are other ones, its addresses and ports too; `gone` may be its services that are no
-    /// more.
+    /// Reindexes an application whose links, addresses or ports changed. `gone` holds services that it may have lost.
     fn respecify<'a>(
         &mut self,
         kb: &KnowledgeBase,
@@ -407,25 +403,25 @@ impl Index {
             services.extend(names.map(|name| application.service(name)));
         }
         for service in &services {
-            self.soil_around(kb, service);
+            self.mark_dirty_around(kb, service);
             let called = links.remove(service).unwrap_or_default();
             self.calls.put(service, called);
         }
         for service in &services {
             self.replace(kb, service, Touch::Bindings);
-            self.soil_around(kb, service);
-            self.soil_callers(kb, service);
+            self.mark_dirty_around(kb, service);
+            self.mark_dirty_callers(kb, service);
         }
     }
 
-    /// The bindings of a service are other ones.
+    /// Reindexes a service whose bindings changed.
     fn replace(&mut self, kb: &KnowledgeBase, service: &ServiceName, touch: Touch) {
-        let Bound {
+        let BindingSummary {
             places,
             calls,
             is_draining,
             families,
-        } = Bound::of(kb, service);
+        } = BindingSummary::of(kb, service);
         if is_draining {
             self.draining.insert(service.clone());
         } else {
@@ -436,7 +432,7 @@ impl Index {
             _ => self.only6.remove(service),
         };
         if is_other {
-            self.soil_callers(kb, service);
+            self.mark_dirty_callers(kb, service);
         }
         let before = self.places.get(service);
         let moved = before.map_or(!places.is_empty(), |before| {
@@ -444,32 +440,32 @@ impl Index {
         });
         let is_told_others = !self.told.called_by(service).eq(&calls);
         if moved || is_told_others {
-            self.soil_around(kb, service);
-            self.soil_orders(kb, service);
+            self.mark_dirty_around(kb, service);
+            self.mark_dirty_orders(kb, service);
             self.put_places(service, places);
             self.told.put(service, calls);
-            self.soil_around(kb, service);
+            self.mark_dirty_around(kb, service);
         } else {
             if before != Some(&places) {
                 self.put_places(service, places);
             }
             let concerned = self.concerned(kb, service);
-            self.soil(kb, concerned);
+            self.mark_dirty(kb, concerned);
         }
         if moved || is_told_others || touch == Touch::Bindings {
-            self.soil_orders(kb, service);
+            self.mark_dirty_orders(kb, service);
         }
     }
 
-    /// The callers of a service are told other addresses of it.
-    fn soil_callers(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+    /// Marks the callers of a service dirty after its addresses changed.
+    fn mark_dirty_callers(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
         let callers: Vec<_> = self.told.callers_of(service).cloned().collect();
         for caller in callers {
-            self.soil_orders(kb, &caller);
+            self.mark_dirty_orders(kb, &caller);
         }
     }
 
-    fn soil_orders(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+    fn mark_dirty_orders(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
         for (cluster, _) in self
             .places
             .get(service)
@@ -480,18 +476,18 @@ impl Index {
         }
     }
 
-    /// The service, who calls it and whom it calls: peers of each other, with links between them.
-    fn soil_around(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+    /// Marks the nodes of the service, its callers and its callees dirty: they are peers.
+    fn mark_dirty_around(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
         let mut places = self.concerned(kb, service);
         let called = self.callable_from(kb, service);
         for service in called.iter().chain([service]) {
             let known = self.places.get(service).into_iter();
             places.extend(known.flat_map(BTreeMap::keys).cloned());
         }
-        self.soil(kb, places);
+        self.mark_dirty(kb, places);
     }
 
-    fn soil(&mut self, kb: &KnowledgeBase, places: BTreeSet<Place>) {
+    fn mark_dirty(&mut self, kb: &KnowledgeBase, places: BTreeSet<NodeKey>) {
         for (cluster, node) in places {
             let dirt = self.dirt.entry(cluster).or_default();
             dirt.tables = kb.index;
@@ -500,23 +496,23 @@ impl Index {
     }
 }
 
-/// What a service's bindings say.
-struct Bound {
-    places: BTreeMap<Place, Load>,
+/// A summary of one service's bindings.
+struct BindingSummary {
+    places: BTreeMap<NodeKey, Load>,
     calls: BTreeSet<ServiceName>,
     is_draining: bool,
     /// `None` while no instance is known to be reached.
     families: Option<Families>,
 }
 
-/// How the instances of a service are reached.
+/// The address families by which a service's instances are reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Families {
     Only6,
     Both,
 }
 
-impl Bound {
+impl BindingSummary {
     fn of(kb: &KnowledgeBase, service: &ServiceName) -> Self {
         let slots = kb.slots.range(service.slots());
         let bindings = slots.flat_map(|(_, bindings)| bindings.values());
@@ -542,7 +538,7 @@ impl Bound {
                     Families::Both
                 });
             }
-            // Instances mostly run the same.
+            // Most instances share a template.
             if last != Some(&binding.template.calls) {
                 bound.calls.extend(binding.template.calls.iter().cloned());
                 last = Some(&binding.template.calls);

@@ -1,13 +1,13 @@
-//! How a cluster comes into the mesh by a token, and how its agent's certificates are kept track of.
+//! Join tokens for clusters, and the tracking of agent certificates.
 //!
 //! ```text
 //!  Invite{cluster, hash} --> invited --Join{cluster, hash, certificate}--> used, by one request
 //!                               '-- expires, is withdrawn, or another takes its place
 //! ```
 //!
-//! A token is good for one request: the same one gets the same certificate again, another is refused. Who joins is the
-//! cluster from then on: what its name was issued before counts no more, so that an agent that was away never comes back
-//! beside the new one. A cluster that is connected is nobody else's to join. No secret is here, only the token's hash.
+//! A token serves one request: a repeat gets the same certificate, and any other request is refused. Joining revokes
+//! all earlier certificates of the cluster, so an old agent cannot return beside the new one. A connected cluster
+//! cannot be joined. Only the token's hash is stored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,66 +16,63 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{ClusterState, KnowledgeBase},
     command::{Applied, Outcome, Refusal},
-    index::Thing,
+    index::ObjectKey,
     name::Name,
     security::{check_hash, check_length},
 };
 
-/// How many clusters may be invited at once.
+/// The limit on open invitations.
 const INVITATIONS: usize = 1_000;
-/// How long a token is known after its end, so that who comes late is told that, milliseconds.
+/// An expired token is kept this long, so that a late caller learns that it expired.
 const KNOWN_MS: u64 = 86_400_000;
 /// The longest chain, bytes: two certificates of an elliptic curve have less than three KiB.
 const CHAIN: usize = 16_384;
 
-/// Whether a cluster is invited, and who came.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// SHA-256 of the token's secret, in hexadecimal digits.
     pub hash: String,
-    /// When it ends, log time.
+    /// Expiry, log time.
     pub expires_ms: u64,
     /// The request that it was used for.
     #[serde(default)]
-    pub used: Option<Used>,
+    pub used: Option<TokenUse>,
 }
 
-/// What a token was used for.
+/// The request that used a token, and its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct TokenUse {
     /// SHA-256 of the request, in hexadecimal digits.
     pub request: String,
-    /// The answer: the certificate and who signed it, PEM.
+    /// The certificate and its issuer, PEM.
     pub chain: String,
     /// Log time.
     pub at_ms: u64,
 }
 
-/// A certificate that a lead signed for who shows a token.
+/// A certificate that a lead signed for the holder of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// The cluster.
     pub cluster: Name,
     /// SHA-256 of the secret that was shown.
     pub hash: String,
     /// SHA-256 of the request.
     pub request: String,
-    /// The certificate and who signed it, PEM.
+    /// The certificate and its issuer, PEM.
     pub chain: String,
-    /// When it was issued, as it says; milliseconds since the Unix epoch.
+    /// The issue time in the certificate, Unix time.
     pub issued_ms: u64,
 }
 
 /// A certificate that a lead signed for an agent that has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
-    /// The cluster.
     pub cluster: Name,
     /// SHA-256 of the certificate that the agent has shown.
     pub shown: String,
-    /// When that one was issued, as it says; milliseconds since the Unix epoch.
+    /// The issue time in that certificate, Unix time.
     pub shown_issued_ms: u64,
-    /// When the new one ends; milliseconds since the Unix epoch.
+    /// Expiry of the new certificate, Unix time.
     pub ends_ms: u64,
 }
 
@@ -94,13 +91,13 @@ impl KnowledgeBase {
         format!("weft://{mesh}/agent/{cluster}")
     }
 
-    /// Up to when what a holder was issued counts no more, milliseconds since the Unix epoch; 0 where nothing is revoked.
+    /// The holder's certificates issued up to this Unix time (ms) are revoked; 0 if none are.
     #[must_use]
     pub fn revoked_until(&self, holder: &str) -> u64 {
         self.security.holders.get(holder).copied().unwrap_or(0)
     }
 
-    /// What `request` got, if it was answered before; an error where the token is no good for it, by the clock `now_ms`.
+    /// Checks the token for `request` at `now_ms`. Returns the earlier response if the request is a repeat.
     ///
     /// # Errors
     /// With the reason.
@@ -110,9 +107,9 @@ impl KnowledgeBase {
         hash: &str,
         request: &str,
         now_ms: u64,
-    ) -> Result<Option<&Used>, Refusal> {
-        // Hashes are compared, of secrets nobody can guess: how long that takes says nothing. Who shows another secret is
-        // not told whether there is a token for the cluster.
+    ) -> Result<Option<&TokenUse>, Refusal> {
+        // Comparing hashes of unguessable secrets leaks nothing through timing. A caller with a wrong secret does not
+        // learn whether the cluster has a token.
         let invitation = self.security.invitations.get(cluster);
         let Some(invitation) = invitation.filter(|it| it.hash == hash) else {
             let why = "the token is none, was taken back, or another was made after it";
@@ -133,7 +130,7 @@ impl KnowledgeBase {
         Ok(None)
     }
 
-    /// Whether nobody is that cluster now.
+    /// Checks that the cluster has no connected agent.
     fn is_free(&self, cluster: &Name) -> Result<(), Refusal> {
         let known = self.clusters.get(cluster);
         match known.map(|known| known.state) {
@@ -194,9 +191,9 @@ impl KnowledgeBase {
         if self.revoked_until(&holder) >= *issued_ms {
             return Err(Refusal::Revoked { holder });
         }
-        // Whoever had a certificate of that name is not who comes now.
+        // Earlier certificates of this name belong to another agent.
         self.revoke_until(&holder, issued_ms.saturating_sub(1))?;
-        let used = Used {
+        let used = TokenUse {
             request: request.clone(),
             chain: chain.clone(),
             at_ms: self.log_time_ms,
@@ -219,7 +216,7 @@ impl KnowledgeBase {
         self.note_certificate(&renewal.cluster, renewal.ends_ms)
     }
 
-    /// Notes when the certificate ends that a cluster's agent has.
+    /// Records the expiry of an agent's certificate.
     pub(crate) fn note_certificate(&mut self, cluster: &Name, ends_ms: u64) -> Outcome {
         let known = self
             .clusters
@@ -228,11 +225,11 @@ impl KnowledgeBase {
         if known.certificate_ends_ms.replace(ends_ms) == Some(ends_ms) {
             return Ok(Applied::Unchanged);
         }
-        self.mark(Thing::Cluster(cluster.clone()));
+        self.mark(ObjectKey::Cluster(cluster.clone()));
         Ok(Applied::Changed)
     }
 
-    /// Ends what a holder was issued up to `until_ms`, and an invitation that was made before that.
+    /// Revokes the holder's certificates issued up to `until_ms`, and any older invitation.
     fn revoke_until(&mut self, holder: &str, until_ms: u64) -> Result<(), Refusal> {
         if !self.security.holders.contains_key(holder) {
             self.security.check_room()?;
@@ -244,7 +241,7 @@ impl KnowledgeBase {
         Ok(())
     }
 
-    /// Takes an invitation back whose cluster's agent is `holder`: it would let in again who was just shut out.
+    /// Withdraws the invitation of the cluster whose agent is `holder`: it would readmit the revoked agent.
     pub(crate) fn withdraw_of(&mut self, holder: &str) {
         let invited: Vec<Name> = self.security.invitations.keys().cloned().collect();
         for cluster in invited {

@@ -6,8 +6,8 @@
 //!                                     `---------- plan <----------'  (placement, migration)
 //! ```
 //!
-//! The invariants kept here: a replica's Knowledge Base is a function of its log (I1), a VIP names one service
-//! until it is released and drained (I2), an instance has one live binding outside its migration (I7).
+//! The invariants kept here: a replica's Knowledge Base is a function of its log, a VIP names one service until it is
+//! released and drained, and an instance has one live binding outside its migration.
 #![forbid(unsafe_code)]
 
 pub mod assignment;

@@ -10,8 +10,8 @@
 //!  SourceLost, in each state before Stopping: the target takes over at once, the stop is owed.
 //! ```
 //!
-//! The state is in the Knowledge Base and deadlines are in log time, so a new leader goes on where the old one
-//! was. Until the source stops the way back is open; after that it only goes forward.
+//! The state is in the Knowledge Base and deadlines are in log time, so a new leader resumes a migration. Rollback is
+//! possible until the source stops.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +26,14 @@ use crate::{
 #[cfg(test)]
 mod tests;
 
-/// How long a migration waits for a node whose NetManager is away, milliseconds of log time: as long as a restart or
-/// an upgrade of it takes at the most. Its kernel goes on by its last table and its instances go on calling.
+/// A migration waits this long for a disconnected NetManager: enough for a restart or upgrade. Meanwhile that node
+/// forwards by its last table and its instances keep calling.
 pub const AWAY_MS: u64 = 30_000;
 
-/// How long a migration waits for the word of nodes that are there, milliseconds of log time: one that never takes its table
-/// holds up no other cluster's services.
+/// A migration waits this long for connected nodes to acknowledge, so that a stuck node cannot block other clusters'
+/// services.
 pub const ACKNOWLEDGE_MS: u64 = 60_000;
-/// The feature level that goes by it.
+/// The feature level that applies [`ACKNOWLEDGE_MS`].
 const PATIENT: u32 = 8;
 
 /// The last move of one slot.
@@ -47,20 +47,17 @@ pub struct Migration {
     pub from: Name,
     /// The cluster that it goes to.
     pub to: Name,
-    /// Why.
     pub reason: Reason,
-    /// How far it is.
     pub state: State,
     /// Log time at which it began.
     pub since_ms: u64,
     /// Log time at which it came to this state.
     pub state_since_ms: u64,
-    /// Why it was rolled back, for people; empty unless it was.
+    /// The human-readable reason for a rollback; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failure: String,
 }
 
-/// How far a migration is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -73,18 +70,16 @@ pub enum State {
     },
     /// Every node knows; the source keeps its flows.
     Draining {
-        /// Log time at which it is stopped all the same.
+        /// Log time at which it is stopped even if flows remain.
         deadline_ms: u64,
     },
     /// The source stops; there is no way back.
     Stopping,
-    /// It has moved.
     Done,
     /// It is where it was; the target was given up.
     RolledBack,
 }
 
-/// What happens to a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -92,7 +87,7 @@ pub enum Event {
     TargetReady,
     /// The target was refused, stopped, lost, or took too long.
     TargetFailed,
-    /// Every concerned node acknowledged the revision, is not there to do so, or had its time.
+    /// Every affected node acknowledged the revision, is absent, or timed out.
     Repointed,
     /// No flow is left, or the deadline has passed.
     Drained,
@@ -100,11 +95,11 @@ pub enum Event {
     SourceGone,
     /// The source's cluster is lost or the source stopped by itself: there is nothing to wait for.
     SourceLost,
-    /// A user wants it back.
+    /// A user cancels it.
     Cancel,
 }
 
-/// What the Knowledge Base does when a migration goes on.
+/// The effect of a transition on the Knowledge Base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The target takes new flows, the source none any more.
@@ -121,9 +116,9 @@ pub enum Action {
     BindTarget,
 }
 
-/// When an event is applied.
+/// The moment at which an event is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct At {
+pub struct EventTime {
     /// Log time, milliseconds.
     pub now_ms: u64,
     /// The revision that a change made now has.
@@ -131,7 +126,6 @@ pub struct At {
 }
 
 impl State {
-    /// Whether there is something left to do.
     #[must_use]
     pub fn is_running(self) -> bool {
         !matches!(self, Self::Done | Self::RolledBack)
@@ -141,7 +135,7 @@ impl State {
 /// Advances one migration; the Knowledge Base carries the action out. An event that does not belong to the
 /// state changes nothing.
 #[must_use]
-pub fn step(state: State, event: Event, at: At) -> (State, Option<Action>) {
+pub fn step(state: State, event: Event, at: EventTime) -> (State, Option<Action>) {
     match (state, event) {
         (State::Starting, Event::TargetReady) => {
             let revision = at.revision;
@@ -165,7 +159,7 @@ pub fn step(state: State, event: Event, at: At) -> (State, Option<Action>) {
     }
 }
 
-/// What has happened to a running migration, as far as the reports tell; `None` while there is nothing to do.
+/// Derives a running migration's next event from the reports, if there is one.
 #[must_use]
 pub fn observe(
     kb: &KnowledgeBase,
@@ -199,7 +193,7 @@ pub fn observe(
             Event::SourceLost
         });
     };
-    let concerned = Concerned::of(kb, slot, now_ms);
+    let concerned = AffectedNodes::of(kb, slot, now_ms);
     let happened = match migration.state {
         State::Starting => {
             target.phase == Phase::Ready && concerned.reached(&slot.at(migration.target))
@@ -222,17 +216,17 @@ pub fn observe(
     happened.then_some(event)
 }
 
-/// Whether a draining binding has no flows left, by explicit word of every concerned node.
+/// Whether every affected node has reported zero flows to a draining binding.
 #[must_use]
 pub fn drained(kb: &KnowledgeBase, slot: &Slot, epoch: u64, now_ms: u64) -> bool {
-    Concerned::of(kb, slot, now_ms).drained(&slot.at(epoch))
+    AffectedNodes::of(kb, slot, now_ms).drained(&slot.at(epoch))
 }
 
-/// The nodes whose tables hold a service and that are there to answer, or will soon be again: a node whose cluster
-/// lost its lease, or whose NetManager is away for long ([`AWAY_MS`]), is not waited for.
-struct Concerned<'a>(Vec<&'a Node>);
+/// The nodes that a migration waits for: those whose tables hold the service, unless their cluster is lost or their
+/// NetManager has been away for [`AWAY_MS`].
+struct AffectedNodes<'a>(Vec<&'a Node>);
 
-impl<'a> Concerned<'a> {
+impl<'a> AffectedNodes<'a> {
     fn of(kb: &'a KnowledgeBase, slot: &Slot, now_ms: u64) -> Self {
         let nodes = table::concerned(kb, &slot.service);
         let there = nodes.into_iter().filter_map(|(cluster, node)| {
@@ -255,7 +249,7 @@ impl<'a> Concerned<'a> {
         self.0.iter().all(|node| node.report.applied >= want)
     }
 
-    /// No word is not zero: a node that has not measured yet may still have flows.
+    /// A missing count is not zero: a node that has not measured yet may still have flows.
     fn drained(&self, id: &InstanceId) -> bool {
         self.0
             .iter()

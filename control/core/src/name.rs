@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 pub use self::atom::Atom;
 use crate::report::InstanceId;
 
-/// Why a string is not a name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Not an RFC 1123 label.
@@ -31,7 +30,6 @@ pub enum NameError {
 pub struct Name(Atom);
 
 impl Name {
-    /// The smallest there is.
     pub(crate) fn least() -> Self {
         Self("0".into())
     }
@@ -41,7 +39,6 @@ impl Name {
         Self("~".into())
     }
 
-    /// The label as written.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -75,14 +72,11 @@ impl fmt::Display for Name {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct AppName {
-    /// Its namespace.
     pub namespace: Name,
-    /// Its name.
     pub name: Name,
 }
 
 impl AppName {
-    /// The service of this application called `service`.
     #[must_use]
     pub fn service(&self, service: &Name) -> ServiceName {
         ServiceName {
@@ -117,21 +111,16 @@ impl fmt::Display for AppName {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServiceName {
-    /// Its namespace.
     pub namespace: Name,
-    /// Its application.
     pub application: Name,
-    /// Its name within the application.
     pub service: Name,
 }
 
 impl ServiceName {
-    /// Whether it belongs to `app`.
     pub(crate) fn is_of(&self, app: &AppName) -> bool {
         self.namespace == app.namespace && self.application == app.name
     }
 
-    /// The application it belongs to.
     #[must_use]
     pub fn app(&self) -> AppName {
         AppName {
@@ -146,7 +135,6 @@ impl ServiceName {
         self.slot(0)..=self.slot(u32::MAX)
     }
 
-    /// One of its slots.
     #[must_use]
     pub fn slot(&self, instance: u32) -> Slot {
         Slot {
@@ -189,14 +177,13 @@ impl fmt::Display for ServiceName {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Slot {
-    /// The service.
     pub service: ServiceName,
     /// Its number, from 0.
     pub instance: u32,
 }
 
 impl Slot {
-    /// The life of this slot in `epoch`.
+    /// The instance of this slot in `epoch`.
     #[must_use]
     pub fn at(&self, epoch: u64) -> InstanceId {
         InstanceId {

@@ -1,12 +1,11 @@
-//! What is done once: the outcomes of the last changes that came with a key.
+//! Idempotency: the outcomes of recent changes, by key.
 //!
 //! ```text
 //!  key, body --first--> carried out, remembered     --again--> the same outcome, nothing is done
 //!  key, another body --> refused
 //! ```
 //!
-//! The memory is part of the replicated state, so that it does not matter which lead is asked again, and when. It is
-//! bounded: the oldest of [`KEPT`] keys is forgotten for a new one.
+//! The outcomes are replicated, so a retry may go to any lead. Beyond [`KEPT`] keys the oldest is evicted.
 
 #![expect(
     clippy::disallowed_types,
@@ -22,14 +21,13 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::command::{Command, Outcome, Refusal};
 
-/// How many keys are remembered.
 pub const KEPT: usize = 100_000;
-/// The longest key, bytes: who asked, and what they chose.
+/// The longest key in bytes, including the caller's name.
 pub const KEY_LIMIT: usize = 160;
-/// A refusal that says more than so many bytes is not remembered: it changed nothing, and may be asked for again.
+/// Refusals longer than this many bytes are not stored. They changed nothing, so a retry is safe.
 const LONGEST: usize = 512;
 
-/// A request's body, shortened to what tells two of them apart (FNV-1a, 128 bits, as two halves).
+/// The hash of a request body: 128-bit FNV-1a, as two halves.
 pub type Digest = [u64; 2];
 
 /// The digest of `parts`, one after the other.
@@ -51,36 +49,34 @@ pub fn digest(parts: &[&[u8]]) -> Digest {
 /// A command that is carried out once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Once {
-    /// Who asked, and the key that they chose.
+    /// The caller and the key that it chose.
     pub key: String,
-    /// Of what they asked, whole.
+    /// The digest of the whole request.
     pub body: Digest,
-    /// Which of that request's commands this is, from 0; the first one comes first.
+    /// The command's position in its request, from 0. Part 0 is applied first.
     pub part: u32,
-    /// What to do.
     pub command: Command,
 }
 
-/// What came of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
+struct StoredOutcome {
     body: Digest,
     outcome: Outcome,
 }
 
-/// The last keys and what came of them; a copy shares them, for the log waits while a snapshot's is made.
+/// Recent keys and their outcomes. Clones share the entries, because cloning for a snapshot blocks the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// In no order: to look for one of so many by comparing keys takes longer than to hash it.
+    /// At this size, hashing a key is faster than a tree lookup.
     #[serde(serialize_with = "in_order")]
-    by_key: HashMap<Arc<str>, Arc<Remembered>>,
+    by_key: HashMap<Arc<str>, Arc<StoredOutcome>>,
     /// The keys, oldest first.
     order: VecDeque<Arc<str>>,
 }
 
-/// Writes a map by its keys, so that every lead writes the same.
+/// Serializes in key order, so that every lead writes the same bytes.
 fn in_order<S: Serializer>(
-    map: &HashMap<Arc<str>, Arc<Remembered>>,
+    map: &HashMap<Arc<str>, Arc<StoredOutcome>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     serializer.collect_map(map.iter().collect::<BTreeMap<_, _>>())
@@ -91,7 +87,7 @@ fn whole(key: &str, part: u32) -> String {
 }
 
 impl Memory {
-    /// What came of a command of this request; `None` when it is not remembered.
+    /// The stored outcome of one command of a request.
     ///
     /// # Errors
     /// When the key was used for something else.
@@ -110,7 +106,7 @@ impl Memory {
         Ok(known.map(|known| &known.outcome))
     }
 
-    /// Remembers what came of a command, and forgets the oldest for it.
+    /// Stores an outcome, evicting the oldest if full.
     pub(crate) fn keep(&mut self, once: &Once, outcome: &Outcome) {
         let says = |refusal: &Refusal| refusal.to_string().len() > LONGEST;
         if outcome.as_ref().is_err_and(says) {
@@ -122,7 +118,7 @@ impl Memory {
             }
         }
         let key: Arc<str> = whole(&once.key, once.part).into();
-        let remembered = Arc::new(Remembered {
+        let remembered = Arc::new(StoredOutcome {
             body: once.body,
             outcome: outcome.clone(),
         });
@@ -131,13 +127,11 @@ impl Memory {
         }
     }
 
-    /// How many keys are remembered.
     #[must_use]
     pub fn len(&self) -> usize {
         self.order.len()
     }
 
-    /// Whether nothing is remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()

@@ -1,15 +1,15 @@
-//! Which nodes are each other's WireGuard peers. It is always mutual, as a tunnel is.
+//! Selects each node's WireGuard peers. The relation is symmetric.
 //!
-//! In a small mesh all are, so that round-trip times are known before anything is placed. In a larger one those are
-//! between which traffic may flow; the nodes of a cluster and its landmark; and the landmarks, which measure the
-//! round-trip times between clusters. So a node that comes or goes concerns few, and a table stays small.
+//! A small mesh is fully connected, so round-trip times are known before any placement. A larger one connects nodes
+//! that may exchange traffic, each node with its cluster's landmark, and all landmarks, which measure the round-trip
+//! times between clusters. Tables stay small, and a node that joins or leaves affects few others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     base::{KnowledgeBase, Node},
     goal::Grantee,
-    index::{Index, Place},
+    index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
 };
 
@@ -32,7 +32,7 @@ pub(crate) fn landmark(nodes: &BTreeMap<Atom, Node>) -> Option<&Atom> {
 }
 
 /// The peers of a node, itself not among them; some may be gone.
-pub(crate) fn of(kb: &KnowledgeBase, index: &Index, place: &Place) -> BTreeSet<Place> {
+pub(crate) fn of(kb: &KnowledgeBase, index: &Index, place: &NodeKey) -> BTreeSet<NodeKey> {
     let mut peers = if is_full_mesh(kb) {
         all(kb)
     } else {
@@ -46,7 +46,7 @@ pub(crate) fn of(kb: &KnowledgeBase, index: &Index, place: &Place) -> BTreeSet<P
 }
 
 /// The peers of a cluster's nodes in other clusters; some may be gone.
-pub(crate) fn of_cluster(kb: &KnowledgeBase, index: &Index, cluster: &Name) -> BTreeSet<Place> {
+pub(crate) fn of_cluster(kb: &KnowledgeBase, index: &Index, cluster: &Name) -> BTreeSet<NodeKey> {
     let mut peers = if is_full_mesh(kb) {
         all(kb)
     } else {
@@ -61,33 +61,31 @@ pub(crate) fn of_cluster(kb: &KnowledgeBase, index: &Index, cluster: &Name) -> B
     peers
 }
 
-/// Every cluster's landmark.
-pub(crate) fn landmarks(kb: &KnowledgeBase) -> impl Iterator<Item = Place> {
+pub(crate) fn landmarks(kb: &KnowledgeBase) -> impl Iterator<Item = NodeKey> {
     let clusters = kb.clusters.iter();
     clusters.filter_map(|(name, it)| Some((name.clone(), landmark(&it.nodes)?.clone())))
 }
 
-/// The nodes of a cluster.
-pub(crate) fn nodes_of(kb: &KnowledgeBase, cluster: &Name) -> impl Iterator<Item = Place> {
+pub(crate) fn nodes_of(kb: &KnowledgeBase, cluster: &Name) -> impl Iterator<Item = NodeKey> {
     let nodes = kb.clusters.get(cluster).into_iter();
     let nodes = nodes.flat_map(|it| it.nodes.keys());
     nodes.map(|node| (cluster.clone(), node.clone()))
 }
 
-fn all(kb: &KnowledgeBase) -> BTreeSet<Place> {
+fn all(kb: &KnowledgeBase) -> BTreeSet<NodeKey> {
     kb.clusters
         .keys()
         .flat_map(|name| nodes_of(kb, name))
         .collect()
 }
 
-/// Where these services of a cluster call, and are called from; and its hosts.
+/// The nodes that exchange traffic with these services or with the cluster's hosts.
 fn traffic<'a>(
     kb: &KnowledgeBase,
     index: &Index,
     cluster: &Name,
     services: impl Iterator<Item = &'a ServiceName>,
-) -> BTreeSet<Place> {
+) -> BTreeSet<NodeKey> {
     let to_hosts = |grantee: &Grantee| *grantee == Grantee::HostsOf(cluster.clone());
     let mut called = index.granted(kb, to_hosts);
     let mut peers = BTreeSet::new();
@@ -100,7 +98,7 @@ fn traffic<'a>(
 }
 
 /// The nodes to which one measures round-trip times for others.
-fn measured(kb: &KnowledgeBase, (cluster, node): &Place) -> BTreeSet<Place> {
+fn measured(kb: &KnowledgeBase, (cluster, node): &NodeKey) -> BTreeSet<NodeKey> {
     let here = kb.clusters.get(cluster);
     match here.and_then(|it| landmark(&it.nodes)) {
         Some(landmark) if landmark == node => landmarks(kb).chain(nodes_of(kb, cluster)).collect(),

@@ -12,11 +12,11 @@ use crate::{
     name::{Atom, Name, ServiceName, Slot},
 };
 
-pub(crate) use self::view::Places;
+pub(crate) use self::view::PlacementState;
 pub use self::{
-    filter::{Held, STALE_MS, Unfit},
+    filter::{Reservation, STALE_MS, Unfit},
     footprint::Footprint,
-    grounds::{Grounds, Heard, Load, Site},
+    grounds::{Grounds, ReportAge, Load, Site},
     search::{Answer, Task, place},
     view::View,
 };
@@ -32,10 +32,10 @@ mod search;
 mod tests;
 mod view;
 
-/// So many clusters that lost are all named in a decision. Of more only the [`NEAREST`] are: a decision is kept for every
-/// slot, and each names what grows with the mesh.
+/// A decision lists all losing clusters up to this count, and otherwise only the [`NEAREST`]. Every slot stores a
+/// decision, so its size must not grow with the mesh.
 const FEW: usize = 16;
-/// How many are named of more than [`FEW`]: those that may run the slot and came next.
+/// The number of eligible runners-up listed when there are more than [`FEW`] clusters.
 const NEAREST: usize = 3;
 
 /// The terms of the objective, each already weighted: a score on the scale of micro-EUR per hour. Money is in [`Footprint`].
@@ -45,9 +45,9 @@ pub struct Parts {
     pub energy: u64,
     /// Processing power, memory, egress.
     pub cost: u64,
-    /// Time that calls spend on the way.
+    /// Network latency of calls.
     pub latency: u64,
-    /// How crowded the cluster is.
+    /// The penalty for a crowded cluster.
     pub performance: u64,
 }
 
@@ -62,27 +62,27 @@ impl Parts {
     }
 }
 
-/// Why a slot is where it is.
+/// A slot's placement and the reasons for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The cluster that won.
     pub cluster: Name,
     /// Its parts of the objective.
     pub parts: Parts,
-    /// Every other cluster, and why it lost; in a mesh of many clusters those that came next.
+    /// The losing clusters; in a large mesh only the runners-up.
     pub others: BTreeMap<Name, Lost>,
     /// The objective of the whole application, micro-EUR per hour.
     pub objective: u64,
     /// No placement of the application can be below this, micro-EUR per hour.
     pub lower_bound: u64,
-    /// SHA-256 of the [`Grounds`] on which it was made, in hexadecimal digits; they are kept beside the log for a while. The
-    /// decisions of one round have the same: those made later also went by what the earlier ones took.
+    /// Hex SHA-256 of its [`Grounds`], which are kept beside the log for a while. All decisions of a round share them;
+    /// later ones also account for the capacity that earlier ones took.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grounds: Option<Atom>,
 }
 
 impl Decision {
-    /// How far the objective may be from the best one, in thousandths of it: 0 means that it is the best.
+    /// The optimality gap, in thousandths of the objective; 0 is optimal.
     #[must_use]
     pub fn gap_permille(&self) -> u64 {
         let gap = u128::from(self.objective.saturating_sub(self.lower_bound)) * 1000;
@@ -91,7 +91,7 @@ impl Decision {
     }
 }
 
-/// Why a cluster lost.
+/// The reason why a cluster was not chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lost {
@@ -99,34 +99,30 @@ pub enum Lost {
     Refused(Vec<String>),
     /// It would have cost more.
     Dearer {
-        /// Its parts of the objective.
         parts: Parts,
-        /// By how much, micro-EUR per hour.
+        /// The difference, micro-EUR per hour.
         by: u64,
     },
 }
 
-/// What is known of where a slot runs, or would run, or why it cannot.
+/// A slot's current and possible placements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The slot.
     pub slot: Slot,
-    /// Where it is bound now.
     pub bound: Option<Name>,
-    /// Why it does not move for its goals.
+    /// The reason why a slot stays even if another cluster would serve its goals better.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stay: Option<Stay>,
     /// The decision that put it there, as it was made.
     pub decision: Option<Decision>,
-    /// What each cluster would mean now: the terms, or the refusals. Never empty while there are clusters, unless it is only
-    /// looked at for slots that are nowhere.
+    /// The current verdict on each cluster. [`outlook`] fills it only for unplaced slots.
     pub now: BTreeMap<Name, Verdict>,
     /// Money, carbon and time now, in its own cluster and in the eligible ones of `now`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub footprints: BTreeMap<Name, Footprint>,
 }
 
-/// Why a slot stays where it is although another place may serve its goals better.
+/// The reason why a slot stays even if another cluster would serve its goals better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Stay {
@@ -147,7 +143,7 @@ pub enum Stay {
     ByHand,
 }
 
-/// What a cluster would mean for a slot.
+/// The evaluation of one cluster for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -163,7 +159,7 @@ pub fn explain(kb: &KnowledgeBase, service: &ServiceName, now_ms: u64) -> Vec<Ex
     explained(kb, [service.clone()], now_ms, |_| true)
 }
 
-/// Where the slots of these services are; what each cluster would mean only for those that are nowhere.
+/// Like [`explain`] for several services, but evaluates the clusters only for unplaced slots.
 #[must_use]
 pub fn outlook(
     kb: &KnowledgeBase,
@@ -173,7 +169,7 @@ pub fn outlook(
     explained(kb, services, now_ms, |bound| bound.is_none())
 }
 
-/// Why a slot stays where it is bound although another place may serve its goals better.
+/// The reason why a slot stays even if another cluster would serve its goals better.
 pub(crate) fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     let goal = kb.goal(&slot.service)?;
     let service = kb.services.get(&slot.service)?;
@@ -225,7 +221,7 @@ fn explained(
     all
 }
 
-/// Says when a cluster is tried again that has refused.
+/// Adds the retry time to a cluster's refusal.
 fn with_end(
     mut verdicts: BTreeMap<Name, Verdict>,
     service: &Service,

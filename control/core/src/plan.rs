@@ -1,4 +1,4 @@
-//! The leader's control loop as one pure function: what to propose now.
+//! The leader's control loop as one pure function from state to commands.
 //!
 //! Proposing again what is already in flight changes nothing: every command names the session, generation or
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
@@ -8,7 +8,7 @@ use crate::{
     command::{Command, Reason, Refusal, StartMigration},
     migration::{self, Event, Migration, State},
     name::{Name, Slot},
-    placement::{Held, View},
+    placement::{Reservation, View},
 };
 
 use self::{
@@ -17,7 +17,7 @@ use self::{
 };
 pub use self::{
     part::{Draft, Part},
-    tried::Tried,
+    cache::PlanCache,
 };
 
 mod company;
@@ -25,23 +25,22 @@ mod moves;
 mod part;
 #[cfg(test)]
 mod tests;
-mod tried;
+mod cache;
 mod wants;
 
-/// What the plan may do beside what the Knowledge Base says.
+/// The planner's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inputs {
-    /// Whether lost clusters' instances are bound elsewhere.
     pub failover: Failover,
-    /// How long an instance may be not ready before it is bound elsewhere, milliseconds.
+    /// An instance that is not ready for this long is bound elsewhere.
     pub not_ready_ms: u64,
-    /// How long an instance may take to start before it is bound elsewhere, milliseconds; once it runs it has [`STARTING_MS`].
+    /// An instance that has not started within this time is bound elsewhere. Once it runs, it has [`STARTING_MS`].
     pub start_ms: u64,
-    /// How many slots of one application may be on their way at once.
+    /// The limit on concurrent migrations per application.
     pub moves: usize,
-    /// How long a slot stays where it was bound, unless it must leave or its goals change, milliseconds.
+    /// A slot stays at least this long where it was bound, unless it must leave or its goals change.
     pub rest_ms: u64,
-    /// The same after a move for its goals: others may follow it, and it does not follow them.
+    /// The same after an optimising move, so that its neighbours follow it and not the reverse.
     pub moved_rest_ms: u64,
 }
 
@@ -61,31 +60,30 @@ impl Default for Inputs {
 /// Whether lost clusters' instances are bound elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failover {
-    /// They are.
     Run,
-    /// Too many clusters vanished at once (DESIGN section 5): what they ran is bound elsewhere only where an operator
-    /// drains them, and nothing of it where they return.
+    /// Too many clusters vanished at once. Their instances are bound elsewhere only if an operator drains them, and
+    /// stay if they return.
     Paused,
 }
 
-/// How long a move that came to nothing is not tried again, unless something of it changes, milliseconds.
+/// Back-off after a rolled-back move, unless its inputs change.
 const COOL_DOWN_MS: u64 = 600_000;
 
-/// How long an instance that runs may take to become ready, milliseconds: a database that recovers, or a model that is loaded,
-/// takes minutes, and would begin anew elsewhere.
+/// The time for a running instance to become ready. Database recovery or loading a model takes minutes, and would start
+/// over elsewhere.
 pub const STARTING_MS: u64 = 600_000;
 
-/// What to propose at `now_ms` (the proposer's time, as in [`crate::command::Batch`]).
+/// The commands to propose at `now_ms` (the proposer's time, as in [`crate::command::Batch`]).
 #[must_use]
 pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
     let mut commands = follow_up(kb, inputs, now_ms);
     let all = restless(
         (kb, inputs, now_ms),
-        &Tried::default(),
+        &PlanCache::default(),
         (None, usize::MAX, usize::MAX),
     );
-    // No view while all applications are at rest, because it takes longer to make than to see that.
+    // A view is expensive, so build it only if some application needs placement.
     if !all.wants.is_empty() {
         commands.extend(
             all.place(View::new(kb, now_ms), (kb, inputs), || false)
@@ -95,7 +93,7 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// What follows from what runs already: migrations go on, drains end. It takes no longer than to look at those.
+/// Advances migrations and ends drains, in time proportional to their number.
 #[must_use]
 pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
@@ -104,7 +102,7 @@ pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Comman
     commands
 }
 
-/// What has happened to the running migrations.
+/// The next events of the running migrations.
 fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let running = kb.migrations.iter().filter(|(_, m)| m.state.is_running());
     running
@@ -123,7 +121,7 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
         .collect()
 }
 
-/// Whether the target of a migration had its time to become ready.
+/// Whether a migration's target has missed its readiness deadline.
 fn is_late(
     kb: &KnowledgeBase,
     inputs: &Inputs,
@@ -163,7 +161,7 @@ fn end_drains(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Whether what a lost cluster ran is bound elsewhere. Who drains it since says that it is not merely out of sight.
+/// Whether a lost cluster's instances are bound elsewhere. Draining it after the loss confirms that it is really gone.
 #[must_use]
 pub fn is_given_up(kb: &KnowledgeBase, failover: Failover, cluster: &Name) -> bool {
     let lost_ms = kb.clusters.get(cluster).map(|it| match it.state {
@@ -205,7 +203,7 @@ pub fn request_move(
             problem: "is not bound yet: see weft explain".to_owned(),
         });
     };
-    let reasons = View::new(kb, now_ms).refusals(slot, to, Held::New);
+    let reasons = View::new(kb, now_ms).refusals(slot, to, Reservation::New);
     if !reasons.is_empty() {
         return Err(Refusal::Ineligible {
             slot: slot.clone(),

@@ -1,12 +1,12 @@
-//! How much the applications of a namespace may ask for together.
+//! Resource quotas per namespace.
 //!
 //! ```text
 //!  goals of a namespace --usage--> Amounts --check(quota)--> taken, or what is too much
 //! ```
 //!
-//! It counts what the goals ask for, every replica of it, and not what happens to run: so the answer is the same whoever
-//! applies what in which order, and a move, which runs two copies for a while, needs no room in it. What was applied before
-//! a quota was set, or lowered, stays; it may be changed to ask for less, and for nothing more.
+//! Usage counts the requests of all replicas in the goals, not running instances. So it does not depend on the order of
+//! changes, and a migration's second copy needs no quota. Applications that predate a new or lowered quota stay; they
+//! may shrink but not grow.
 
 use std::fmt;
 
@@ -21,13 +21,12 @@ use crate::{
 
 /// The feature level that knows quotas.
 pub const LEVEL: u32 = 5;
-/// How many namespaces may have a quota.
+/// The limit on namespaces with a quota.
 const QUOTAS: usize = 10_000;
 
-/// The most that a namespace may ask for; what is `None` is not bounded.
+/// A namespace's limits; `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
-    /// Applications.
     pub applications: Option<u64>,
     /// Replicas of all services.
     pub instances: Option<u64>,
@@ -39,10 +38,9 @@ pub struct Quota {
     pub gpus: Option<u64>,
 }
 
-/// What goals ask for together.
+/// The total requests of some goals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amounts {
-    /// Applications.
     pub applications: u64,
     /// Replicas of all services.
     pub instances: u64,
@@ -55,7 +53,6 @@ pub struct Amounts {
 }
 
 impl Amounts {
-    /// What one application asks for.
     fn of(application: &Application) -> Self {
         let mut sum = Self {
             applications: 1,
@@ -86,7 +83,7 @@ impl Amounts {
     }
 }
 
-/// What is too much of one kind, if anything is; what grows no further is let be.
+/// Describes one exceeded limit. An amount that does not grow is tolerated.
 fn problem<T: Copy + Ord + fmt::Display>(
     what: &str,
     (now, then): (T, T),
@@ -112,7 +109,7 @@ impl fmt::Display for Quota {
 }
 
 impl Quota {
-    /// What is too much, if the goals of a namespace asked for `then` in the place of `now`.
+    /// The limits exceeded if usage changes from `now` to `then`.
     fn problems(&self, now: &Amounts, then: &Amounts) -> Vec<String> {
         let problems = [
             problem(
@@ -130,8 +127,7 @@ impl Quota {
 }
 
 impl KnowledgeBase {
-    /// What the goals of a namespace ask for; with `instead` in the place of the application of its name, or beside the
-    /// others.
+    /// A namespace's usage, with `instead` added or replacing the application of its name.
     #[must_use]
     pub fn usage(&self, namespace: &Name, instead: Option<&Application>) -> Amounts {
         let first = AppName {

@@ -1,4 +1,4 @@
-//! What agents report: the facts that enter the Knowledge Base by Command.
+//! Agent reports: the facts that enter the Knowledge Base by Command.
 //!
 //! Integers only (placement must decide alike on every replica), each with its unit in the name. A report is
 //! complete, or says what changed since the last; it is quantised by the agent so that noise does not become log entries.
@@ -14,7 +14,7 @@ pub use self::changes::Changes;
 
 pub mod changes;
 
-/// Where in the continuum a cluster stands.
+/// A cluster's position in the cloud-edge continuum.
 #[derive(
     Clone,
     Copy,
@@ -38,13 +38,12 @@ pub enum Tier {
     Edge,
 }
 
-/// What a cluster's operator says of it.
+/// A cluster's properties, as configured by its operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFacts {
-    /// Cloud, fog or edge.
     pub tier: Tier,
-    /// Where the cluster stands in law, an ISO 3166 code or a name of the operator's, for residency.
+    /// Its jurisdiction, for residency constraints: an ISO 3166 code or an operator's own name.
     pub region: String,
     /// Free labels for constraints.
     #[serde(default)]
@@ -67,7 +66,7 @@ pub struct ClusterFacts {
 }
 
 impl ClusterFacts {
-    /// A cluster of which only this is said: nothing has a price, and its power costs none.
+    /// A cluster with zero prices and zero carbon.
     #[must_use]
     pub fn new(tier: Tier, region: &str) -> Self {
         Self {
@@ -84,10 +83,9 @@ impl ClusterFacts {
     }
 }
 
-/// What an agent reports of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Whether its NetManager is connected and its tunnel stands.
+    /// Whether its NetManager is connected and its tunnel is up.
     pub ready: bool,
     /// Allocatable processing power, thousandths of a vCPU.
     pub cpu_milli: u64,
@@ -97,7 +95,7 @@ pub struct NodeReport {
     pub gpus: u32,
     /// The tunnel's WireGuard public key, base64; empty until it is known.
     pub public_key: String,
-    /// Where other nodes reach its tunnel.
+    /// The tunnel's address for other nodes.
     pub tunnel: Option<SocketAddr>,
     /// Its addresses in the underlay.
     pub underlay: Vec<IpAddr>,
@@ -114,7 +112,7 @@ pub struct NodeReport {
     pub draining_flows: Vec<(InstanceId, u64)>,
 }
 
-/// One life of one slot.
+/// A slot in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceId {
     /// `namespace/application/service`.
@@ -125,22 +123,19 @@ pub struct InstanceId {
     pub epoch: u64,
 }
 
-/// What an agent reports of one instance that it runs or stopped.
+/// The state of a running or stopped instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceReport {
-    /// Which.
     pub id: InstanceId,
     /// The node it runs on; empty until one is chosen.
     pub node: String,
-    /// How far it is.
     pub phase: Phase,
     /// Its endpoint, once attached.
     pub endpoint: Option<EndpointFact>,
-    /// Why it is not running, for people; empty when it is.
+    /// A human-readable reason while it is not running.
     pub reason: String,
 }
 
-/// How far an instance is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
@@ -152,16 +147,13 @@ pub enum Phase {
     NotReady,
     /// The cluster cannot run it (no room, bad command): bind it elsewhere.
     Refused,
-    /// It ran and is gone for good; the last word about this epoch.
+    /// It has exited; final for this epoch.
     Stopped,
 }
 
-/// An instance's endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointFact {
-    /// Its IPv6 address.
     pub addr6: Ipv6Addr,
-    /// Its IPv4 address.
     pub addr4: Option<Ipv4Addr>,
 }
 

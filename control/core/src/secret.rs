@@ -4,9 +4,9 @@
 //!  weft secret set shop/db-password --> SetSecret --> secrets --projected for who names it--> Run::secrets --> agent
 //! ```
 //!
-//! A value is written in three places: the leads' log and state, the orders to the agents that run what names it, and
-//! the state of those. A copy of the Knowledge Base, and so a backup, has names without values, and a restore keeps the
-//! values that are there.
+//! A value is stored in three places: the leads' log and state, the assignments of the instances that use it, and their
+//! agents' state. Copies of the Knowledge Base, and so backups, have names without values. A restore keeps the present
+//! values.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -25,24 +25,23 @@ use crate::{
 pub const LEVEL: u32 = 10;
 /// The longest value, bytes: a chain of certificates and its key take some ten thousand.
 pub const LONGEST: usize = 64 << 10;
-/// How many secrets a namespace may have.
+/// The limit per namespace.
 const SECRETS: usize = 1_000;
 /// Bytes of all values of a namespace: every lead has them in memory.
 const TOGETHER: usize = 4 << 20;
 
-/// The value of a secret. It shows itself to nobody but its serializer.
+/// The value of a secret. Only its serializer prints it.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Value(Arc<[u8]>);
 
 impl Value {
-    /// These bytes.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
 
-    /// The bytes, for who hands them to an instance.
+    /// The bytes, for passing to an instance.
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
         &self.0
@@ -65,7 +64,7 @@ impl TryFrom<String> for Value {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        // The text stands in no error: it may be the value itself.
+        // Keep the text out of errors: it may be the secret.
         let bytes = BASE64_STANDARD.decode(text);
         bytes
             .map(|bytes| Self(bytes.into()))
@@ -73,7 +72,6 @@ impl TryFrom<String> for Value {
     }
 }
 
-/// One secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     /// Its value; empty in a copy that is for no instance.
@@ -88,19 +86,16 @@ pub struct Secret {
 pub struct Secrets(BTreeMap<Name, BTreeMap<Name, Secret>>);
 
 impl Secrets {
-    /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A secret of a namespace.
     #[must_use]
     pub fn get(&self, namespace: &Name, name: &Name) -> Option<&Secret> {
         self.0.get(namespace)?.get(name)
     }
 
-    /// All of them, each with its namespace and name.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &Name, &Secret)> {
         let all = self.0.iter();
         all.flat_map(|(namespace, it)| it.iter().map(move |(name, it)| (namespace, name, it)))
@@ -197,12 +192,12 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// Marks that the services which name a secret are told something else from now on.
+    /// Marks the services that use a secret dirty.
     fn touch_users(&mut self, namespace: &Name, name: &Name) {
         let services = self.services.iter();
         let users = services.filter(|(service, _)| service.namespace == *namespace);
         let names_it = |runtime: &goal::Runtime| runtime.secrets.iter().any(|it| it.name == *name);
-        // What runs may be of an older template than the service.
+        // A running instance may have an older template than its service.
         let users = users.filter(|(service, state)| {
             let mut running = self
                 .slots

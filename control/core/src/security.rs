@@ -1,14 +1,14 @@
-//! What the leads know of who may do what, beside certificates: tokens, revocations, and who changed what.
+//! Replicated security state: tokens, revocations and the audit log.
 //!
 //! ```text
 //!  CreateToken, RevokeToken ----> tokens      a name, what its holder may, the hash of its secret
 //!  Invite, Withdraw, Join ------> invitations of clusters    see `invitation`
-//!  RevokeCertificate -----------> holders, certificates      looked up by every door
+//!  RevokeCertificate -----------> holders, certificates      checked by every listener
 //!  Signed{by, what, command} ---> audit       the last AUDIT changes that were made
 //! ```
 //!
-//! What is revoked is shared with whoever looks it up, and is another list only when that changed. Everything is
-//! bounded. No secret is here: of a token only the hash, and the CA's key never enters the log.
+//! Revocation lists are shared with their readers and replaced only when they change. Everything is bounded. No secret
+//! is stored: tokens are hashed, and the CA's key never enters the log.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,11 +24,11 @@ use crate::{
     name::Name,
 };
 
-/// How many changes the audit log keeps.
+/// The capacity of the audit log.
 pub const AUDIT: usize = 10_000;
-/// How many tokens there may be.
+/// The limit on tokens.
 const TOKENS: usize = 1_000;
-/// How many revocations there may be.
+/// The limit on revocations.
 const REVOCATIONS: usize = 10_000;
 /// The feature level at which a revocation never ends sooner than the one before it.
 const AHEAD: u32 = 9;
@@ -41,16 +41,14 @@ const ACCESS: usize = 1_100;
 /// The longest holder of a certificate, bytes: three labels of 63 characters and what stands between them take 203.
 const HOLDER: usize = 256;
 
-/// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Security {
-    /// Holders of certificates that count no more if they were issued up to this time, milliseconds.
+    /// Per holder: certificates issued up to this time (ms) are revoked.
     #[serde(default, with = "shared")]
     pub holders: Arc<BTreeMap<String, u64>>,
-    /// Certificates that count no more by their fingerprint, with their holder.
+    /// Revoked certificates by fingerprint, with their holder.
     #[serde(default, with = "shared")]
     pub certificates: Arc<BTreeMap<String, String>>,
-    /// The tokens by name.
     #[serde(default)]
     pub tokens: BTreeMap<Name, Token>,
     /// The clusters that may join by a token.
@@ -58,10 +56,10 @@ pub struct Security {
     pub invitations: Invitations,
     /// The last changes, oldest first.
     #[serde(default)]
-    pub audit: VecDeque<Audited>,
+    pub audit: VecDeque<AuditRecord>,
 }
 
-/// What is shared is written as what it is.
+/// Serializes an `Arc` as its content.
 mod shared {
     use std::sync::Arc;
 
@@ -81,52 +79,47 @@ mod shared {
     }
 }
 
-/// A token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// SHA-256 of its secret, in hexadecimal digits.
     pub hash: String,
-    /// What its holder may do, as certificates say it.
+    /// The holder's role, in the notation of certificates.
     pub access: String,
-    /// When it was made, log time.
+    /// Log time.
     pub created_ms: u64,
-    /// When it ends, log time.
+    /// Expiry, log time.
     pub expires_ms: u64,
 }
 
-/// A change that was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Audited {
+pub struct AuditRecord {
     /// Index of its log entry.
     pub index: u64,
     /// Log time.
     pub at_ms: u64,
-    /// Who made it.
     pub by: String,
-    /// What it was.
     pub what: String,
 }
 
-/// A command and who asked for it.
+/// A command with its caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
-    /// Who asked.
     pub by: String,
-    /// What for, in words.
+    /// The description for the audit log.
     pub what: String,
-    /// What to do; [`Command::Tick`] for what was done outside the Knowledge Base and is only noted.
+    /// [`Command::Tick`] for an action outside the Knowledge Base that is only audited.
     pub command: Command,
 }
 
 impl Security {
-    /// The token of that name, if it counts at `now_ms`, log time.
+    /// The token of that name, if it is valid at `now_ms` (log time).
     #[must_use]
     pub fn token(&self, name: &Name, now_ms: u64) -> Option<&Token> {
         let token = self.tokens.get(name);
         token.filter(|token| now_ms < token.expires_ms)
     }
 
-    /// What a copy of the Knowledge Base takes along: what must not be forgotten, and no more.
+    /// The part that copies of the Knowledge Base must keep.
     #[must_use]
     pub fn sketch(&self) -> Self {
         Self {
@@ -136,7 +129,7 @@ impl Security {
         }
     }
 
-    /// This one in the place of `older`'s: nothing that either revoked counts again, and no token comes back.
+    /// Merges with `older`: the revocations of both hold, and no old token returns.
     pub(crate) fn after(mut self, older: &Self) -> Self {
         let holders = Arc::make_mut(&mut self.holders);
         for (holder, until) in &*older.holders {
@@ -148,14 +141,14 @@ impl Security {
         self
     }
 
-    pub(crate) fn note(&mut self, audited: Audited) {
+    pub(crate) fn note(&mut self, audited: AuditRecord) {
         while self.audit.len() >= AUDIT {
             self.audit.pop_front();
         }
         self.audit.push_back(audited);
     }
 
-    /// Whether something more may be revoked.
+    /// Checks the limit on revocations.
     pub(crate) fn check_room(&self) -> Result<(), Refusal> {
         if self.holders.len() + self.certificates.len() < REVOCATIONS {
             return Ok(());
@@ -174,7 +167,7 @@ fn invalid(path: &str, problem: String) -> Refusal {
     }
 }
 
-/// Refuses what is no SHA-256 in hexadecimal digits; `path` is the field that it stands in.
+/// Checks that the field at `path` holds a hex SHA-256.
 ///
 /// # Errors
 /// With that field.
@@ -220,7 +213,7 @@ impl KnowledgeBase {
         let outcome = self.apply_one(command);
         let is_note = matches!(command, Command::Tick);
         if is_note || matches!(&outcome, Ok(applied) if *applied != Applied::Unchanged) {
-            self.security.note(Audited {
+            self.security.note(AuditRecord {
                 index: self.index,
                 at_ms: self.log_time_ms,
                 by: short(&signed.by),
@@ -301,7 +294,7 @@ impl KnowledgeBase {
             before.is_none()
         } else {
             let until_ms = match known {
-                // A clock was ahead when its certificate was signed: one more revokes that, too.
+                // The certificate was signed by a clock that ran ahead; revoking again covers it too.
                 Some(known) if self.level >= AHEAD && known >= self.log_time_ms => {
                     known.saturating_add(1)
                 }
@@ -359,7 +352,7 @@ mod tests {
         let name = "ci".parse().unwrap();
         let counts = |base: &KnowledgeBase, now_ms| base.security.token(&name, now_ms).is_some();
         assert!(counts(&base, 1_049) && !counts(&base, 1_050));
-        // Expired, or revoked, it is nobody's.
+        // An expired or revoked token is invalid.
         assert_eq!(
             apply(&mut base, 1_050, create("ci", 'b', 50)),
             Ok(Applied::Changed)
@@ -462,7 +455,7 @@ mod tests {
     fn the_audit_log_and_its_texts_are_bounded() {
         let mut security = Security::default();
         for index in 0..=AUDIT as u64 {
-            security.note(Audited {
+            security.note(AuditRecord {
                 index,
                 at_ms: 0,
                 by: String::new(),

@@ -1,10 +1,10 @@
-//! Table projection: what one node must know, out of the Knowledge Base.
+//! Table projection: derives one node's table from the Knowledge Base.
 //!
 //! The types mirror `netmanager_api::table` field by field, because this crate may not depend on that one; the
 //! lead maps one to the other. A backend is in a table only while it may get packets: ready, draining or
 //! probing. A node's table holds the services that its instances link to, or that are granted to it, and no
 //! other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not
-//! for its neighbour (DESIGN section 4, who may call).
+//! for its neighbour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ pub use crate::base::Vip;
 use crate::{
     base::{BindingState, Cluster, KnowledgeBase, Node},
     goal::{Grantee, Port},
-    index::{Index, Place},
+    index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
     peers,
     report::{EndpointFact, Phase},
@@ -170,28 +170,28 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<NodeTab
     })
 }
 
-/// What the tables of a cluster's nodes name of other clusters, or will where something has no node yet.
+/// The nodes and endpoints of other clusters that a cluster's tables refer to, or will once all its bindings have
+/// nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Named {
+pub struct RemoteRefs {
     /// The numbers of nodes.
     pub nodes: BTreeSet<u32>,
     /// The IPv6 addresses of endpoints.
     pub endpoints: BTreeSet<Ipv6Addr>,
 }
 
-impl Named {
-    /// By the tables of `cluster`'s nodes.
+impl RemoteRefs {
     #[must_use]
     pub fn of(kb: &KnowledgeBase, cluster: &Name) -> Self {
         let index = kb.index();
-        let number = |(cluster, node): &Place| {
+        let number = |(cluster, node): &NodeKey| {
             let node = kb.clusters.get(cluster)?.nodes.get(node)?;
             Some(node.number)
         };
         let peers = peers::of_cluster(kb, &index, cluster);
         let callers = index.within(cluster).into_iter();
         let services = callable(kb, &index, cluster, callers).into_keys();
-        // What is linked to may not be there.
+        // A link's target may not exist.
         let services = services.filter(|name| kb.goal(name).is_some());
         let backends = services.flat_map(|name| backends(kb, &name));
         let own = kb.clusters.get(cluster).into_iter();
@@ -205,7 +205,7 @@ impl Named {
     }
 }
 
-/// The services that these of a cluster may call, and its hosts; each with who of them may.
+/// The services callable by these services or by the cluster's hosts, each with its permitted callers.
 fn callable<'a>(
     kb: &KnowledgeBase,
     index: &Index,
@@ -320,13 +320,13 @@ fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {
         .collect()
 }
 
-/// As the operator says it; more than fits is as dirty as any.
+/// The cluster's carbon intensity, saturated to `u32`.
 fn carbon(cluster: &Cluster) -> u32 {
     u32::try_from(cluster.facts.carbon_g_kwh).unwrap_or(u32::MAX)
 }
 
-fn peers(kb: &KnowledgeBase, index: &Index, place: &Place) -> Vec<Peer> {
-    let peer = |(cluster, node): &Place| {
+fn peers(kb: &KnowledgeBase, index: &Index, place: &NodeKey) -> Vec<Peer> {
+    let peer = |(cluster, node): &NodeKey| {
         let there = kb.clusters.get(cluster)?;
         let facts = there.nodes.get(node)?;
         let public_key = facts.report.public_key.clone();

@@ -12,17 +12,17 @@ use std::{
 
 use crate::{
     assignment::{self, Assignment, Want},
-    base::{Binding, BindingState, KnowledgeBase, Lives, Mesh},
+    base::{Binding, BindingState, KnowledgeBase, SlotBindings, Mesh},
     command::{Applied, Batch, Command, Outcome, Refusal},
     goal,
-    index::{Changed, Thing},
+    index::{Changed, ObjectKey},
     name::{Atom, Name, ServiceName, Slot},
-    placement::{Held, View},
-    plan::{Draft, Inputs, Tried, follow_up, plan},
+    placement::{Reservation, View},
+    plan::{Draft, Inputs, PlanCache, follow_up, plan},
     report::{
         ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report, Tier,
     },
-    table::{self, BackendState, Named, NodeTable, Revision},
+    table::{self, BackendState, RemoteRefs, NodeTable, Revision},
 };
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -157,7 +157,7 @@ pub(crate) struct World {
     /// What each cluster reported last, in which session, and what of it is said again.
     said: BTreeMap<Name, (u64, Report, BTreeSet<InstanceId>)>,
     /// Never forgotten here: nothing but a change may find a place for what found none.
-    tried: Tried,
+    tried: PlanCache,
 }
 
 /// What is known by who looks only at what may have changed.
@@ -181,7 +181,7 @@ impl Streams {
                 assert_eq!(self.orders[name], orders, "orders of {name}");
             }
             let changed = seen.map_or(Changed::All, |seen| kb.tables_changed(name, seen));
-            let named = Named::of(kb, name);
+            let named = RemoteRefs::of(kb, name);
             let own: BTreeSet<u32> = cluster.nodes.values().map(|it| it.number).collect();
             let mut endpoints = BTreeSet::new();
             for node in cluster.nodes.keys() {
@@ -206,7 +206,7 @@ impl Streams {
                 }
             }
             // What is on no node is in no table.
-            let mut lives = kb.slots.values().flat_map(Lives::values);
+            let mut lives = kb.slots.values().flat_map(SlotBindings::values);
             let is_on_a_node =
                 |it: &Arc<Binding>| it.cluster != *name || cluster.nodes.contains_key(&it.node);
             if lives.all(is_on_a_node) {
@@ -234,16 +234,16 @@ pub(crate) fn check_trail(before: &KnowledgeBase, now: &KnowledgeBase) {
     let Some(named) = now.changed_since(before.index) else {
         return;
     };
-    let named: BTreeSet<&Thing> = named.collect();
-    let check = |thing: Thing| assert!(named.contains(&thing), "{thing:?} is not in {named:?}");
+    let named: BTreeSet<&ObjectKey> = named.collect();
+    let check = |thing: ObjectKey| assert!(named.contains(&thing), "{thing:?} is not in {named:?}");
     for name in differing(&before.applications, &now.applications) {
-        check(Thing::Application(name.clone()));
+        check(ObjectKey::Application(name.clone()));
     }
     for name in before.services.keys().chain(now.services.keys()) {
         if !now.services.contains_key(name) {
-            check(Thing::Service(name.clone()));
+            check(ObjectKey::Service(name.clone()));
         } else if before.vips(name) != now.vips(name) {
-            check(Thing::Application(name.app()));
+            check(ObjectKey::Application(name.app()));
         }
     }
     for slot in differing(&before.slots, &now.slots) {
@@ -252,28 +252,28 @@ pub(crate) fn check_trail(before: &KnowledgeBase, now: &KnowledgeBase) {
             lives.map(|(epoch, it)| (*epoch, it.clone())).collect()
         };
         for epoch in differing(&of(before), &of(now)) {
-            check(Thing::Binding(slot.clone(), *epoch));
+            check(ObjectKey::Binding(slot.clone(), *epoch));
         }
     }
     for slot in differing(&before.migrations, &now.migrations) {
-        check(Thing::Migration(slot.clone()));
+        check(ObjectKey::Migration(slot.clone()));
     }
     for name in differing(&before.clusters, &now.clusters) {
-        check(Thing::Cluster(name.clone()));
+        check(ObjectKey::Cluster(name.clone()));
     }
     for (name, cluster) in &before.clusters {
         let bound = |kb: &KnowledgeBase| {
-            let bindings = kb.slots.values().flat_map(Lives::values);
+            let bindings = kb.slots.values().flat_map(SlotBindings::values);
             bindings.filter(|it| it.cluster == *name).count()
         };
         assert_eq!(now.bound_to(name) as usize, bound(now));
         if bound(before) != bound(now) {
-            check(Thing::Cluster(name.clone()));
+            check(ObjectKey::Cluster(name.clone()));
         }
         let nodes = now.clusters.get(name).map(|now| &now.nodes);
         for node in cluster.nodes.keys() {
             if !nodes.is_some_and(|nodes| nodes.contains_key(node)) {
-                check(Thing::Node(name.clone(), node.clone()));
+                check(ObjectKey::Node(name.clone(), node.clone()));
             }
         }
     }
@@ -308,7 +308,7 @@ impl World {
             vips: BTreeMap::new(),
             streams: Streams::default(),
             said: BTreeMap::new(),
-            tried: Tried::for_ms(u64::MAX),
+            tried: PlanCache::for_ms(u64::MAX),
         };
         assert_eq!(world.one(Command::InitMesh(mesh())), Ok(Applied::Changed));
         world
@@ -419,7 +419,7 @@ impl World {
             Command::StartMigration(start) => (&start.slot, &start.to),
             _ => return,
         };
-        let refusals = |view: View<'_>| view.refusals(slot, cluster, Held::New);
+        let refusals = |view: View<'_>| view.refusals(slot, cluster, Reservation::New);
         let whole = refusals(View::new(&self.kb, self.now_ms));
         let around = View::around(&self.kb, self.now_ms, slot, cluster);
         assert_eq!(refusals(around), whole, "{slot} in {cluster}");

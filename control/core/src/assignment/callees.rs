@@ -1,14 +1,14 @@
-//! How an instance finds the services that it calls: variables, and names for its /etc/hosts.
+//! Service discovery for an instance: environment variables and /etc/hosts names of the services that it calls.
 //!
 //! | | variable | name |
 //! |---|---|---|
 //! | short | `WEFT_<SERVICE>_<POLICY>_ADDR` | `<policy>.<service>`, and `<service>` for the first policy |
 //! | full | `WEFT_<SERVICE>__<APPLICATION>__<NAMESPACE>_<POLICY>_ADDR` | `<policy>.<service>.<application>.<namespace>` |
 //!
-//! In a short one the service of another application is `<service>.<application>`, that of another namespace
-//! `<service>.<application>.<namespace>`; variables have `_` for `.` and `-`. So `cart-api`, and `cart` of application
-//! `api`, share a short variable: it is the nearer one's. A full one is of one service only: two underscores part the
-//! names there, and two or more `-` in a row are one more `_`.
+//! In the short form, a service of another application is `<service>.<application>`, and one of another namespace is
+//! `<service>.<application>.<namespace>`. Variables replace `.` and `-` with `_`. So `cart-api` and `cart` of
+//! application `api` share a short variable, and the nearer service wins. The full form is unique: two underscores
+//! separate the names, and a run of two or more `-` gets one extra `_`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,7 +63,7 @@ impl Callees {
         told
     }
 
-    /// Names an address; `by4` says whether anybody answers its IPv4 half.
+    /// Names an address. `by4` is true if some backend serves its IPv4 half.
     fn name(
         &mut self,
         callee: &ServiceName,
@@ -85,7 +85,7 @@ impl Callees {
         if !self.env.contains_key(&key) {
             self.set(&key, vip, by4);
         }
-        // A full one is nobody else's, also where a short one looks like it.
+        // A full variable overrides a short one with the same spelling.
         self.set(&format!("WEFT_{}_{suffix}_ADDR", full(callee)), vip, by4);
         let ServiceName {
             namespace,
@@ -122,7 +122,7 @@ impl Callees {
     }
 }
 
-/// The least that tells `callee` from the others, as `caller` sees it.
+/// The shortest name that identifies `callee` for `caller`.
 fn short(caller: &ServiceName, callee: &ServiceName) -> String {
     let mut name = callee.service.to_string();
     if callee.app() != caller.app() {
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use crate::world::{SHOP, World, service};
 
-    /// What `caller` is told of `callees`, which have the policies `balanced` and `instance`.
+    /// The variables and hosts of `caller`. The callees have the policies `balanced` and `instance`.
     fn told(caller: &str, callees: &[&str]) -> (KnowledgeBase, Callees) {
         let mut world = World::empty();
         let mut applications: BTreeMap<_, String> = BTreeMap::new();
@@ -245,7 +245,7 @@ mod tests {
             let [balanced, instance] = vips(near);
             let is_instance = variable.ends_with('0');
             let wanted = if is_instance { &instance } else { &balanced };
-            // The full name of another looks like it.
+            // It collides with another service's full name.
             if near != "n/shop/a--b--n" {
                 assert_eq!(value(variable), wanted.0, "{variable} of {near} and {far}");
             }

@@ -8,16 +8,16 @@ use ipnet::{IpNet, Ipv4Net};
 use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, Mesh, Node, REST_MS};
 use crate::{
     command::{Applied, Outcome, Refusal},
-    index::Thing,
+    index::ObjectKey,
     name::{Name, ServiceName, Slot},
     report::ClusterFacts,
 };
 
-/// From what a busy network can hold to what a user can wait for, milliseconds.
+/// Valid leases: long enough for a busy network, short enough for a user to wait out.
 const LEASE_MS: std::ops::RangeInclusive<u64> = 500..=3_600_000;
 
-/// The feature level at which other facts of a cluster leave its last report as it is; before, it got nothing new until the
-/// next one.
+/// The feature level at which a cluster's last report stays valid when its facts change. Below it, the cluster gets no
+/// new instances until its next report.
 const FACTS_IN_A_SESSION: u32 = 10;
 
 impl Mesh {
@@ -127,7 +127,7 @@ impl KnowledgeBase {
         let certificate_ends_ms = known.and_then(|known| known.certificate_ends_ms);
         let first_epoch = known.map_or(0, |known| known.first_epoch);
         let owed_grace_ms = known.map_or(0, |known| known.owed_grace_ms);
-        // What it runs and has is the same.
+        // Its instances and capacity are unchanged.
         let goes_on = |known: &&Cluster| {
             self.level >= FACTS_IN_A_SESSION
                 && known.session == session
@@ -163,16 +163,17 @@ impl KnowledgeBase {
         self.clusters.insert(name.clone(), cluster);
         self.touch_exports(name);
         if is_other {
-            // Its instances may be told other addresses.
+            // Its instances may get different addresses.
             self.lookup.touch_cluster(name);
         }
-        self.mark(Thing::Cluster(name.clone()));
+        self.mark(ObjectKey::Cluster(name.clone()));
         self.touch_tables();
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
     }
 
-    /// Why a cluster gets no IPv4 (its own prefixes overlap the mesh's); an error for IPv6.
+    /// Checks the cluster's prefixes against the mesh's. An IPv4 overlap returns the reason to turn IPv4 off; an IPv6
+    /// overlap is an error.
     fn collision(&self, name: &Name, facts: &ClusterFacts) -> Result<Option<String>, Refusal> {
         let Some(mesh) = &self.mesh else {
             return Err(Refusal::NoMesh);
@@ -217,9 +218,9 @@ impl KnowledgeBase {
         }
     }
 
-    /// Whether who shows `session`, if any, may be a cluster's agent at `now_ms`: only who shows the last one is known to be
-    /// the same. Somebody else runs what the cluster must run beside what runs already, so the last agent must be lost, and
-    /// its one-writer services fenced.
+    /// Whether an agent that presents `session` may serve the cluster. Only the last session proves that it is the same
+    /// agent. A different one would duplicate the running instances, so the previous agent must be lost and its
+    /// one-writer services fenced.
     #[must_use]
     pub fn admits(&self, name: &Name, session: Option<u64>, now_ms: u64) -> bool {
         let Some(known) = self.clusters.get(name) else {
@@ -253,7 +254,7 @@ impl KnowledgeBase {
         self.touch_landmark(name);
         self.touch_exports(name);
         self.lookup.touch_standing(self.index);
-        self.mark(Thing::Cluster(name.clone()));
+        self.mark(ObjectKey::Cluster(name.clone()));
         self.settle();
         let on_their_way_out = |slot: &Slot, _, binding: &Binding| match binding.state {
             BindingState::Stopping => true,
@@ -276,9 +277,9 @@ impl KnowledgeBase {
             return Ok(Applied::Unchanged);
         }
         cluster.drained_since_ms = drain.then_some(now);
-        // Used again, it stays.
+        // Undraining cancels a pending leave.
         cluster.leaving_since_ms = None;
-        self.mark(Thing::Cluster(name.clone()));
+        self.mark(ObjectKey::Cluster(name.clone()));
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
     }
@@ -295,13 +296,13 @@ impl KnowledgeBase {
         }
         cluster.leaving_since_ms = Some(now);
         cluster.drained_since_ms.get_or_insert(now);
-        self.mark(Thing::Cluster(name.clone()));
+        self.mark(ObjectKey::Cluster(name.clone()));
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
     }
 
-    /// Takes a lost cluster out. What it has not said to have stopped is in the way, unless it is `abandon`ed: should
-    /// the cluster come back all the same, what was placed elsewhere since is stopped there, and what was deleted runs on.
+    /// Removes a lost cluster. Unconfirmed stops block this unless `abandon` is set. If an abandoned cluster returns,
+    /// its instances that were placed elsewhere are stopped, and those of deleted applications keep running.
     pub(super) fn forget_cluster(&mut self, name: &Name, abandon: bool) -> Outcome {
         self.settle();
         let cluster = self
@@ -332,7 +333,7 @@ impl KnowledgeBase {
                 first.unwrap_or_default()
             ));
         }
-        // Without it nobody would know for how long what ran there may still write.
+        // The cluster's record is the only source for how long its instances may still write.
         let fenced_ms = since_ms + self.fence_margin_ms(self.longest_fence_ms(name));
         if self.owed_stops.contains_key(name) && fenced_ms > self.log_time_ms {
             return in_use(format!(
@@ -343,9 +344,9 @@ impl KnowledgeBase {
         if let Some(cluster) = self.clusters.remove(name) {
             for (node, mut gone) in cluster.nodes {
                 self.release_blocks(&mut gone);
-                self.mark(Thing::Node(name.clone(), node));
+                self.mark(ObjectKey::Node(name.clone(), node));
             }
-            self.mark(Thing::Cluster(name.clone()));
+            self.mark(ObjectKey::Cluster(name.clone()));
         }
         self.owed_stops.remove(name);
         self.prune_declared();
@@ -353,7 +354,7 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// Ends rests that are over: of numbers, and of nodes that are gone for good.
+    /// Frees numbers whose quarantine is over, and removes long-absent nodes.
     pub(super) fn rest(&mut self) {
         let now = self.log_time_ms;
         let mut gone = Vec::new();
@@ -368,8 +369,8 @@ impl KnowledgeBase {
         for (cluster, name, mut node) in gone {
             self.release_blocks(&mut node);
             self.lookup.touch_node(&cluster, &name);
-            self.mark(Thing::Cluster(cluster.clone()));
-            self.mark(Thing::Node(cluster, name));
+            self.mark(ObjectKey::Cluster(cluster.clone()));
+            self.mark(ObjectKey::Node(cluster, name));
             self.touch_tables();
         }
         let drained = |(service, before): &(ServiceName, u64)| {

@@ -5,29 +5,26 @@
 //!                             '--DropMoves, Apply, Delete--> all of the application's are
 //! ```
 //!
-//! While its move is planned, a slot counts as being where it will be, and its room there is booked: what is joined by a
-//! latency limit passes every check as a group, and nothing is decided anew before the last one has begun.
+//! A slot with a planned move counts as being in its target cluster and reserves capacity there. Slots joined by a
+//! latency limit therefore pass every check as a group. Nothing is decided anew until the last move has begun.
 
 use serde::{Deserialize, Serialize};
 
 use super::KnowledgeBase;
 use crate::{
     command::{Applied, Outcome, PlanMoves, Reason, Refusal},
-    index::Thing,
+    index::ObjectKey,
     name::{AppName, Name, Slot},
     placement::Decision,
 };
 
-/// Where a slot goes when its turn has come.
+/// A move that is decided and waits for its turn.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMove {
     /// The live binding that it leaves; `None` for a slot that is bound nowhere.
     pub source: Option<u64>,
-    /// The cluster that it goes to.
     pub to: Name,
-    /// Why it moves.
     pub reason: Reason,
-    /// Why it goes there.
     pub decision: Decision,
     /// Log time at which it was planned.
     #[serde(default)]
@@ -70,11 +67,11 @@ impl KnowledgeBase {
             (slot.clone(), planned)
         });
         self.moves.extend(moves);
-        self.mark(Thing::Application(application.clone()));
+        self.mark(ObjectKey::Application(application.clone()));
         Ok(Applied::Changed)
     }
 
-    /// Gives up what was planned with the move of `slot`.
+    /// Drops all moves that were planned together with that of `slot`.
     pub(super) fn drop_moves(&mut self, slot: &Slot) -> Outcome {
         if !self.moves.contains_key(slot) {
             return Err(Refusal::NotMigrating(slot.clone()));
@@ -92,7 +89,7 @@ impl KnowledgeBase {
             self.moves.remove(slot);
         }
         if !slots.is_empty() {
-            self.mark(Thing::Application(application.clone()));
+            self.mark(ObjectKey::Application(application.clone()));
         }
     }
 

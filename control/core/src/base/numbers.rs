@@ -1,18 +1,18 @@
-//! Number spaces: what is given out, what rests after use, what is next.
+//! Number allocation, with a quarantine after release.
 //!
-//! A number is in use, at rest or free. It leaves its rest when its time has passed *and*, for a service's
-//! number, when no instance of that service's earlier life is left that could still be sent to (I2). Numbers
-//! are given round and round, so that one which was just released comes last. Only the service that had it gets it back
-//! while it rests: running callers still know it by that number.
+//! A number is in use, resting (quarantined) or free. The quarantine ends when its time has passed *and*, for a
+//! service's number, no old instance of that service can still receive traffic. So a VIP names one service until it is
+//! released and drained. Allocation is round-robin. Only the previous owner gets a resting number back, since running
+//! callers still use it.
 //!
-//! A copy shares what is the same: each change of an application tries its numbers on one.
+//! Clones share structure, because every change of an application allocates on a clone first.
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use crate::{command::Refusal, name::ServiceName};
 
-/// The numbers in use and at rest.
+/// All number spaces of the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbers {
     /// The last node number that was given; they are never used again.
@@ -29,34 +29,34 @@ pub struct Numbers {
 
 /// One number space, from 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Written")]
+#[serde(from = "StoredPool")]
 pub struct Pool {
     used: RedBlackTreeSetSync<u32>,
-    resting: RedBlackTreeMapSync<u32, Rest>,
+    resting: RedBlackTreeMapSync<u32, Quarantine>,
     last: u32,
-    /// The numbers at rest by the time until which they rest at least: every entry asks whose is over, and thousands may rest.
+    /// Resting numbers by earliest expiry. Every log entry checks for expiry, and thousands may rest.
     #[serde(skip)]
     until: RedBlackTreeSetSync<(u64, u32)>,
-    /// The numbers at rest by who had them.
+    /// Resting numbers by previous owner.
     #[serde(skip)]
     former: RedBlackTreeSetSync<(Owner, u32)>,
 }
 
-/// Whose a number is: a service's, or that of one slot of it.
+/// A service, or one slot of it.
 pub(super) type Owner = (ServiceName, Option<u32>);
 
-/// A [`Pool`] as it is written.
+/// The serialized form of a [`Pool`].
 #[derive(Deserialize)]
-struct Written {
+struct StoredPool {
     used: RedBlackTreeSetSync<u32>,
-    resting: RedBlackTreeMapSync<u32, Rest>,
+    resting: RedBlackTreeMapSync<u32, Quarantine>,
     last: u32,
 }
 
-impl From<Written> for Pool {
-    fn from(written: Written) -> Self {
+impl From<StoredPool> for Pool {
+    fn from(written: StoredPool) -> Self {
         let resting = || written.resting.iter();
-        let former = |(number, it): (&u32, &Rest)| Some((it.owner()?, *number));
+        let former = |(number, it): (&u32, &Quarantine)| Some((it.owner()?, *number));
         Self {
             until: resting()
                 .map(|(number, it)| (it.until_ms, *number))
@@ -69,9 +69,9 @@ impl From<Written> for Pool {
     }
 }
 
-/// Why a number is not given out again yet.
+/// The conditions for reusing a released number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Rest {
+pub(super) struct Quarantine {
     /// Log time until which it rests at least.
     pub until_ms: u64,
     /// Instances of this service with an epoch below this one must be gone as well.
@@ -81,7 +81,7 @@ pub(super) struct Rest {
     pub slot: Option<u32>,
 }
 
-impl Rest {
+impl Quarantine {
     fn owner(&self) -> Option<Owner> {
         let (service, _) = self.after.as_ref()?;
         Some((service.clone(), self.slot))
@@ -109,15 +109,15 @@ impl Pool {
         Ok(number)
     }
 
-    /// That very number; `false` when it is in use or at rest.
-    pub(super) fn take_this(&mut self, number: u32) -> Taken {
+    /// Allocates a specific number if it is free; returns its previous status.
+    pub(super) fn take_this(&mut self, number: u32) -> NumberStatus {
         if self.used.contains(&number) {
-            Taken::InUse
+            NumberStatus::InUse
         } else if self.resting.contains_key(&number) {
-            Taken::Resting
+            NumberStatus::Resting
         } else {
             self.used.insert_mut(number);
-            Taken::Free
+            NumberStatus::Free
         }
     }
 
@@ -136,14 +136,14 @@ impl Pool {
         self.former.contains(&(owner.clone(), number))
     }
 
-    /// Gives a number back; it rests first.
-    pub(super) fn release(&mut self, number: u32, rest: Rest) {
+    /// Releases a number into quarantine.
+    pub(super) fn release(&mut self, number: u32, rest: Quarantine) {
         if self.used.remove_mut(&number) {
             self.rest(number, rest);
         }
     }
 
-    fn rest(&mut self, number: u32, rest: Rest) {
+    fn rest(&mut self, number: u32, rest: Quarantine) {
         self.wake_one(number);
         self.until.insert_mut((rest.until_ms, number));
         if let Some(owner) = rest.owner() {
@@ -163,13 +163,13 @@ impl Pool {
         self.resting.remove_mut(&number);
     }
 
-    /// Somebody uses a number that nobody has, or that rests: it rests, and longer.
+    /// Starts or extends the quarantine of an unallocated number that was seen in use.
     pub(super) fn disturb(&mut self, number: u32, until_ms: u64) {
         if self.used.contains(&number) {
             return;
         }
         let known = self.resting.get(&number);
-        let rest = Rest {
+        let rest = Quarantine {
             until_ms: known.map_or(until_ms, |rest| rest.until_ms.max(until_ms)),
             after: known.and_then(|rest| rest.after.clone()),
             slot: known.and_then(|rest| rest.slot),
@@ -177,9 +177,9 @@ impl Pool {
         self.rest(number, rest);
     }
 
-    /// Lets every number rest that `present` has given and this pool has not, and goes on behind both.
+    /// Quarantines every number that only `present` has allocated, and continues allocating after both pools.
     pub(super) fn quarantine(&mut self, present: &Self, until_ms: u64) {
-        let rest = Rest {
+        let rest = Quarantine {
             until_ms,
             after: None,
             slot: None,
@@ -192,7 +192,7 @@ impl Pool {
         self.last = self.last.max(present.last);
     }
 
-    /// Ends the rest of the numbers for which it is over.
+    /// Frees the numbers whose quarantine is over.
     pub(super) fn wake(&mut self, now_ms: u64, gone: impl Fn(&(ServiceName, u64)) -> bool) {
         let is_alone = |number: &u32| {
             let rest = self.resting.get(number);
@@ -205,21 +205,18 @@ impl Pool {
         }
     }
 
-    /// Whether a number is in use.
     #[must_use]
     pub fn holds(&self, number: u32) -> bool {
         self.used.contains(&number)
     }
 }
 
-/// Whether a particular number could be had.
+/// The status of a number before an attempt to allocate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum NumberStatus {
     /// It was free, and is not any more.
     Free,
-    /// Another has it.
     InUse,
-    /// It rests.
     Resting,
 }
 
@@ -227,7 +224,7 @@ pub(super) enum Taken {
 mod tests {
     use super::*;
 
-    const REST: Rest = Rest {
+    const REST: Quarantine = Quarantine {
         until_ms: 10,
         after: None,
         slot: None,
@@ -241,12 +238,12 @@ mod tests {
         assert_eq!(pool.take(4, "x"), Ok(2));
         assert_eq!(pool.take(4, "x"), Ok(3));
         assert!(pool.take(4, "x").is_err());
-        assert_eq!(pool.take_this(1), Taken::Resting);
+        assert_eq!(pool.take_this(1), NumberStatus::Resting);
         pool.wake(9, |_| true);
         assert!(pool.take(4, "x").is_err());
         pool.wake(10, |_| true);
         assert_eq!(pool.take(4, "x"), Ok(1));
-        assert_eq!(pool.take_this(1), Taken::InUse);
+        assert_eq!(pool.take_this(1), NumberStatus::InUse);
     }
 
     #[test]
@@ -261,10 +258,10 @@ mod tests {
         assert_eq!(again, pool);
         for pool in [&mut pool, &mut again] {
             pool.wake(19, |_| true);
-            assert_eq!(pool.take_this(1), Taken::Free);
-            assert_eq!(pool.take_this(2), Taken::Resting);
+            assert_eq!(pool.take_this(1), NumberStatus::Free);
+            assert_eq!(pool.take_this(2), NumberStatus::Resting);
             pool.wake(20, |_| true);
-            assert_eq!(pool.take_this(2), Taken::Free);
+            assert_eq!(pool.take_this(2), NumberStatus::Free);
             assert!(pool.until.is_empty() && pool.resting.is_empty());
         }
     }
@@ -275,22 +272,22 @@ mod tests {
         let service: ServiceName = "a/b/c".parse().unwrap();
         let number = pool.take(100, "x").unwrap();
         let after = Some((service, 7));
-        let rest = Rest {
+        let rest = Quarantine {
             until_ms: 0,
             after,
             slot: None,
         };
         pool.release(number, rest);
         pool.wake(1_000_000, |_| false);
-        assert_eq!(pool.take_this(number), Taken::Resting);
+        assert_eq!(pool.take_this(number), NumberStatus::Resting);
         pool.wake(1_000_000, |(_, epoch)| *epoch == 7);
-        assert_eq!(pool.take_this(number), Taken::Free);
+        assert_eq!(pool.take_this(number), NumberStatus::Free);
     }
 
     #[test]
     fn who_had_a_number_gets_the_last_one_back_while_it_rests() {
         let owner = |slot| ("a/b/c".parse::<ServiceName>().unwrap(), slot);
-        let rest = |until_ms, slot| Rest {
+        let rest = |until_ms, slot| Quarantine {
             until_ms,
             after: Some((owner(None).0, 7)),
             slot,
@@ -301,7 +298,7 @@ mod tests {
             (2, rest(20, None)),
             (3, rest(5, Some(0))),
         ] {
-            assert_eq!(pool.take_this(number), Taken::Free);
+            assert_eq!(pool.take_this(number), NumberStatus::Free);
             pool.release(number, rest);
         }
         let mut pool: Pool = serde_json::from_str(&serde_json::to_string(&pool).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! What clusters say of their nodes and instances.
+//! Applies the clusters' reports of their nodes and instances.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,22 +7,21 @@ use std::{
 
 use super::{
     Binding, BindingState, DOUBLED, ENDS_STRAYS, KnowledgeBase, LAST, Node, REFUSED_MS, REST_MS,
-    RefusedBy, TRIED_AGAIN, numbers::Rest,
+    RefusedBy, TRIED_AGAIN, numbers::Quarantine,
 };
 use crate::{
     command::{Applied, Outcome, Refusal},
-    index::{Thing, Touch},
+    index::{ObjectKey, Touch},
     name::{Atom, Name, ServiceName, Slot},
     peers,
     report::{Changes, InstanceId, InstanceReport, NodeReport, Phase, Report, changes},
 };
 
-/// How long a /27 block must be unused before it is given back, milliseconds: longer than a pod takes to
-/// restart.
+/// Idle time before a /27 block is released: longer than a pod takes to restart.
 const BLOCK_IDLE_MS: u64 = 60_000;
 
 impl Node {
-    /// Whether tables say the same of both.
+    /// Whether both appear the same in node tables.
     fn looks_like(&self, other: &Self) -> bool {
         (self.number, &self.report.public_key, self.report.tunnel)
             == (other.number, &other.report.public_key, other.report.tunnel)
@@ -42,15 +41,14 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// What is known of what a cluster's agent said last in this session, and which entry that was; `None` before the
-    /// first report, and for a cluster that is lost. What differs from it is all that a lead needs to log of a report that it
-    /// is told whole.
+    /// Reconstructs the agent's last report in this session, with its log index; `None` before the first report and for
+    /// a lost cluster. A lead that receives a full report logs only the difference from this.
     #[must_use]
     pub fn reported(&self, name: &Name, session: u64) -> Option<(u64, Report)> {
         let cluster = self.session(name, session).ok()?;
         let there = |node: &Node| node.absent_since_ms.is_none();
         let nodes = cluster.nodes.iter().filter(|(_, node)| there(node));
-        // The others are said again: what comes of them also depends on what is wanted of them.
+        // Other phases are logged again, because their effect also depends on the desired state.
         let runs = |_: &Slot, _, it: &Binding| matches!(it.phase, Phase::Ready | Phase::NotReady);
         let instances = self.bindings_in(name, runs).into_iter();
         let instance = |(slot, epoch): (Slot, u64)| {
@@ -72,8 +70,8 @@ impl KnowledgeBase {
         (cluster.reported_index > 0).then_some((cluster.reported_index, report))
     }
 
-    /// Of which of `instances` a report of this cluster says the same again: what comes of it also depends on what is wanted
-    /// of them.
+    /// The instances that must be logged again even if unchanged, because their effect also depends on the desired
+    /// state.
     #[must_use]
     pub fn unsettled<'a>(
         &self,
@@ -121,7 +119,7 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// Takes what a cluster says of its nodes.
+    /// Applies the node part of a report.
     fn report_nodes(
         &mut self,
         name: &Name,
@@ -152,14 +150,14 @@ impl KnowledgeBase {
                     0 => cluster.reported_ms == self.log_time_ms,
                     last => last == self.index,
                 };
-                // Of two reports in one entry nobody knows which came last: neither is gone on from.
+                // The index cannot tell two reports in one entry apart, so neither may be the base of a delta.
                 cluster.reported_index = if is_second { 0 } else { self.index };
             }
             cluster.reported_ms = self.log_time_ms;
             let before = std::mem::replace(&mut cluster.nodes, nodes.clone());
             self.touch_differing(name, &before, &nodes);
         }
-        self.mark(Thing::Cluster(name.clone()));
+        self.mark(ObjectKey::Cluster(name.clone()));
     }
 
     fn report_node(&mut self, nodes: &mut BTreeMap<Atom, Node>, name: &str, facts: &NodeReport) {
@@ -194,7 +192,7 @@ impl KnowledgeBase {
         }
     }
 
-    /// Marks whose tables may differ now that a cluster's nodes are `after`.
+    /// Marks the tables dirty that are affected by the cluster's nodes becoming `after`.
     fn touch_differing(
         &mut self,
         cluster: &Name,
@@ -275,7 +273,7 @@ impl KnowledgeBase {
     }
 
     fn rest_block(&mut self, block: u32) {
-        let rest = Rest {
+        let rest = Quarantine {
             until_ms: self.log_time_ms + REST_MS,
             after: None,
             slot: None,
@@ -288,7 +286,7 @@ impl KnowledgeBase {
         let epochs = instances.iter().map(|it| it.id.epoch);
         let latest = epochs.filter(|epoch| *epoch < LAST).max().unwrap_or(0);
         if latest >= self.next_epoch {
-            // Another mesh gave it, and maybe others before it.
+            // Another mesh issued this epoch, and possibly earlier ones.
             self.next_epoch = latest + 1;
             self.count_epochs();
         }
@@ -304,7 +302,7 @@ impl KnowledgeBase {
         }
     }
 
-    /// Of the lives that were given their epochs up to now nobody knows who ended them.
+    /// Restarts epoch tracking: it is unknown who ended the bindings of all epochs so far.
     pub(super) fn count_epochs(&mut self) {
         if self.level < ENDS_STRAYS {
             return;
@@ -315,7 +313,7 @@ impl KnowledgeBase {
         }
         let clusters: Vec<Name> = self.clusters.keys().cloned().collect();
         for cluster in clusters {
-            self.mark(Thing::Cluster(cluster));
+            self.mark(ObjectKey::Cluster(cluster));
         }
     }
 
@@ -376,11 +374,11 @@ impl KnowledgeBase {
             self.touch_service(&slot.service, Touch::Backends);
         }
         if is_shown {
-            self.mark(Thing::Binding(slot, id.epoch));
+            self.mark(ObjectKey::Binding(slot, id.epoch));
         }
     }
 
-    /// A cluster cannot run a service: for a while others are tried.
+    /// Records a refusal, so that other clusters are tried for a while.
     fn refused(&mut self, cluster: &Name, service: &ServiceName, reason: &str) {
         let (now, level) = (self.log_time_ms, self.level);
         let Some(service) = self.services.get_mut(service).map(Arc::make_mut) else {
@@ -409,7 +407,7 @@ impl KnowledgeBase {
         service.refused_by.insert(cluster.clone(), refused);
     }
 
-    /// What was refused for good at level `before` is so for a while, where the level now tries clusters again.
+    /// Gives the permanent refusals of level `before` an expiry, if the new level retries clusters.
     pub(super) fn end_refusals(&mut self, before: u32) {
         if before >= TRIED_AGAIN || self.level < TRIED_AGAIN {
             return;
@@ -424,8 +422,9 @@ impl KnowledgeBase {
         }
     }
 
-    /// A cluster runs what is not bound there: its agent lost what it was told last, with the power. A life that this
-    /// Knowledge Base ended is stopped; one that it never heard of (it was restored from an older state) is left alone.
+    /// Handles a reported instance that is not bound there, as after a power failure that lost the agent's last
+    /// assignments. It is stopped if this Knowledge Base ended its binding, and left alone if it is unknown (after a
+    /// restore).
     fn report_unbound(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) {
         let gone = matches!(report.phase, Phase::Stopped | Phase::Refused);
         let bound_later = self
@@ -446,7 +445,7 @@ impl KnowledgeBase {
         }
     }
 
-    /// What is bound in a cluster and not among what its agent knows.
+    /// The cluster's bindings that its report omits.
     fn unreported(&mut self, cluster: &Name, reported: &[InstanceReport]) -> Vec<(Slot, u64)> {
         let reported: BTreeSet<&InstanceId> = reported.iter().map(|report| &report.id).collect();
         self.settle();
@@ -455,7 +454,7 @@ impl KnowledgeBase {
         })
     }
 
-    /// A cluster's agent does not know an instance (any more).
+    /// Handles an instance that the cluster's agent does not know.
     fn forget_instance(&mut self, cluster: &Name, slot: &Slot, epoch: u64) {
         let now = self.log_time_ms;
         let bindings = self.slots.get_mut(slot);
@@ -471,6 +470,6 @@ impl KnowledgeBase {
         binding.node = Atom::default();
         binding.endpoint = None;
         self.touch_service(&slot.service, Touch::Backends);
-        self.mark(Thing::Binding(slot.clone(), epoch));
+        self.mark(ObjectKey::Binding(slot.clone(), epoch));
     }
 }

@@ -1,23 +1,22 @@
-//! What an owner does to a service beside its goals: other instances of the same, and another number of them.
+//! Restarting and scaling a service without a goal file.
 //!
-//! Restarts are counted beside the specification, and the count is part of the template: instances of an older count give way
-//! like those of an older version, one after another, and the unchanged goal file changes nothing.
+//! The restart count is part of the template but not of the specification. Instances with an older count are replaced
+//! one by one as in an update, and reapplying the same goal file changes nothing.
 
 use std::sync::Arc;
 
 use super::{KnowledgeBase, Service};
 use crate::{
     command::{Applied, Outcome, Refusal},
-    index::Thing,
+    index::ObjectKey,
     migration::State,
     name::ServiceName,
 };
 
-/// The feature level that knows them.
+/// The feature level that adds restart and scale.
 pub const LEVEL: u32 = 10;
 
 impl Service {
-    /// Sets how often it was restarted.
     pub(super) fn restarted(&mut self, restarts: u64) {
         self.restarts = restarts;
         if self.template.restarts != restarts {
@@ -27,21 +26,21 @@ impl Service {
 }
 
 impl KnowledgeBase {
-    /// Has new instances take the place of all that run; clusters that refused the service are tried again.
+    /// Replaces all running instances. Clusters that refused the service are tried again.
     pub(super) fn restart(&mut self, name: &ServiceName) -> Outcome {
         let unknown = || Refusal::UnknownService(name.clone());
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let service = Arc::make_mut(service);
         service.refused_by.clear();
         service.restarted(service.restarts.saturating_add(1));
-        // A move that came to nothing holds the next one up for a while.
+        // A rolled-back migration would delay the next one.
         let rolled_back = self.migrations.range(name.slots());
         let rolled_back = rolled_back.filter(|(_, it)| it.state == State::RolledBack);
         let rolled_back: Vec<_> = rolled_back.map(|(slot, _)| slot.clone()).collect();
         for slot in rolled_back {
             self.forget_migration(&slot);
         }
-        self.mark(Thing::Application(name.app()));
+        self.mark(ObjectKey::Application(name.app()));
         Ok(Applied::Changed)
     }
 

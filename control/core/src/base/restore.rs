@@ -1,14 +1,15 @@
-//! Another life of the Knowledge Base: what a backup brings back, and what is left of the present one.
+//! Restore and recovery: merges a backup with the present state into a new incarnation.
 //!
 //! ```text
 //!  wishes  (mesh, applications, services and their numbers)    from the backup
 //!  reality (clusters, nodes, bindings, owed stops)             from the present, where there is one
 //! ```
 //!
-//! A restored state knows less than the clusters do. So its incarnation is higher (agents and nodes take it for
-//! newer, whatever the index), its next numbers lie beyond any that can have been given since, numbers that are given
-//! now and were not then rest first, and an instance that it does not know is adopted where its slot is free, and
-//! left alone elsewhere: it is never stopped for being unknown.
+//! A restored state knows less than the clusters do. Therefore:
+//! - its incarnation is higher, so agents and nodes treat it as newer whatever the index;
+//! - its counters skip all numbers that can have been issued since the backup;
+//! - numbers allocated since the backup are quarantined;
+//! - an unknown instance is adopted if its slot is free and otherwise left alone, never stopped for being unknown.
 
 use std::sync::Arc;
 
@@ -21,22 +22,21 @@ use crate::{
     placement::grounds,
     quota,
     report::{InstanceReport, Phase},
-    security::Audited,
+    security::AuditRecord,
 };
 
-/// So many epochs may have been given since a backup was taken.
+/// Upper bound on the epochs issued since a backup.
 const EPOCHS: u64 = 1 << 24;
-/// So many nodes may have joined since a backup was taken.
+/// Upper bound on the nodes that joined since a backup.
 const NODES: u32 = 1 << 16;
-/// How long unknown instances are adopted, milliseconds: agents report within seconds of seeing a lead.
+/// The window for adopting unknown instances. Agents report within seconds of reaching a lead.
 const ADOPT_MS: u64 = REST_MS;
 
 impl KnowledgeBase {
-    /// What is here goes on as all that there is, in another incarnation: a majority of the leads is gone for good, and `lead` is
-    /// left.
+    /// Continues from this state in a new incarnation, after `lead` survived the permanent loss of a majority.
     pub fn recover(&mut self, lead: &str) {
         self.reincarnate();
-        self.security.note(Audited {
+        self.security.note(AuditRecord {
             index: self.index,
             at_ms: self.log_time_ms,
             by: "weft lead recover".to_owned(),
@@ -44,7 +44,7 @@ impl KnowledgeBase {
         });
     }
 
-    /// Begins another incarnation of what is here.
+    /// Begins a new incarnation.
     fn reincarnate(&mut self) {
         if let Some(mesh) = &mut self.mesh {
             mesh.incarnation = mesh.incarnation.saturating_add(1);
@@ -111,7 +111,7 @@ impl KnowledgeBase {
         Ok(())
     }
 
-    /// Nothing is here but the backup: believed until the agents say otherwise. Their sessions are over.
+    /// With no present state, trusts the backup until the agents report. Ends their sessions.
     fn believe(&mut self) {
         for cluster in self.clusters.values_mut() {
             cluster.session = 0;
@@ -132,7 +132,7 @@ impl KnowledgeBase {
         self.slots.retain(|_, bindings| !bindings.is_empty());
     }
 
-    /// The clusters run what `present` says: that stays, as far as anybody still wants it.
+    /// Keeps the instances of `present` that the restored goals still want.
     fn face(&mut self, present: &Self) {
         self.clusters = present.clusters.clone();
         self.migrations = present.migrations.clone();
@@ -165,13 +165,13 @@ impl KnowledgeBase {
             let restarts = known.map_or(0, |service| service.restarts);
             let service = Arc::make_mut(service);
             service.refused_by = refused_by.unwrap_or_default();
-            // What was restarted since the backup is not restarted again.
+            // Restarts since the backup are not repeated.
             service.restarted(restarts.max(service.restarts));
         }
     }
 
-    /// Makes an instance that nobody bound its slot's binding, if this state was restored lately and the slot has
-    /// none that works; whether it did.
+    /// Binds an unknown instance to its slot if the restore is recent and the slot has no working binding. Returns true
+    /// if it did.
     pub(super) fn adopt(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) -> bool {
         if self.log_time_ms >= self.adopt_until_ms || report.id.epoch >= LAST {
             return false;

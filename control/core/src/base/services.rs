@@ -1,4 +1,4 @@
-//! Commands about applications: their services' numbers and addresses, and the slots that go.
+//! Commands about applications: allocating service numbers and addresses, and removing slots.
 
 use std::{
     borrow::Cow,
@@ -11,12 +11,12 @@ use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
 use super::{
     AppState, BindingState, DRAIN_MS, KnowledgeBase, Mesh, Numbers, REST_MS, Service, Template,
     Vip,
-    numbers::{Owner, Pool, Rest, Taken},
+    numbers::{Owner, Pool, Quarantine, NumberStatus},
 };
 use crate::{
     command::{Applied, Outcome, Refusal},
     goal::{self, Application, PolicyName},
-    index::{Thing, Touch},
+    index::{ObjectKey, Touch},
     name::{AppName, ServiceName, Slot},
 };
 
@@ -26,10 +26,10 @@ pub(super) const GIVES_BACK: u32 = 10;
 type Services = BTreeMap<ServiceName, Arc<Service>>;
 
 impl KnowledgeBase {
-    /// Whether `spec` would be taken now; changes nothing.
+    /// Checks that `spec` would be accepted now; changes nothing.
     ///
     /// # Errors
-    /// What [`Command::Apply`](crate::command::Command::Apply) would be refused for.
+    /// The refusal that [`Command::Apply`](crate::command::Command::Apply) would get.
     pub fn check_application(&self, spec: &Application) -> Result<(), Refusal> {
         spec.check()?;
         self.check_quota(spec)?;
@@ -66,7 +66,7 @@ impl KnowledgeBase {
         self.applications.insert(spec.name.clone(), Arc::new(state));
         self.scale_down(spec);
         self.touch_application(&spec.name);
-        self.mark(Thing::Application(spec.name.clone()));
+        self.mark(ObjectKey::Application(spec.name.clone()));
         Ok(Applied::Generation(generation))
     }
 
@@ -79,12 +79,11 @@ impl KnowledgeBase {
             self.end_service(&service);
         }
         self.touch_application(name);
-        self.mark(Thing::Application(name.clone()));
+        self.mark(ObjectKey::Application(name.clone()));
         Ok(Applied::Changed)
     }
 
-    /// The services of `spec` with their numbers, and all numbers then: a copy, if one was taken or given back, so that
-    /// a refusal half-way leaves nothing behind.
+    /// Numbers the services of `spec`. The pools are copied on write, so that a refusal half-way leaves nothing behind.
     fn numbered_all(&self, spec: &Application) -> Result<(Cow<'_, Numbers>, Services), Refusal> {
         let mut numbers = Cow::Borrowed(&self.numbers);
         let mut services = Services::new();
@@ -113,7 +112,7 @@ impl KnowledgeBase {
         let mesh = self.mesh.as_ref().ok_or(Refusal::NoMesh)?;
         let known = self.services.get(name);
         template.restarts = known.map_or(0, |known| known.restarts);
-        let wanted = Wanted::of(mesh, path, goal)?;
+        let wanted = RequestedNumbers::of(mesh, path, goal)?;
         let space4 = mesh.space4();
         let number6 = match (known, wanted.number6) {
             (Some(known), None) => known.number6,
@@ -189,7 +188,7 @@ impl KnowledgeBase {
         })
     }
 
-    /// Whether a service's own goals are in `spec` as they were: what it needs of a cluster, and what counts there.
+    /// Whether `spec` leaves the service's own placement goals unchanged.
     fn is_placed_by_the_same(&self, name: &ServiceName, spec: &Application) -> bool {
         let known = self.applications.get(&spec.name);
         known.is_some_and(|known| goals_of(&known.spec, name) == goals_of(spec, name))
@@ -225,28 +224,28 @@ impl KnowledgeBase {
         vip.take(pool, number)
     }
 
-    fn rest_of(&self, service: &ServiceName) -> Rest {
-        Rest {
+    fn rest_of(&self, service: &ServiceName) -> Quarantine {
+        Quarantine {
             until_ms: self.log_time_ms + REST_MS,
             after: Some((service.clone(), self.next_epoch)),
             slot: None,
         }
     }
 
-    fn rest_of_slot(&self, service: &ServiceName, slot: u32) -> Rest {
-        Rest {
+    fn rest_of_slot(&self, service: &ServiceName, slot: u32) -> Quarantine {
+        Quarantine {
             slot: (self.level >= GIVES_BACK).then_some(slot),
             ..self.rest_of(service)
         }
     }
 
-    /// A service is no more: its addresses rest, its instances stop.
+    /// Removes a service: quarantines its addresses and stops its instances.
     fn end_service(&mut self, name: &ServiceName) {
         let Some(service) = self.services.remove(name) else {
             return;
         };
         self.touch_service(name, Touch::Bindings);
-        self.mark(Thing::Service(name.clone()));
+        self.mark(ObjectKey::Service(name.clone()));
         let rest = self.rest_of(name);
         self.numbers
             .services6
@@ -314,7 +313,7 @@ impl KnowledgeBase {
 
     pub(super) fn forget_migration(&mut self, slot: &Slot) {
         if self.migrations.remove(slot).is_some() {
-            self.mark(Thing::Migration(slot.clone()));
+            self.mark(ObjectKey::Migration(slot.clone()));
         }
     }
 
@@ -354,13 +353,12 @@ impl KnowledgeBase {
     }
 }
 
-/// The services of an application.
 fn services_of(state: &AppState) -> impl Iterator<Item = ServiceName> {
     let AppState { spec, .. } = state;
     spec.services.keys().map(|name| spec.name.service(name))
 }
 
-/// What a service of an application is placed by, but for where others are.
+/// A service's placement inputs, except the locations of other services.
 fn goals_of<'a>(spec: &'a Application, name: &ServiceName) -> impl PartialEq + use<'a> {
     let service = spec.services.get(&name.service);
     let service = service.map(|it| (it.requests, &it.constraints, &it.ingress));
@@ -381,7 +379,6 @@ fn address6(space: Mesh6, policy: Policy, service: u32, instance: u32) -> std::n
         .into()
 }
 
-/// What an instance of `name` runs.
 fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Template {
     Template {
         image: goal.image.clone(),
@@ -401,12 +398,12 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
     }
 }
 
-/// Why a service's address cannot be changed.
+/// The refusal of an attempt to change a service's address.
 const FIXED: &str = "is not the one it has, and addresses are for a service's life: delete the service first, or leave vips out";
 
-/// The numbers that asked-for addresses stand for, each with the address that said so.
+/// The numbers encoded in requested VIPs, each with its address.
 #[derive(Default)]
-struct Wanted {
+struct RequestedNumbers {
     number6: Option<(u32, WantedVip)>,
     number4: Option<(u32, WantedVip)>,
 }
@@ -428,15 +425,15 @@ impl WantedVip {
 
     fn take(self, pool: &mut Pool, number: u32) -> Result<u32, Refusal> {
         match pool.take_this(number) {
-            Taken::Free => Ok(number),
-            Taken::InUse => Err(self.refuse("is another service's: choose another")),
-            Taken::Resting => Err(self
+            NumberStatus::Free => Ok(number),
+            NumberStatus::InUse => Err(self.refuse("is another service's: choose another")),
+            NumberStatus::Resting => Err(self
                 .refuse("was another service's and rests for 10 minutes: choose another or wait")),
         }
     }
 }
 
-impl Wanted {
+impl RequestedNumbers {
     fn of(mesh: &Mesh, path: &str, goal: &goal::Service) -> Result<Self, Refusal> {
         let mut wanted = Self::default();
         for (PolicyName(policy), addresses) in &goal.vips {

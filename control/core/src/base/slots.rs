@@ -6,16 +6,16 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
-    BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Lives,
+    BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, SlotBindings,
     Node, RefusedBy, STOP_GRACE_MS, Service, TOGETHER, TRIED_AGAIN,
 };
 use crate::{
     command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
     goal::Writers,
-    index::{Thing, Touch},
-    migration::{self, Action, At, Event, Migration, State},
+    index::{ObjectKey, Touch},
+    migration::{self, Action, EventTime, Event, Migration, State},
     name::{Atom, Name, Slot},
-    placement::{Held, Load, View},
+    placement::{Reservation, Load, View},
     report::{InstanceId, Phase},
 };
 
@@ -50,7 +50,7 @@ impl KnowledgeBase {
                 wait_ms,
             });
         }
-        self.eligible(slot, &bind.cluster, Held::New)?;
+        self.eligible(slot, &bind.cluster, Reservation::New)?;
         if let Some(epoch) = current {
             self.bar_if_not_ready(slot, epoch);
             self.stop_binding(slot, epoch);
@@ -66,8 +66,8 @@ impl KnowledgeBase {
         Ok(Applied::Bound { epoch })
     }
 
-    /// A slot that leaves a reachable cluster because it did not become ready there does not come back soon:
-    /// what fails everywhere visits each cluster once, and not in turns.
+    /// Bars a reachable cluster in which the slot did not become ready. A service that fails everywhere then tries each
+    /// cluster once instead of bouncing between them.
     fn bar_if_not_ready(&mut self, slot: &Slot, epoch: u64) {
         let (now, level) = (self.log_time_ms, self.level);
         let Some(binding) = self.slots.get(slot).and_then(|b| b.get(&epoch)) else {
@@ -143,7 +143,7 @@ impl KnowledgeBase {
             failure: String::new(),
         };
         self.migrations.insert(slot.clone(), migration);
-        self.mark(Thing::Migration(slot.clone()));
+        self.mark(ObjectKey::Migration(slot.clone()));
         if let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) {
             match &start.decision {
                 Some(decision) => service.decisions.insert(slot.instance, decision.clone()),
@@ -164,12 +164,12 @@ impl KnowledgeBase {
                 problem,
             })
         };
-        // What people and timers say is taken as said; facts are checked against the reports.
+        // Events from users and timers are trusted; the others are checked against the reports.
         let said = matches!(event, Event::Cancel | Event::TargetFailed);
         if !said && migration::observe(self, slot, migration, self.log_time_ms) != Some(event) {
             return wrong(format!("{event:?} has not happened"));
         }
-        let mut at = At {
+        let mut at = EventTime {
             now_ms: self.log_time_ms,
             revision: self.revision(),
         };
@@ -196,11 +196,11 @@ impl KnowledgeBase {
             self.note_hand(slot, &migration);
         }
         self.migrations.insert(slot.clone(), migration);
-        self.mark(Thing::Migration(slot.clone()));
+        self.mark(ObjectKey::Migration(slot.clone()));
         Ok(Applied::Changed)
     }
 
-    /// Notes whether a slot that has moved is where a user wants it: an update in place leaves that as it is.
+    /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.
     fn note_hand(&mut self, slot: &Slot, migration: &Migration) {
         let service = self.services.get_mut(&slot.service).map(Arc::make_mut);
         let Some(service) = service.filter(|_| self.level >= TOGETHER) else {
@@ -213,7 +213,7 @@ impl KnowledgeBase {
         }
     }
 
-    /// Why a migration is rolled back, for people.
+    /// The human-readable reason for a rollback.
     fn failure(&self, slot: &Slot, migration: &Migration, event: Event) -> String {
         let Migration { target, to, .. } = migration;
         let bindings = self.slots.get(slot);
@@ -265,9 +265,9 @@ impl KnowledgeBase {
                 self.stop_binding(slot, migration.target);
             }
             Action::BindTarget => {
-                // Where the target cannot take it any more the slot is pending, and bound anew.
+                // If the target can no longer take it, the slot becomes pending and is bound anew.
                 let bound = self.live(slot).is_some();
-                if !bound && self.eligible(slot, &migration.to, Held::New).is_ok() {
+                if !bound && self.eligible(slot, &migration.to, Reservation::New).is_ok() {
                     let (epoch, to) = (migration.target, &migration.to);
                     self.insert_binding(slot, epoch, to, BindingState::Active);
                 }
@@ -291,7 +291,6 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// The running migration of a slot.
     #[must_use]
     pub fn migrating(&self, slot: &Slot) -> Option<&Migration> {
         self.migrations
@@ -307,14 +306,14 @@ impl KnowledgeBase {
             .is_none_or(|cluster| cluster.state != ClusterState::Ready)
     }
 
-    /// How long after its lease has ended a node may need to fence what has so long to end, milliseconds: a tenth of the lease,
-    /// and that.
+    /// The time that a node may need to fence an instance after its lease expires: a tenth of the lease plus
+    /// `grace_ms`.
     pub(super) fn fence_margin_ms(&self, grace_ms: u64) -> u64 {
         let lease_ms = self.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
         lease_ms / 10 + grace_ms
     }
 
-    /// The longest that anything with one writer in a cluster may take to end after its lease, milliseconds.
+    /// The longest fencing grace of the one-writer instances in a cluster.
     pub(super) fn longest_fence_ms(&self, name: &Name) -> u64 {
         let owed = self.clusters.get(name).map_or(0, |it| it.owed_grace_ms);
         let index = self.index();
@@ -326,7 +325,7 @@ impl KnowledgeBase {
         longest.unwrap_or(0).max(owed).max(STOP_GRACE_MS)
     }
 
-    /// When `node` of `cluster` will have fenced what has so long to end, log time; `None` while its agent can be asked what runs.
+    /// Log time by which `node` has fenced an instance with this grace; `None` while the agent can report on it.
     fn fence_end_ms(&self, cluster: &Cluster, node: Option<&Node>, grace_ms: u64) -> Option<u64> {
         let margin = self.fence_margin_ms(grace_ms);
         match cluster.state {
@@ -340,7 +339,7 @@ impl KnowledgeBase {
         }
     }
 
-    /// When the last node will have fenced that was cut off or lost with its cluster, log time; 0 when none was.
+    /// Log time by which all cut-off or lost nodes have fenced; 0 if there are none.
     #[must_use]
     pub fn fenced_ms(&self) -> u64 {
         let ends = self.clusters.iter().flat_map(|(name, cluster)| {
@@ -353,10 +352,9 @@ impl KnowledgeBase {
         ends.max().unwrap_or(0)
     }
 
-    /// How long the copies of a slot with one writer may still run unseen, milliseconds from `now_ms`; 0 for
-    /// other services. A cluster that was lost at `t` ended its lease by then; its node fences at the latest
-    /// a tenth of the lease and the stop grace later (I7). What is still stopping in a cluster that can be
-    /// asked is waited for.
+    /// Milliseconds for which a copy of a one-writer slot may still run unseen; 0 for other services. The lease of a
+    /// cluster lost at `t` has expired by `t`, and its node fences within a tenth of the lease plus the stop grace.
+    /// Copies still stopping in a reachable cluster are waited for.
     #[must_use]
     pub fn fence_wait(&self, slot: &Slot, now_ms: u64) -> u64 {
         let now_ms = now_ms.min(LAST);
@@ -395,7 +393,7 @@ impl KnowledgeBase {
                         .iter()
                         .any(|id| id.service == service && id.instance == slot.instance)
             })
-            // On which node each of them runs is not known any more.
+            // Their nodes are no longer known.
             .map(|(cluster, _)| until(cluster, "", None));
         bound
             .chain(owed)
@@ -445,24 +443,24 @@ impl KnowledgeBase {
         }
     }
 
-    /// What a move of a slot needs of the cluster that it goes to: what stops there before it starts again makes its own room.
-    pub(crate) fn held_by_move(&self, slot: &Slot, to: &Name) -> Held {
+    /// Whether a move needs new capacity in `to`. An instance that stops there before it restarts reuses its own.
+    pub(crate) fn held_by_move(&self, slot: &Slot, to: &Name) -> Reservation {
         let next = self.services.get(&slot.service);
         let (Some((_, live)), Some(next)) = (self.live(slot), next) else {
-            return Held::New;
+            return Reservation::New;
         };
         let stops_first = self.level >= TOGETHER && self.writers(slot) == Writers::One;
         let [has, needs] =
             [&live.template, &next.template].map(|template| Load::of(&template.requests));
         match stops_first && live.cluster == *to && has.covers(needs) {
-            true => Held::Already,
-            false => Held::New,
+            true => Reservation::Already,
+            false => Reservation::New,
         }
     }
 
-    /// Whether a slot may be bound in a cluster. What is booked there for its planned move is not in its way, and is booked no
-    /// more once it may.
-    fn eligible(&mut self, slot: &Slot, cluster: &Name, held: Held) -> Result<(), Refusal> {
+    /// Checks that a slot may be bound in a cluster. The reservation for its planned move is ignored, and released on
+    /// success.
+    fn eligible(&mut self, slot: &Slot, cluster: &Name, held: Reservation) -> Result<(), Refusal> {
         let planned = self.moves.remove(slot);
         let view = View::around(self, self.log_time_ms, slot, cluster);
         let reasons = view.refusals(slot, cluster, held);
@@ -508,22 +506,22 @@ impl KnowledgeBase {
     pub(super) fn put_binding(&mut self, slot: &Slot, epoch: u64, binding: Binding) {
         let cluster = binding.cluster.clone();
         let bindings = self.slots.entry(slot.clone());
-        // A slot seldom has another while it has one.
-        let bindings = bindings.or_insert_with(|| Lives::with_capacity(1));
+        // A slot seldom has two bindings.
+        let bindings = bindings.or_insert_with(|| SlotBindings::with_capacity(1));
         if let Some(replaced) = bindings.insert(epoch, Arc::new(binding)) {
             self.lookup.unbind(&replaced.cluster);
-            self.mark(Thing::Cluster(replaced.cluster.clone()));
+            self.mark(ObjectKey::Cluster(replaced.cluster.clone()));
         }
         self.lookup.bind(&cluster);
-        self.mark(Thing::Binding(slot.clone(), epoch));
-        self.mark(Thing::Cluster(cluster));
+        self.mark(ObjectKey::Binding(slot.clone(), epoch));
+        self.mark(ObjectKey::Cluster(cluster));
     }
 
     pub(super) fn set_state(&mut self, slot: &Slot, epoch: u64, state: BindingState) {
         if let Some(binding) = self.slots.get_mut(slot).and_then(|b| b.get_mut(&epoch)) {
             Arc::make_mut(binding).state = state;
             self.touch_service(&slot.service, Touch::Bindings);
-            self.mark(Thing::Binding(slot.clone(), epoch));
+            self.mark(ObjectKey::Binding(slot.clone(), epoch));
         }
     }
 
@@ -535,7 +533,7 @@ impl KnowledgeBase {
             .is_some_and(|binding| self.is_lost(&binding.cluster))
     }
 
-    /// Ends a binding: at once if it has stopped, as a debt if its cluster is lost, else when its agent says so.
+    /// Ends a binding: at once if it has stopped, as an owed stop if its cluster is lost, else when its agent confirms.
     pub(super) fn stop_binding(&mut self, slot: &Slot, epoch: u64) {
         let Some(binding) = self.slots.get(slot).and_then(|b| b.get(&epoch)) else {
             return;
@@ -560,8 +558,8 @@ impl KnowledgeBase {
             }
             if let Some(binding) = removed {
                 self.lookup.unbind(&binding.cluster);
-                self.mark(Thing::Binding(slot.clone(), epoch));
-                self.mark(Thing::Cluster(binding.cluster.clone()));
+                self.mark(ObjectKey::Binding(slot.clone(), epoch));
+                self.mark(ObjectKey::Cluster(binding.cluster.clone()));
             }
         }
         self.touch_service(&slot.service, Touch::Bindings);
@@ -581,7 +579,6 @@ impl KnowledgeBase {
         }
     }
 
-    /// The lives of slots.
     pub(super) fn bindings_at(&self, slots: RangeInclusive<Slot>) -> Vec<(Slot, u64)> {
         self.slots
             .range(slots)
@@ -589,7 +586,6 @@ impl KnowledgeBase {
             .collect()
     }
 
-    /// Those of the lives in a cluster that `pick` says.
     pub(super) fn bindings_in(
         &self,
         cluster: &Name,

@@ -136,7 +136,7 @@ fn a_fence_ends_with_the_lease_of_who_is_cut_off_and_the_time_to_stop() {
     assert_eq!(kb.fence_wait(&store, now), lease_ms + stops_ms);
     assert_eq!(kb.fenced_ms(), now + lease_ms + stops_ms);
 
-    // The lease of all of it was over when it was lost.
+    // All its leases had expired when it was lost.
     let cluster = kb.clusters.get_mut(&binding.cluster).unwrap();
     cluster.state = ClusterState::Lost { since_ms: now };
     assert_eq!(kb.fence_wait(&store, now), stops_ms);
@@ -523,7 +523,7 @@ fn a_node_has_its_blocks_and_one_spare_and_gives_empty_ones_back() {
         [1, 2],
         "the spares beyond one go back"
     );
-    // What goes back rests.
+    // Released blocks are quarantined.
     assert_eq!(report(&mut world, vec![base(1), base(2)]), [1, 2, 5]);
 }
 
@@ -744,7 +744,7 @@ proptest! {
         let mut kb = KnowledgeBase::default();
         let mut replica = KnowledgeBase::default();
         let mut now = 1_000_000;
-        // Who has which address, and when it was last seen to.
+        // The owner of each address, and when it was last seen.
         let mut owners: BTreeMap<std::net::IpAddr, (ServiceName, u32, u64)> = BTreeMap::new();
         for (i, (later, command)) in history.into_iter().enumerate() {
             now = later.saturating_add(now);
@@ -758,7 +758,7 @@ proptest! {
                 let text = serde_json::to_string(&replica).unwrap();
                 replica = serde_json::from_str(&text).unwrap();
             }
-            prop_assert_eq!(&kb, &replica, "I1");
+            prop_assert_eq!(&kb, &replica, "replicas diverge");
             check_one_live_binding(&kb);
             prop_assert!(kb.tables_index >= before.tables_index);
             for service in kb.services.keys() {
@@ -769,7 +769,7 @@ proptest! {
                         let at = kb.log_time_ms;
                         if let Some((owner, life, seen)) = owners.get(&address) {
                             let same = owner == service && *life == number;
-                            prop_assert!(same || at - seen >= REST_MS, "I2: {address}");
+                            prop_assert!(same || at - seen >= REST_MS, "{address} reused early");
                         }
                         owners.insert(address, (service.clone(), number, at));
                     }

@@ -204,7 +204,7 @@ impl Check {
         })
     }
 
-    /// That an instance can be given a variable by this name.
+    /// Checks the name of an environment variable.
     fn variable(&mut self, path: &str, name: &str, line: u64) {
         let well_formed = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
             && !name.starts_with(|c: char| c.is_ascii_digit())

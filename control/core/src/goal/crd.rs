@@ -10,9 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{API_VERSION, KIND, document::SpecDoc};
 use crate::name::AppName;
 
-/// The API group.
 pub const GROUP: &str = "weft.dev";
-/// The version within the group.
 pub const VERSION: &str = "v1alpha1";
 /// The resource's name in paths and roles.
 pub const PLURAL: &str = "meshapplications";

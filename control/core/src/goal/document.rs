@@ -16,9 +16,9 @@ pub(super) use self::{
 mod runtime;
 mod variables;
 
-/// A text and where it stands.
+/// A string with its source position.
 pub(super) type Text = Spanned<String>;
-/// A whole number and where it stands.
+/// An integer with its source position.
 pub(super) type Whole = Spanned<i64>;
 
 /// A goal file's document: an application and what its owner wants of it.
@@ -34,7 +34,7 @@ pub(super) struct Document {
     pub(super) kind: Text,
     /// Its name.
     pub(super) metadata: MetadataDoc,
-    /// What is wanted.
+    /// The desired state of the application.
     pub(super) spec: SpecDoc,
 }
 
@@ -51,22 +51,22 @@ pub(super) struct MetadataDoc {
     pub(super) namespace: Option<Text>,
 }
 
-/// What [`crate::name::Name`] accepts.
+/// The pattern that [`crate::name::Name`] accepts.
 const LABEL: &str = "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$";
 
-/// What is wanted of an application.
+/// The desired state of the application.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SpecDoc {
     /// Its services.
     pub(super) services: Vec<ServiceDoc>,
-    /// Who calls whom; a link is also what allows it.
+    /// Calls between services; a link also permits the call.
     #[serde(default)]
     pub(super) links: Vec<LinkDoc>,
-    /// What matters how much; all alike when it is left out.
+    /// Weights of the placement goals; equal when it is left out.
     #[serde(default)]
     pub(super) weights: Option<WeightsDoc>,
-    /// Who else may call.
+    /// Permissions to call without a link.
     #[serde(default)]
     pub(super) grants: Vec<GrantDoc>,
 }
@@ -89,11 +89,11 @@ pub(super) struct ServiceDoc {
     /// The ports that its addresses answer.
     #[serde(default)]
     pub(super) ports: Vec<PortDoc>,
-    /// How many instances; 1 when it is left out.
+    /// The number of instances; 1 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = super::MAX_REPLICAS))]
     pub(super) replicas: Option<Whole>,
-    /// What one instance needs.
+    /// Resources that one instance needs.
     #[serde(default)]
     pub(super) requests: RequestsDoc,
     /// Environment of its instances.
@@ -104,7 +104,7 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<super::Writers>")]
     pub(super) writers: Option<Text>,
-    /// Where it may run.
+    /// Placement constraints.
     #[serde(default)]
     pub(super) constraints: ConstraintsDoc,
     /// The policies for which it has addresses; `balanced` and `closest` when it is left out.
@@ -114,7 +114,7 @@ pub(super) struct ServiceDoc {
     /// Particular addresses asked for.
     #[serde(default)]
     pub(super) vips: Vec<VipDoc>,
-    /// Where its users call from.
+    /// The clusters that its users call from.
     #[serde(default)]
     pub(super) ingress: Vec<IngressDoc>,
     /// Let its connections to services on the same node that set it too bypass TCP: faster for requests and answers,
@@ -130,10 +130,10 @@ pub(super) struct ServiceDoc {
     /// Whether an instance takes traffic; without it, one does that listens on every declared TCP port.
     #[serde(default, alias = "readinessProbe")]
     pub(super) readiness: Option<ProbeDoc>,
-    /// Whether its process is restarted: looked at once it was ready.
+    /// Restarts the process on failure; checked once the instance has been ready.
     #[serde(default, alias = "livenessProbe")]
     pub(super) liveness: Option<ProbeDoc>,
-    /// How long an instance may take to get ready; 30 when it is left out.
+    /// The time that an instance may take to get ready; 30 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1, "maximum" = 86400))]
     pub(super) startup_seconds: Option<Whole>,
@@ -191,7 +191,7 @@ pub(super) struct PortDoc {
     pub(super) follow: Option<Spanned<bool>>,
 }
 
-/// What one instance needs.
+/// Resources that one instance needs.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RequestsDoc {
@@ -209,7 +209,7 @@ pub(super) struct RequestsDoc {
     pub(super) gpu: Option<Whole>,
 }
 
-/// Where a service may run; each list that is given must be met.
+/// Placement constraints; each list that is given must be met.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ConstraintsDoc {
@@ -278,7 +278,7 @@ pub(super) struct LinkDoc {
     pub(super) rate: Option<Whole>,
 }
 
-/// What matters how much, as shares; a goal that is left out does not matter.
+/// Relative weights of the placement goals; a goal that is left out has none.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WeightsDoc {
@@ -290,11 +290,11 @@ pub(super) struct WeightsDoc {
     #[serde(default)]
     #[schemars(with = "Option<f64>", extend("minimum" = 0))]
     pub(super) cost: Option<Text>,
-    /// Time that calls spend on the way.
+    /// Network latency of calls.
     #[serde(default)]
     #[schemars(with = "Option<f64>", extend("minimum" = 0))]
     pub(super) latency: Option<Text>,
-    /// Room to breathe.
+    /// Spare capacity in the cluster.
     #[serde(default)]
     #[schemars(with = "Option<f64>", extend("minimum" = 0))]
     pub(super) performance: Option<Text>,

@@ -1,4 +1,4 @@
-//! An instance's surroundings: how it is found ready, how it ends, and the files, user and limits it runs with.
+//! Runtime settings of an instance: probes, termination, files, user and limits.
 //!
 //! The names and meanings are Kubernetes' where it has them. Everything here is part of a service's template: a
 //! change makes new instances. Paths are absolute, ports are the instance's own.
@@ -13,10 +13,10 @@ use crate::{base::STOP_GRACE_MS, name::Name};
 pub const LEVEL: u32 = 10;
 /// Bytes of `files` that one service may have, as much as a ConfigMap.
 pub const MAX_FILES: usize = 1 << 20;
-/// How long an instance may take to end when it is asked to, milliseconds: Kubernetes' default.
+/// The default termination grace, as in Kubernetes.
 const STOP_MS: u64 = 30_000;
 
-/// The surroundings of a service's instances; the default is what Weft does by itself.
+/// The runtime settings of a service's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Runtime {
@@ -32,10 +32,9 @@ pub struct Runtime {
     /// Seconds from the stop signal to SIGKILL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grace_s: Option<u32>,
-    /// The polite signal; SIGTERM where there is none.
+    /// Defaults to SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<StopSignal>,
-    /// Working directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
     /// User by name or number, perhaps with `:group`.
@@ -56,7 +55,7 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// Whether the goal file says nothing of it.
+    /// Whether the goal file sets none of these.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
@@ -78,7 +77,6 @@ impl Runtime {
 /// A repeated check of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Probe {
-    /// The check.
     pub check: ProbeCheck,
     /// Seconds from the start of the process to the first check.
     pub initial_delay_s: u32,
@@ -92,7 +90,6 @@ pub struct Probe {
     pub success_threshold: u32,
 }
 
-/// One way to check an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProbeCheck {
@@ -103,7 +100,7 @@ pub enum ProbeCheck {
         /// The instance's port.
         port: u16,
     },
-    /// A connection is taken.
+    /// A TCP connection that is accepted.
     Tcp {
         /// The instance's port.
         port: u16,
@@ -159,7 +156,6 @@ impl StopSignal {
         ("SIGKILL", Self::Kill),
     ];
 
-    /// Its name, as in signal(7).
     #[must_use]
     pub fn name(self) -> &'static str {
         let found = Self::ALL.iter().find(|(_, signal)| *signal == self);
@@ -172,11 +168,9 @@ impl StopSignal {
 pub struct Volume {
     /// Its name, unique in the service.
     pub name: Name,
-    /// Where the instance finds it.
     pub mount_path: String,
     /// The host's directory; without it the slot has one of its own on its machine.
     pub host_path: Option<String>,
-    /// Whether the instance may not write to it.
     #[serde(default)]
     pub read_only: bool,
 }
@@ -184,22 +178,16 @@ pub struct Volume {
 /// A file that Weft writes before the instance starts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfigFile {
-    /// Where the instance finds it.
     pub path: String,
-    /// Its text.
     pub content: String,
-    /// Its permissions.
     pub mode: u32,
 }
 
 /// A secret of the namespace that the instance is given, as a variable, a file or both.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SecretUse {
-    /// The secret's name.
     pub name: Name,
-    /// The variable.
     pub env: Option<String>,
-    /// The file.
     pub path: Option<String>,
 }
 
@@ -207,7 +195,6 @@ pub struct SecretUse {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Processing power.
     pub cpu: Cpu,
     /// Memory; without it the requested memory is the ceiling.
     pub memory: Bytes,

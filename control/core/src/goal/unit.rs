@@ -7,27 +7,20 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// Why a text is no quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// Digits are missing or something else stands there.
     #[error("{text:?} is not {what}: write {example}")]
     Form {
-        /// As written.
         text: String,
-        /// What was expected.
         what: &'static str,
-        /// How to write it.
         example: &'static str,
     },
     /// More than can be represented, or finer than the smallest unit.
     #[error("{text:?} is out of range for {what}: {limit}")]
     Range {
-        /// As written.
         text: String,
-        /// What was expected.
         what: &'static str,
-        /// The range.
         limit: &'static str,
     },
 }
@@ -63,7 +56,6 @@ pub struct Bandwidth(u64);
 /// A unit's name and how many of the smallest unit it is.
 type Scale = (&'static str, u64);
 
-/// How a quantity is written.
 struct Form {
     what: &'static str,
     example: &'static str,
@@ -207,13 +199,11 @@ impl FromStr for Bandwidth {
 }
 
 impl Cpu {
-    /// So many thousandths of a vCPU.
     #[must_use]
     pub const fn milli(milli: u64) -> Self {
         Self(milli)
     }
 
-    /// In thousandths of a vCPU.
     #[must_use]
     pub const fn as_milli(self) -> u64 {
         self.0
@@ -221,13 +211,11 @@ impl Cpu {
 }
 
 impl Bytes {
-    /// So many bytes.
     #[must_use]
     pub const fn new(bytes: u64) -> Self {
         Self(bytes)
     }
 
-    /// In bytes.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -247,13 +235,11 @@ impl Bytes {
 }
 
 impl Latency {
-    /// So many microseconds.
     #[must_use]
     pub const fn us(us: u32) -> Self {
         Self(us)
     }
 
-    /// In microseconds.
     #[must_use]
     pub const fn as_us(self) -> u32 {
         self.0
@@ -261,13 +247,11 @@ impl Latency {
 }
 
 impl Bandwidth {
-    /// So many bits per second.
     #[must_use]
     pub const fn bps(bps: u64) -> Self {
         Self(bps)
     }
 
-    /// In bits per second.
     #[must_use]
     pub const fn as_bps(self) -> u64 {
         self.0

@@ -1,10 +1,9 @@
-//! Who calls whom, to be asked from both ends.
+//! The call graph, indexed by caller and by callee.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::name::ServiceName;
 
-/// Links, by both ends.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Links {
     pub(super) from: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
@@ -12,7 +11,7 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Makes `called` all that `caller` calls.
+    /// Replaces the callees of `caller`.
     pub(super) fn put(&mut self, caller: &ServiceName, called: BTreeSet<ServiceName>) {
         if self
             .from

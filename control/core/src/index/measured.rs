@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::Place;
+use super::NodeKey;
 use crate::{base::KnowledgeBase, name::Name};
 
-/// See the module; all times are microseconds.
+/// All times are microseconds.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Measured {
-    /// Whose node a number is.
+pub(super) struct ClusterRtts {
+    /// The cluster of each node number.
     owners: BTreeMap<u32, Name>,
-    /// By cluster, the least that any of its nodes measured to a node.
+    /// The minimum from each cluster to each node.
     nodes: BTreeMap<Name, BTreeMap<u32, u32>>,
-    /// By cluster, the least that any of its nodes measured to a node of another or its own.
+    /// The minimum from each cluster to each cluster, itself included.
     clusters: BTreeMap<Name, BTreeMap<Name, u32>>,
 }
 
-impl Measured {
+impl ClusterRtts {
     pub(super) fn of(kb: &KnowledgeBase) -> Self {
         let mut measured = Self::default();
         for (name, cluster) in &kb.clusters {
@@ -30,8 +30,8 @@ impl Measured {
         measured
     }
 
-    /// A node has its number now; somebody may have measured it before.
-    pub(super) fn know(&mut self, kb: &KnowledgeBase, (cluster, node): &Place) {
+    /// Registers a node's number. Others may have measured it already.
+    pub(super) fn know(&mut self, kb: &KnowledgeBase, (cluster, node): &NodeKey) {
         let known = kb.clusters.get(cluster);
         let Some(node) = known.and_then(|known| known.nodes.get(node)) else {
             return;
@@ -47,7 +47,7 @@ impl Measured {
         }
     }
 
-    /// The nodes of a cluster have measured anew.
+    /// Rereads a cluster's measurements.
     pub(super) fn look(&mut self, kb: &KnowledgeBase, cluster: &Name) {
         let mut times: BTreeMap<u32, u32> = BTreeMap::new();
         let known = kb.clusters.get(cluster).into_iter();
@@ -67,7 +67,7 @@ impl Measured {
         put(&mut self.clusters, cluster, row);
     }
 
-    /// The least that either measured to the other.
+    /// The minimum of both directions.
     pub(super) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
         let one_way = |from: &Name, to: &Name| self.clusters.get(from)?.get(to).copied();
         match (one_way(a, b), one_way(b, a)) {
@@ -92,7 +92,7 @@ impl Measured {
     }
 }
 
-/// Notes a time where it is the least.
+/// Keeps the minimum.
 fn note(row: &mut BTreeMap<Name, u32>, to: &Name, us: u32) {
     match row.get_mut(to) {
         Some(least) => *least = us.min(*least),

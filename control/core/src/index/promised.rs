@@ -1,18 +1,18 @@
-//! What is promised on each node, so that nobody has to add up what runs.
+//! Running totals of the capacity reserved on each node.
 
 use std::collections::BTreeMap;
 
-use super::Place;
+use super::NodeKey;
 use crate::{
     name::{Atom, Name},
     placement::Load,
 };
 
-/// By cluster and node; the node's name is empty for what has none yet.
+/// Keyed by cluster and node. The empty name holds bindings that have no node yet.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Promised(BTreeMap<Name, BTreeMap<Atom, Sum>>);
+pub(super) struct ReservedCapacity(BTreeMap<Name, BTreeMap<Atom, Sum>>);
 
-/// Exact whatever is added, so that it can be taken away again.
+/// Never saturates, so that subtraction undoes addition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     cpu_milli: u128,
@@ -41,8 +41,8 @@ impl From<Sum> for Load {
     }
 }
 
-impl Promised {
-    pub(super) fn add(&mut self, (cluster, node): &Place, load: Load) {
+impl ReservedCapacity {
+    pub(super) fn add(&mut self, (cluster, node): &NodeKey, load: Load) {
         if load == Load::default() {
             return;
         }
@@ -54,8 +54,7 @@ impl Promised {
         sum.memory += more.memory;
     }
 
-    /// Takes away what was added.
-    pub(super) fn take(&mut self, (cluster, node): &Place, load: Load) {
+    pub(super) fn take(&mut self, (cluster, node): &NodeKey, load: Load) {
         let Some(nodes) = self.0.get_mut(cluster) else {
             return;
         };
@@ -73,7 +72,6 @@ impl Promised {
         }
     }
 
-    /// What is promised on each node of a cluster.
     pub(super) fn within(&self, cluster: &Name) -> impl Iterator<Item = (&str, Load)> {
         let nodes = self.0.get(cluster).into_iter().flatten();
         nodes.map(|(node, sum)| (node.as_str(), Load::from(*sum)))

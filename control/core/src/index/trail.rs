@@ -1,7 +1,7 @@
-//! What changed lately, by name: for who follows along, and for who was away and comes back.
+//! The keys of recently changed objects, for watches to follow and resume from.
 //!
-//! Only names are kept, and only the last ones: what a thing is now is in the Knowledge Base. A name too many costs a look;
-//! one too few would hide a change, so the simulated worlds compare with everything.
+//! Only the latest keys are kept; current values are in the Knowledge Base. An extra key costs a lookup, but a missing
+//! one would hide a change, so the simulations compare against the full state.
 
 use std::{collections::VecDeque, fmt};
 
@@ -10,28 +10,23 @@ use crate::{
     name::{AppName, Atom, Name, ServiceName, Slot},
 };
 
-/// How many names are kept: of the changes of ten seconds at thousands in a second, of an hour and more in a mesh of
-/// some dozen clusters, whose reports count, too. They take some 10 MB.
+/// About 10 MB of keys. That covers ten seconds at thousands of changes a second, or over an hour in a mesh of a few
+/// dozen clusters, their reports included.
 const KEPT: usize = 1 << 16;
 
-/// What users are shown one by one; its text is its key in the control API.
+/// Identifies an object of the control API. It displays as the object's key there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Thing {
-    /// An application.
+pub enum ObjectKey {
     Application(AppName),
-    /// A service.
     Service(ServiceName),
-    /// One life of a slot, by its epoch.
+    /// Slot and epoch.
     Binding(Slot, u64),
-    /// The last migration of a slot.
     Migration(Slot),
-    /// A cluster.
     Cluster(Name),
-    /// A node of a cluster.
     Node(Name, Atom),
 }
 
-impl fmt::Display for Thing {
+impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Application(name) => name.fmt(f),
@@ -44,16 +39,16 @@ impl fmt::Display for Thing {
     }
 }
 
-/// The names of what changed, each with the entry that did it.
+/// Changed keys, each with its log index.
 #[derive(Debug, Default)]
 pub(super) struct Trail {
-    /// Of every later entry all names are here; `None` before the first entry.
+    /// The trail is complete after this entry; `None` before the first.
     since: Option<u64>,
-    names: VecDeque<(u64, Thing)>,
+    names: VecDeque<(u64, ObjectKey)>,
 }
 
 impl Trail {
-    fn add(&mut self, index: u64, thing: Thing) {
+    fn add(&mut self, index: u64, thing: ObjectKey) {
         if self.names.len() >= KEPT
             && let Some((at, _)) = self.names.pop_front()
         {
@@ -64,31 +59,31 @@ impl Trail {
 }
 
 impl KnowledgeBase {
-    /// What may have changed after entry `seen`, some of it named more than once; `None` where that is not known (any more),
-    /// and anything may have.
+    /// The objects that may have changed after entry `seen`, with duplicates; `None` if the trail does not reach back
+    /// that far.
     ///
     /// An application stands for its services as well, a binding for its service and its application, and a cluster for its
     /// nodes: these are named themselves only when they are gone.
     #[must_use]
-    pub fn changed_since(&self, seen: u64) -> Option<impl Iterator<Item = &Thing>> {
+    pub fn changed_since(&self, seen: u64) -> Option<impl Iterator<Item = &ObjectKey>> {
         let trail = &self.lookup.trail;
         let newer = trail.names.iter().rev();
         let newer = newer.take_while(move |(at, _)| *at > seen);
         (trail.since.unwrap_or(self.index) <= seen).then(|| newer.map(|(_, thing)| thing))
     }
 
-    /// Everything after the entry that was applied last is going to be marked.
+    /// Starts recording after the last applied entry.
     pub(crate) fn begin_trail(&mut self) {
         self.lookup.trail.since.get_or_insert(self.index);
     }
 
-    /// Marks that what users are shown of `thing` may differ from now on.
-    pub(crate) fn mark(&mut self, thing: Thing) {
+    /// Records that `thing` may have changed.
+    pub(crate) fn mark(&mut self, thing: ObjectKey) {
         let application = match &thing {
-            Thing::Application(name) => Some(name.clone()),
-            Thing::Service(name) => Some(name.app()),
-            Thing::Binding(slot, _) | Thing::Migration(slot) => Some(slot.service.app()),
-            Thing::Cluster(_) | Thing::Node(..) => None,
+            ObjectKey::Application(name) => Some(name.clone()),
+            ObjectKey::Service(name) => Some(name.app()),
+            ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot) => Some(slot.service.app()),
+            ObjectKey::Cluster(_) | ObjectKey::Node(..) => None,
         };
         if let Some(name) = application {
             self.lookup.applications.insert(name, self.index);
@@ -115,12 +110,12 @@ mod tests {
         let mut kb = founded();
         for index in 2..KEPT as u64 + 2 {
             kb.index = index;
-            kb.mark(Thing::Cluster(name("edge")));
+            kb.mark(ObjectKey::Cluster(name("edge")));
         }
         assert_eq!(kb.changed_since(1).unwrap().count(), KEPT);
         kb.index += 1;
-        kb.mark(Thing::Cluster(name("fog")));
-        kb.mark(Thing::Cluster(name("cloud")));
+        kb.mark(ObjectKey::Cluster(name("fog")));
+        kb.mark(ObjectKey::Cluster(name("cloud")));
         assert_eq!(clusters(&kb, 2), None);
         assert_eq!(clusters(&kb, kb.index - 1).unwrap(), ["cloud", "fog"]);
         assert_eq!(clusters(&kb, kb.index).unwrap(), [""; 0]);

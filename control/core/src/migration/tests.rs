@@ -1,6 +1,6 @@
 use super::*;
 
-const AT: At = At {
+const AT: EventTime = EventTime {
     now_ms: 100,
     revision: Revision {
         incarnation: 1,

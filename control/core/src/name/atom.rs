@@ -1,4 +1,4 @@
-//! Texts that many things say.
+//! String interning.
 
 #![expect(
     clippy::disallowed_types,
@@ -17,27 +17,27 @@ use std::{
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// A text that many things say: all that are the same are one in memory.
+/// An interned string: equal atoms share one allocation.
 ///
 /// A mesh names the same few things everywhere, and a lead keeps them by the million.
 #[derive(Clone, Deserialize)]
 #[serde(from = "String")]
 pub struct Atom(Arc<String>);
 
-/// What there is an atom of.
-static TEXTS: LazyLock<Mutex<Texts>> = LazyLock::new(Mutex::default);
+/// The intern table.
+static TEXTS: LazyLock<Mutex<InternTable>> = LazyLock::new(Mutex::default);
 
-/// So many texts are always kept.
+/// The table is not swept below this size.
 const FEW: usize = 1_024;
 
-/// Texts that are said, and some that were: those go when there are twice as many as were said at the last look.
+/// Interned strings. Unused ones are dropped when the table has doubled since the last sweep.
 #[derive(Default)]
-struct Texts {
+struct InternTable {
     known: HashSet<Atom>,
     room: usize,
 }
 
-impl Texts {
+impl InternTable {
     fn atom(&mut self, text: &str) -> Atom {
         if let Some(known) = self.known.get(text) {
             return known.clone();
@@ -53,7 +53,6 @@ impl Texts {
 }
 
 impl Atom {
-    /// What it says.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -116,7 +115,7 @@ impl Borrow<str> for Atom {
     }
 }
 
-/// As what it says is hashed: [`Borrow`] asks for that.
+/// Hashes like the string, as [`Borrow`] requires.
 impl Hash for Atom {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (**self).hash(state);
@@ -152,7 +151,7 @@ mod tests {
         assert!(Arc::ptr_eq(&one.0, &two.0));
         assert!(Atom::from("a") < Atom::from("b"));
 
-        let mut texts = Texts::default();
+        let mut texts = InternTable::default();
         let said: Vec<_> = (0..2 * FEW).map(|it| texts.atom(&it.to_string())).collect();
         for number in 0..20 * FEW {
             texts.atom(&format!("said once {number}"));

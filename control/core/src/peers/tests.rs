@@ -23,11 +23,11 @@ fn large() -> World {
     world
 }
 
-fn place(cluster: &str, node: &str) -> Place {
+fn place(cluster: &str, node: &str) -> NodeKey {
     (name(cluster), node.into())
 }
 
-fn peers(world: &World, place: &Place) -> BTreeSet<Place> {
+fn peers(world: &World, place: &NodeKey) -> BTreeSet<NodeKey> {
     of(&world.kb, &world.kb.index(), place)
 }
 
@@ -43,7 +43,7 @@ fn a_large_mesh_is_joined_by_its_landmarks_and_by_its_traffic() {
     world.settle();
     let on = |service: &str| {
         let index = world.kb.index();
-        let places: Vec<Place> = index
+        let places: Vec<NodeKey> = index
             .nodes_with(&service.parse().unwrap())
             .cloned()
             .collect();
@@ -74,7 +74,6 @@ fn a_node_with_another_key_concerns_its_peers_alone() {
     assert_eq!(changed("edge", "n1"), [1, NODES, 1, 1]);
 }
 
-/// What befalls a node.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Key,

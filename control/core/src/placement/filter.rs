@@ -1,6 +1,6 @@
 //! Hard constraints: why a slot cannot run in a cluster, each reason with its numbers.
 
-use super::{Heard, View};
+use super::{ReportAge, View};
 use crate::{
     base::TOGETHER,
     goal::{self, Bytes, Cpu, Latency, Link},
@@ -11,25 +11,22 @@ use crate::{
 /// A cluster whose last report is older gets nothing new; agents report every 10 s at least, milliseconds.
 pub const STALE_MS: u64 = 30_000;
 
-/// Whether the slot's own booking is among what is booked in the cluster that is asked about.
+/// Whether a slot already has capacity reserved in the cluster under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// It is not: the cluster needs room for it, and fresh telemetry that says so.
+pub enum Reservation {
+    /// The cluster needs free capacity, and a fresh report that shows it.
     New,
-    /// It is: it runs there already, and only the constraints are asked about.
+    /// The slot runs there, so only constraints are checked.
     Already,
 }
 
 /// One reason why a slot cannot run in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// No such cluster.
     #[error("cluster: not known")]
     Unknown,
-    /// It is lost.
     #[error("cluster: lost")]
     Lost,
-    /// Its operator wants it empty.
     #[error("cluster: drained by its operator")]
     Drained,
     /// It has not reported in this session.
@@ -38,52 +35,38 @@ pub enum Unfit {
     /// Its last report is too old.
     #[error("stale report: {age_s} s old, at most {} s", STALE_MS / 1000)]
     Stale {
-        /// Its age, seconds.
         age_s: u64,
     },
     /// It refused to run the service, or the service did not become ready there.
     #[error("refused here: {0}")]
     Refused(String),
-    /// The service names a secret that there is not; nowhere.
+    /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
     Secret {
-        /// Of the service.
         namespace: Name,
-        /// Of the secret.
         name: Name,
     },
-    /// It is of another tier.
     #[error("tier: needs {need}, is {is}")]
     Tier {
-        /// Those allowed.
         need: String,
-        /// The cluster's.
         is: &'static str,
     },
-    /// It lacks a label, or has another value.
     #[error("label: needs {key}={need}, has {}", has.as_deref().map_or_else(|| "none".to_owned(), |v| format!("{key}={v}")))]
     Label {
-        /// The key.
         key: String,
-        /// The value needed.
         need: String,
-        /// The value there.
         has: Option<String>,
     },
-    /// It stands in another region.
     #[error("residency: needs {need}, is in {is}")]
     Residency {
-        /// Those allowed.
         need: String,
-        /// The cluster's.
         is: String,
     },
     /// Too little is free.
     #[error("{what}: needs {needs}, {free} free of {of}")]
     Room {
-        /// Of what.
         what: &'static str,
-        /// By one instance.
+        /// Per instance.
         needs: String,
         /// In the cluster.
         free: String,
@@ -93,9 +76,8 @@ pub enum Unfit {
     /// Enough is free, but on no single node.
     #[error("{what}: needs {needs} on one node, the freest has {freest}")]
     Node {
-        /// Of what.
         what: &'static str,
-        /// By one instance.
+        /// Per instance.
         needs: String,
         /// The most that one node has free.
         freest: String,
@@ -103,27 +85,18 @@ pub enum Unfit {
     /// A link would be too long.
     #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}")]
     Latency {
-        /// The caller.
         from: Name,
-        /// The called one.
         to: Name,
-        /// The limit.
         need: Latency,
-        /// The two clusters.
         between: String,
-        /// What was measured.
         rtt: Latency,
     },
     /// A link has a limit and nobody measured it.
     #[error("latency: link {from} -> {to} needs {need}, RTT {between} is not measured yet")]
     Unmeasured {
-        /// The caller.
         from: Name,
-        /// The called one.
         to: Name,
-        /// The limit.
         need: Latency,
-        /// The two clusters.
         between: String,
     },
 }
@@ -139,7 +112,7 @@ fn tier_name(tier: Tier) -> &'static str {
 impl View<'_> {
     /// Every hard constraint that `cluster` breaks for `slot`; empty means it may run there.
     #[must_use]
-    pub fn refusals(&self, slot: &Slot, name: &Name, held: Held) -> Vec<Unfit> {
+    pub fn refusals(&self, slot: &Slot, name: &Name, held: Reservation) -> Vec<Unfit> {
         let Some(goal) = self.goal(slot) else {
             return vec![Unfit::Unknown];
         };
@@ -148,15 +121,15 @@ impl View<'_> {
             return reasons;
         }
         self.constraints(goal, name, &mut reasons);
-        if held == Held::New {
+        if held == Reservation::New {
             self.capacity(goal, name, &mut reasons);
         }
         self.latency(slot, name, &mut reasons);
         reasons
     }
 
-    /// Whether the cluster is there and has been heard of.
-    pub(super) fn standing(&self, slot: &Slot, name: &Name, held: Held) -> Vec<Unfit> {
+    /// Checks that the cluster is usable and has reported recently.
+    pub(super) fn standing(&self, slot: &Slot, name: &Name, held: Reservation) -> Vec<Unfit> {
         let Some(site) = self.site(name) else {
             return vec![Unfit::Unknown];
         };
@@ -167,11 +140,11 @@ impl View<'_> {
         if site.is_drained {
             reasons.push(Unfit::Drained);
         }
-        if held == Held::New {
+        if held == Reservation::New {
             match site.report {
-                Heard::Lately => {}
-                Heard::Never => reasons.push(Unfit::Unreported),
-                Heard::Before(age_s) => reasons.push(Unfit::Stale { age_s }),
+                ReportAge::Lately => {}
+                ReportAge::Never => reasons.push(Unfit::Unreported),
+                ReportAge::Before(age_s) => reasons.push(Unfit::Stale { age_s }),
             }
             let service = self.kb.services.get(&slot.service);
             if let Some(refused) = service.and_then(|service| service.refused_by.get(name))
@@ -196,7 +169,7 @@ impl View<'_> {
         })
     }
 
-    /// Whether the cluster is of the right kind; what this refuses it refuses whatever else runs there.
+    /// Checks the static constraints, which do not depend on other placements.
     pub(super) fn constraints(&self, goal: &goal::Service, name: &Name, reasons: &mut Vec<Unfit>) {
         let Some(site) = self.site(name) else {
             return;
@@ -313,7 +286,7 @@ impl View<'_> {
         self.kb.level < TOGETHER || !self.kb.is_lost(cluster)
     }
 
-    /// Where the other slots of this slot's service are.
+    /// The clusters of the service's other slots.
     fn others(&self, slot: &Slot) -> impl Iterator<Item = &Name> {
         let service: &ServiceName = &slot.service;
         let own = usize::from(self.at(slot).is_some());

@@ -23,7 +23,7 @@ pub struct Footprint {
     pub rtt_us: Option<u64>,
 }
 
-/// Gives the slots of one application their footprints: where they are, and where they could be.
+/// Fills in the footprints of one application's slots, for their current and their eligible clusters.
 pub(super) fn fill(view: &View<'_>, slots: &mut [Explanation]) {
     let Some(first) = slots.first() else { return };
     let problem = Problem::of(view, &first.slot.service.app());

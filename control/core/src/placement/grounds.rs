@@ -1,12 +1,12 @@
-//! The grounds of a decision: what placement goes by that neither goals nor bindings say.
+//! The grounds of a decision: all placement inputs other than goals and bindings.
 //!
 //! ```text
 //!  clusters, reports --Grounds::of--> Grounds --View--> place() --> Decision, which names them by their hash
 //!                                        '-- kept beside the log: View::by, and the same decision again
 //! ```
 //!
-//! Placement sees clusters only through these, so they hold all that counted, as it was quantised, and nothing that did
-//! not: no time passes in them, and the same clusters give the same grounds on any lead.
+//! Placement sees clusters only through the grounds, so they hold exactly its quantised inputs. They contain no
+//! timestamps, and equal clusters give equal grounds on any lead.
 //!
 //! Their fields are declared in the order of their names, so that their JSON is hashed as it is written.
 
@@ -25,10 +25,8 @@ use crate::{
 /// The feature level whose decisions name their grounds.
 pub const LEVEL: u32 = 6;
 
-/// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
-    /// The clusters.
     pub clusters: BTreeMap<Name, Site>,
     /// The smallest measured round-trip time between the nodes of two clusters, microseconds; under the smaller name.
     pub rtt_us: BTreeMap<Name, BTreeMap<Name, u32>>,
@@ -37,9 +35,9 @@ pub struct Grounds {
 /// A cluster as placement sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// What is promised of its capacity.
+    /// Reserved capacity.
     pub booked: Load,
-    /// What its ready nodes have together.
+    /// The total of its ready nodes.
     pub capacity: Load,
     /// Carbon intensity of its power, grams of CO2 equivalent per kWh.
     pub carbon_g_kwh: u64,
@@ -51,27 +49,21 @@ pub struct Site {
     pub egress_price_ueur_gib: u64,
     /// The most that one node has free, in each dimension.
     pub freest: Load,
-    /// Whether its operator wants it empty.
     pub is_drained: bool,
-    /// Whether its agent does not renew its lease.
     pub is_lost: bool,
-    /// Its operator's labels.
     pub labels: BTreeMap<String, String>,
     /// Price of one GiB of memory for an hour, micro-EUR.
     pub memory_price_ueur_h: u64,
-    /// Where it stands in law.
     pub region: String,
-    /// How old what it said last is.
-    pub report: Heard,
-    /// Cloud, fog or edge.
+    pub report: ReportAge,
     pub tier: Tier,
 }
 
-/// How old a cluster's last report is.
+/// The age of a cluster's last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Heard {
-    /// Not too old: by how much makes no difference.
+pub enum ReportAge {
+    /// Fresh; the exact age is irrelevant.
     Lately,
     /// There is none in this session.
     Never,
@@ -79,12 +71,11 @@ pub enum Heard {
     Before(u64),
 }
 
-/// An amount of what instances take.
+/// An amount of resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// Thousandths of a vCPU.
     pub cpu_milli: u64,
-    /// GPUs.
     pub gpus: u64,
     /// Memory, bytes.
     #[serde(rename = "memory_bytes")]
@@ -108,7 +99,6 @@ impl Load {
         }
     }
 
-    /// What is left of it without `other`.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         Self {
@@ -118,7 +108,6 @@ impl Load {
         }
     }
 
-    /// Whether it is enough for `needs`.
     pub(crate) fn covers(self, needs: Self) -> bool {
         needs.cpu_milli <= self.cpu_milli && needs.memory <= self.memory && needs.gpus <= self.gpus
     }
@@ -134,7 +123,7 @@ impl Load {
 }
 
 impl Site {
-    /// A cluster at `now_ms`: what is promised of its nodes, and booked for planned moves.
+    /// A cluster at `now_ms`, including reservations on its nodes and for planned moves.
     fn of<'a>(
         cluster: &Cluster,
         (promised, planned): (impl Iterator<Item = (&'a str, Load)>, Load),
@@ -153,7 +142,7 @@ impl Site {
                 memory: node.report.memory_bytes,
                 gpus: u64::from(node.report.gpus),
             };
-            // Under no name is what waits for its node.
+            // The empty name holds bindings that have no node yet.
             let taken = promised.get(name.as_str()).filter(|_| !name.is_empty());
             capacity = capacity.plus(has);
             freest = freest.or_more(has.minus(taken.copied().unwrap_or_default()));
@@ -163,9 +152,9 @@ impl Site {
             is_lost: cluster.state != ClusterState::Ready,
             is_drained: cluster.drained_since_ms.is_some(),
             report: match cluster.reported_ms {
-                0 => Heard::Never,
-                _ if age_ms > STALE_MS => Heard::Before(age_ms / 1_000),
-                _ => Heard::Lately,
+                0 => ReportAge::Never,
+                _ if age_ms > STALE_MS => ReportAge::Before(age_ms / 1_000),
+                _ => ReportAge::Lately,
             },
             tier: facts.tier,
             region: facts.region.clone(),
@@ -182,7 +171,7 @@ impl Site {
     }
 }
 
-/// What the next instance of a slot takes.
+/// The resources that a slot's next instance requests.
 fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
     let goal = kb.goal(&slot.service);
     goal.map(|goal| Load::of(&goal.requests))
@@ -190,7 +179,7 @@ fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
 }
 
 impl Grounds {
-    /// What the clusters are like at `now_ms`.
+    /// Captures all clusters at `now_ms`.
     #[must_use]
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let index = kb.index();
@@ -210,7 +199,7 @@ impl Grounds {
         }
     }
 
-    /// The same of one cluster, with the round-trip times between `near` alone.
+    /// Captures one cluster, and only the round-trip times between `near`.
     pub(super) fn around(
         kb: &KnowledgeBase,
         now_ms: u64,

@@ -1,29 +1,29 @@
-//! Which slot of an application is in which cluster, by number: what may go where, and what it all counts.
+//! A candidate assignment of an application's slots to clusters, by number, with its feasibility and cost.
 
 use std::collections::BTreeMap;
 
 use super::{
-    Held, Lost, NEAREST, Parts, Verdict, View,
+    Reservation, Lost, NEAREST, Parts, Verdict, View,
     grounds::Load,
-    objective::{Ways, crowded},
+    objective::{PathTotals, crowded},
     problem::{Distances, Fit, Link, Problem, SlotNumber},
 };
 use crate::name::{Name, Slot};
 
-/// See the module. A copy costs what the application has slots and the mesh clusters.
+/// Cloning is linear in the application's slots and the mesh's clusters.
 #[derive(Clone)]
 pub(super) struct Layout<'p> {
     pub(super) problem: &'p Problem<'p>,
-    /// What is promised in each cluster.
+    /// Reserved capacity per cluster.
     booked: Vec<Load>,
-    /// By service and instance.
+    /// The cluster of each slot, indexed by service and instance.
     at: Vec<Vec<Option<usize>>>,
-    /// By service: the clusters in which it has slots, in their order, and how many.
+    /// Per service: sorted pairs of cluster and slot count.
     spread: Vec<Vec<(usize, u32)>>,
 }
 
 impl<'p> Layout<'p> {
-    /// As everything is in the problem's view.
+    /// The current placement in the problem's view.
     pub(super) fn of(problem: &'p Problem<'p>) -> Self {
         let clusters = 0..problem.sites.len();
         let mut layout = Self {
@@ -58,7 +58,7 @@ impl<'p> Layout<'p> {
         add(&mut self.spread[slot.service], cluster);
     }
 
-    /// Puts a slot that is nowhere into a cluster, with what it takes.
+    /// Puts an unplaced slot into a cluster and reserves its resources.
     pub(super) fn place(&mut self, slot: SlotNumber, cluster: usize) {
         self.put(slot, cluster);
         if let Some(booked) = self.booked.get_mut(cluster) {
@@ -66,8 +66,7 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// Takes a slot out, and its booking. The room on its node, if it has one, stays taken: what is tried next may be
-    /// somewhere else on the node.
+    /// Removes a slot and its reservation in the cluster. Its capacity on its node, if it has one, stays reserved.
     pub(super) fn unplace(&mut self, slot: SlotNumber) -> Option<usize> {
         let at = self.at[slot.service].get_mut(slot.instance as usize);
         let cluster = at.and_then(Option::take)?;
@@ -84,13 +83,12 @@ impl<'p> Layout<'p> {
         Some(cluster)
     }
 
-    /// Whether a slot that is nowhere may go to a cluster, or back to where it runs: what [`View::refusals`] gives
-    /// reasons for.
-    pub(super) fn allows(&self, slot: SlotNumber, cluster: usize, held: Held) -> bool {
+    /// Whether an unplaced slot may go, or return, to a cluster. [`View::refusals`] is the same check with reasons.
+    pub(super) fn allows(&self, slot: SlotNumber, cluster: usize, held: Reservation) -> bool {
         let fit = self.problem.fit(slot.service, cluster);
         let fits = match held {
-            Held::New => fit >= Fit::Takes && self.has_room(slot.service, cluster),
-            Held::Already => fit >= Fit::Keeps,
+            Reservation::New => fit >= Fit::Takes && self.has_room(slot.service, cluster),
+            Reservation::Already => fit >= Fit::Keeps,
         };
         fits && self.is_near(slot, cluster)
     }
@@ -131,7 +129,7 @@ impl<'p> Layout<'p> {
         })
     }
 
-    /// What the slot counts as everything is placed, with its links.
+    /// The slot's cost in this layout, including its links.
     pub(super) fn parts(&self, slot: SlotNumber) -> Parts {
         let Some(cluster) = self.at(slot) else {
             return self.links_of(slot.service);
@@ -140,7 +138,7 @@ impl<'p> Layout<'p> {
             .plus(self.links_of(slot.service))
     }
 
-    /// What one of the service's slots in a cluster counts there, without its links.
+    /// The cost of one of the service's slots in a cluster, without links.
     fn own(&self, service: usize, cluster: usize) -> Parts {
         let others = self.count(service, cluster).saturating_sub(1);
         self.among(service, cluster, (others, Load::default()))
@@ -151,14 +149,13 @@ impl<'p> Layout<'p> {
         &self.spread[service]
     }
 
-    /// How many slots a service has in a cluster.
     fn count(&self, service: usize, cluster: usize) -> u32 {
         let spread = self.spread[service].iter();
         let there = spread.filter(|(it, _)| *it == cluster);
         there.map(|(_, count)| *count).sum()
     }
 
-    /// What a slot counts in a cluster among so many others of its service, with so much more booked than is.
+    /// The cost of a slot in a cluster with `others` of its service and `more` extra load.
     fn among(&self, service: usize, cluster: usize, (others, more): (u32, Load)) -> Parts {
         let problem = self.problem;
         let Some(site) = problem.sites.get(cluster) else {
@@ -173,7 +170,7 @@ impl<'p> Layout<'p> {
         }
     }
 
-    fn ways(&self, link: &Link) -> Ways {
+    fn ways(&self, link: &Link) -> PathTotals {
         let [callers, called] = [link.from, link.to].map(|service| &self.spread[service]);
         link.traffic.ways(callers, called, self.problem)
     }
@@ -186,18 +183,18 @@ impl<'p> Layout<'p> {
         })
     }
 
-    /// What a slot that is nowhere would count here and there.
-    pub(super) fn loose(&self, slot: SlotNumber) -> Loose<'_> {
+    /// Prepares an unplaced slot for costing in several clusters.
+    pub(super) fn loose(&self, slot: SlotNumber) -> UnplacedSlot<'_> {
         let links = self.problem.services[slot.service].links.iter();
         let links = links.map(|link| &self.problem.links[*link]);
-        Loose {
+        UnplacedSlot {
             layout: self,
             service: slot.service,
             links: links.map(|link| (link, self.ways(link))).collect(),
         }
     }
 
-    /// The slots that the application asks for and that are somewhere, each with its cluster.
+    /// The placed slots that the goal asks for, each with its cluster.
     fn wanted(&self) -> impl Iterator<Item = (SlotNumber, usize)> {
         let services = self.problem.services.iter().enumerate();
         services.flat_map(move |(service, it)| {
@@ -219,8 +216,8 @@ impl<'p> Layout<'p> {
         sum.total()
     }
 
-    /// Below this no placement of the slots that are placed can be: each for itself in the cheapest cluster of the right
-    /// kind, alone but for other applications, with links that count nothing.
+    /// A lower bound for the placed slots: each in its cheapest cluster that meets the static constraints, sharing it
+    /// only with other applications, and with free links.
     pub(super) fn lower_bound(&self) -> u64 {
         let mut alone = self.clone();
         for (slot, _) in self.wanted() {
@@ -246,7 +243,7 @@ impl<'p> Layout<'p> {
         sum
     }
 
-    /// What each cluster would mean for the slot, everything else being where it is; `view` is where it is by name.
+    /// Evaluates each cluster for the slot, with all other slots fixed. `view` is this layout by name.
     pub(super) fn verdicts(&self, view: &View<'_>, slot: &Slot) -> BTreeMap<Name, Verdict> {
         let number = self.problem.number(slot);
         let (mut without, mut named) = (self.clone(), view.clone());
@@ -269,11 +266,11 @@ impl<'p> Layout<'p> {
             .collect()
     }
 
-    /// The clusters that may run the slot, too, and came next.
+    /// The eligible runners-up.
     pub(super) fn nearest(
         &self,
         slot: SlotNumber,
-        held: impl Fn(usize) -> Held,
+        held: impl Fn(usize) -> Reservation,
     ) -> BTreeMap<Name, Lost> {
         let here = self.parts(slot).total();
         let mut without = self.clone();
@@ -298,16 +295,16 @@ impl<'p> Layout<'p> {
     }
 }
 
-/// A slot that is nowhere, with what is the same wherever it goes.
-pub(super) struct Loose<'l> {
+/// An unplaced slot, with the terms that do not depend on its cluster.
+pub(super) struct UnplacedSlot<'l> {
     layout: &'l Layout<'l>,
     service: usize,
-    /// The links of its service, with the ways that are there without it.
-    links: Vec<(&'l Link, Ways)>,
+    /// Its service's links, with their path totals without this slot.
+    links: Vec<(&'l Link, PathTotals)>,
 }
 
-impl Loose<'_> {
-    /// What it would count in a cluster, with its links.
+impl UnplacedSlot<'_> {
+    /// Its cost in a cluster, including its links.
     pub(super) fn parts(&self, cluster: usize) -> Parts {
         let layout = self.layout;
         let needs = layout.problem.services[self.service].needs;
@@ -319,7 +316,7 @@ impl Loose<'_> {
         })
     }
 
-    fn ways(&self, link: &Link, without: Ways, cluster: usize) -> Ways {
+    fn ways(&self, link: &Link, without: PathTotals, cluster: usize) -> PathTotals {
         let (layout, one) = (self.layout, [(cluster, 1)]);
         let [callers, called] = [link.from, link.to].map(|service| &layout.spread[service]);
         let ways = |callers, called| link.traffic.ways(callers, called, layout.problem);

@@ -22,18 +22,18 @@ use crate::{
     name::Name,
 };
 
-/// What a gram of CO2 counts, micro-EUR. Far above a market's price, so that at equal weights a typical vCPU
-/// (10 W at 400 g/kWh) counts as much as its rent (0.04 EUR/h).
+/// The cost of a gram of CO2, micro-EUR. Far above the market price, so that at equal weights a typical vCPU's carbon
+/// (10 W at 400 g/kWh) equals its rent (0.04 EUR/h).
 const GRAM_UEUR: u128 = 10_000;
-/// What a caller that waits for an hour counts, micro-EUR: half a vCPU.
+/// The cost of a waiting caller, micro-EUR per hour: half a vCPU.
 const WAITING_UEUR_H: u128 = 20_000;
-/// What a vCPU in a fully booked cluster counts, micro-EUR per hour: its rent once more. The same for each other
-/// slot of the service in that cluster: they would be lost together.
+/// The penalty for a vCPU in a full cluster, micro-EUR per hour: its rent once more. It also applies per other slot of
+/// the service in that cluster, since they would fail together.
 const CROWDED_UEUR_H: u128 = 40_000;
-/// What is assumed of a distance that nobody measured, microseconds: farther than most.
+/// The pessimistic default for an unmeasured round trip.
 const UNMEASURED_US: u32 = 200_000;
 
-/// What the owner's weights make of each part, in thousandths.
+/// The multiplier of each part, in thousandths, derived from the owner's weights.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rates {
     energy: u128,
@@ -81,7 +81,8 @@ pub(super) fn rent_ueur_h(goal: &goal::Service, site: &Site) -> u128 {
     cpu + memory
 }
 
-/// What an instance counts in a cluster by itself, but for how crowded that is; `rtt_us` is the time from a cluster there.
+/// An instance's own cost in a cluster, without crowding. `rtt_us` gives the round trip from another cluster to this
+/// one.
 pub(super) fn alone(
     goal: &goal::Service,
     site: &Site,
@@ -108,7 +109,8 @@ pub(super) fn alone(
     }
 }
 
-/// What so much of a vCPU counts in a cluster in which so much is booked, it included, and `others` of its service run.
+/// The crowding penalty of an instance, given the cluster's reserved load (its own included) and the `others` of its
+/// service there.
 pub(super) fn crowded(
     cpu_milli: u64,
     (booked_milli, capacity_milli): (u64, u64),
@@ -124,7 +126,6 @@ pub(super) fn crowded(
     )
 }
 
-/// What goes over a link.
 pub(super) struct Traffic {
     rate: u128,
     bytes_h: u128,
@@ -133,7 +134,7 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Of a link to a service of which `called` is known.
+    /// `called` is the callee's goal, if known.
     pub(super) fn of(link: &Link, called: Option<&goal::Service>) -> Self {
         let closest = PolicyName(Policy::Closest);
         Self {
@@ -143,20 +144,19 @@ impl Traffic {
         }
     }
 
-    /// Whether an instance more adds to what is there, and changes nothing of it: with the nearest alone it may take callers from
-    /// the others.
+    /// Whether another instance only adds paths. With `nearest_only` it may also take callers from the others.
     pub(super) fn adds_up(&self) -> bool {
         !self.nearest_only
     }
 
-    /// Sums up the ways between callers and called, each so many in a cluster.
+    /// Sums the paths between callers and callees, given their counts per cluster.
     pub(super) fn ways(
         &self,
         callers: &[(usize, u32)],
         called: &[(usize, u32)],
         problem: &Problem<'_>,
-    ) -> Ways {
-        let mut ways = Ways::default();
+    ) -> PathTotals {
+        let mut ways = PathTotals::default();
         if (self.rate, self.bytes_h) == (0, 0) {
             return ways;
         }
@@ -176,7 +176,7 @@ impl Traffic {
         ways
     }
 
-    /// Its rate, one where none is declared, and its mean round trip in microseconds; `None` where an end is nowhere.
+    /// The call rate (1 if undeclared) and mean round trip in microseconds; `None` if either end is unplaced.
     pub(super) fn calls(
         &self,
         callers: &[(usize, u32)],
@@ -188,13 +188,13 @@ impl Traffic {
         Some((rate, ways.rtt_us.checked_div(ways.pairs.into())?))
     }
 
-    /// The price of its bytes on these ways, micro-EUR per hour.
-    pub(super) fn egress_ueur_h(&self, ways: Ways) -> u128 {
+    /// The egress price over these paths.
+    pub(super) fn egress_ueur_h(&self, ways: PathTotals) -> u128 {
         (self.bytes_h.saturating_mul(ways.egress_ueur_gib) / u128::from(ways.pairs.max(1))) >> 30
     }
 
-    /// What it counts on these ways; nothing where there are none.
-    pub(super) fn parts(&self, ways: Ways, rates: &Rates) -> Parts {
+    /// The link's cost over these paths; zero if there are none.
+    pub(super) fn parts(&self, ways: PathTotals, rates: &Rates) -> Parts {
         let pairs = u128::from(ways.pairs);
         if pairs == 0 {
             return Parts::default();
@@ -211,15 +211,15 @@ impl Traffic {
     }
 }
 
-/// The ways between the instances of two services, added up.
+/// Totals over all paths between the instances of two services.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Ways {
+pub(super) struct PathTotals {
     pairs: u64,
     rtt_us: u128,
     egress_ueur_gib: u128,
 }
 
-impl Ways {
+impl PathTotals {
     fn add(&mut self, from: (usize, u32), to: (usize, u32), rtt_us: u32, problem: &Problem<'_>) {
         let count = u64::from(from.1) * u64::from(to.1);
         self.pairs += count;

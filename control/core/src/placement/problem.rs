@@ -1,12 +1,12 @@
-//! One application over the clusters, in numbers: all that stays the same while its slots are tried here and there.
+//! The placement problem of one application: everything that is constant during the search, indexed by number.
 //!
 //! ```text
 //!  View (names) --Problem::of--> Problem --layout--> Layout: which slot is in which cluster, what that counts
 //! ```
 //!
-//! A search asks for every slot, cluster and try again. Here it is asked once for each service and cluster, and what a try
-//! costs does not grow with the mesh. Clusters, services and slots have numbers in the order of their names, so that ties go to
-//! the smaller name. It has no words: why a cluster refuses is said by [`View::refusals`].
+//! Values are precomputed once per service and cluster, so the cost of a trial does not grow with the mesh. Clusters,
+//! services and slots are numbered in name order, so ties go to the smaller name. Refusal messages come from
+//! [`View::refusals`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{
-    Held, Parts, View,
+    Reservation, Parts, View,
     grounds::{Grounds, Load, Site},
     layout::Layout,
     objective::{Rates, Traffic, alone},
@@ -24,21 +24,19 @@ use crate::{
     name::{AppName, Name, ServiceName, Slot},
 };
 
-/// A slot by numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotNumber {
     pub(super) service: usize,
     pub(super) instance: u32,
 }
 
-/// See the module.
 pub(super) struct Problem<'v> {
     pub(super) view: &'v View<'v>,
     /// The clusters that slots may go to, then any others in which some are.
     names: Vec<&'v Name>,
     pub(super) sites: Vec<&'v Site>,
     distances: Rc<Distances>,
-    /// By cluster, whether distances to it count.
+    /// Per cluster: whether latency limits apply to it.
     there: Vec<bool>,
     /// The application's own services, then those that it calls of others.
     pub(super) services: Vec<Service<'v>>,
@@ -54,22 +52,22 @@ pub(super) struct Service<'v> {
     pub(super) needs: Load,
     /// The links from it and to it.
     pub(super) links: Vec<usize>,
-    /// By cluster, as far as nothing counts that is tried.
+    /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
-    /// What an instance counts by itself in each cluster, but for how crowded that is.
+    /// An instance's own cost per cluster, without crowding.
     pub(super) alone: Vec<Parts>,
 }
 
 /// Whether a cluster can run a service, if there is room and what it links to is near enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
-    /// It is of the wrong kind.
+    /// It fails a static constraint.
     Wrong,
-    /// It is of the right kind, and lost or drained.
+    /// It meets the static constraints, but is lost or drained.
     Right,
-    /// What is there may stay.
+    /// Existing instances may stay.
     Keeps,
-    /// It may get more.
+    /// It accepts new instances.
     Takes,
 }
 
@@ -90,7 +88,7 @@ pub(super) struct Distances {
 }
 
 impl Distances {
-    /// What nobody measured.
+    /// Marks an unmeasured distance.
     pub(super) const UNKNOWN: u32 = u32::MAX;
 
     pub(super) fn of(grounds: &Grounds) -> Self {
@@ -122,7 +120,6 @@ impl Distances {
 }
 
 impl<'v> Problem<'v> {
-    /// Of application `app`, as everything is in `view`.
     pub(super) fn of(view: &'v View<'v>, app: &AppName) -> Self {
         let grounds = view.grounds();
         let mut problem = Self {
@@ -177,8 +174,8 @@ impl<'v> Problem<'v> {
             let stands = |held| self.view.standing(&slot, cluster, held).is_empty();
             match reasons.is_empty() {
                 false => Fit::Wrong,
-                true if stands(Held::New) => Fit::Takes,
-                true if stands(Held::Already) => Fit::Keeps,
+                true if stands(Reservation::New) => Fit::Takes,
+                true if stands(Reservation::Already) => Fit::Keeps,
                 true => Fit::Right,
             }
         };
@@ -212,7 +209,6 @@ impl<'v> Problem<'v> {
         })
     }
 
-    /// Where its slots are.
     pub(super) fn layout(&self) -> Layout<'_> {
         Layout::of(self)
     }

@@ -1,16 +1,16 @@
 //! The search: greedy from several starts, then descent by single moves; the best of them wins.
 //!
-//! One service seldom gains by leaving its neighbours, so descent alone stays where it is. Hence the starts:
-//! callers first, called ones first, and each cluster as the place where all would go. Steps are bounded and
-//! ties go to the smaller name, so the answer is a function of the view.
+//! A service seldom gains by leaving its neighbours, so descent alone sticks in a local minimum. Hence several starts:
+//! callers first, callees first, and everything in one cluster. Steps are bounded and ties go to the smaller name, so
+//! the result is a function of the view.
 //!
-//! It tries by numbers ([`Layout`]); names come back with the answer.
+//! The search works on numbers ([`Layout`]) and converts the result back to names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Decision, FEW, Held, Lost, Verdict, View,
-    layout::{Layout, Loose},
+    Decision, FEW, Reservation, Lost, Verdict, View,
+    layout::{Layout, UnplacedSlot},
     problem::{Fit, Problem, SlotNumber},
 };
 use crate::{
@@ -18,18 +18,17 @@ use crate::{
     name::{AppName, Name, Slot},
 };
 
-/// What a move counts beside the objective (starting, two copies for a while): a typical vCPU for three
-/// minutes, micro-EUR.
+/// The cost of a move (start-up, two copies for a while): a typical vCPU for three minutes, micro-EUR.
 const MOVE_UEUR: u64 = 2_000;
-/// What a move must gain of what the moved slots count now, percent.
+/// The minimum gain of a move, relative to the current cost of the moved slots.
 const GAIN_PERCENT: u64 = 10;
-/// At most this many clusters are tried as the one where all would go, the cheapest of them.
+/// The limit on all-in-one-cluster starts; the cheapest clusters are tried.
 const STARTS: usize = 16;
-/// How many slots are looked at in how many clusters by all such starts together, once: a start looks several times, and takes
-/// a tenth of a second for 100 slots and 250 clusters.
+/// The budget of slot-cluster pairs for one pass of all such starts. A start makes several passes, and takes 0.1 s for
+/// 100 slots and 250 clusters.
 const LOOKS: usize = 1 << 16;
 
-/// What to place, and what may move.
+/// The slots to place, and those that may move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Task {
     /// Slots that are to be bound.
@@ -42,7 +41,6 @@ pub struct Task {
     pub avoid: BTreeMap<Slot, Name>,
 }
 
-/// What to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     /// Pending slots, each with its decision; in the order in which they should be bound.
@@ -51,20 +49,20 @@ pub struct Answer {
     pub moves: Vec<(Slot, Reason, Decision)>,
     /// Pending slots that no cluster may take.
     pub unplaced: BTreeSet<Slot>,
-    /// How many others are where they may not be, and stay.
+    /// The number of other slots that violate a constraint and stay.
     pub misplaced: usize,
 }
 
 /// A [`Task`] by numbers.
-struct Numbered {
+struct NumberedTask {
     pending: BTreeSet<SlotNumber>,
     /// Each with the cluster in which it is bound.
     movable: BTreeMap<SlotNumber, Option<usize>>,
     avoid: BTreeMap<SlotNumber, usize>,
 }
 
-impl Numbered {
-    /// What is no slot of the application's is left out.
+impl NumberedTask {
+    /// Ignores slots that the application does not have.
     fn of(task: &Task, problem: &Problem<'_>) -> Self {
         let view = problem.view;
         let evicted = task.settled.iter();
@@ -87,8 +85,8 @@ impl Numbered {
         }
     }
 
-    /// What a slot that is nowhere would count in a cluster, with its links, and with the move if it is one.
-    fn cost(&self, loose: &Loose<'_>, slot: SlotNumber, cluster: usize) -> u64 {
+    /// The cost of an unplaced slot in a cluster, including its links and any move.
+    fn cost(&self, loose: &UnplacedSlot<'_>, slot: SlotNumber, cluster: usize) -> u64 {
         let bound = self.movable.get(&slot);
         let moving = bound.is_some_and(|bound| *bound != Some(cluster));
         let parts = loose.parts(cluster);
@@ -97,10 +95,10 @@ impl Numbered {
             .saturating_add(if moving { MOVE_UEUR } else { 0 })
     }
 
-    fn held(&self, slot: SlotNumber, cluster: usize) -> Held {
+    fn held(&self, slot: SlotNumber, cluster: usize) -> Reservation {
         match self.movable.get(&slot) {
-            Some(bound) if *bound == Some(cluster) => Held::Already,
-            _ => Held::New,
+            Some(bound) if *bound == Some(cluster) => Reservation::Already,
+            _ => Reservation::New,
         }
     }
 
@@ -120,8 +118,8 @@ impl Numbered {
     }
 }
 
-/// One try: a layout with everything placed that could be.
-struct Try<'p> {
+/// The result of one start: a layout with as many slots placed as possible.
+struct TrialLayout<'p> {
     layout: Layout<'p>,
     unplaced: BTreeSet<SlotNumber>,
     misplaced: usize,
@@ -129,7 +127,7 @@ struct Try<'p> {
     objective: u64,
 }
 
-impl Try<'_> {
+impl TrialLayout<'_> {
     fn rank(&self) -> (usize, u64) {
         let moving = self.moves.saturating_mul(MOVE_UEUR);
         let stuck = self.unplaced.len() + self.misplaced;
@@ -145,17 +143,17 @@ pub fn place(view: &View<'_>, app: &AppName, task: &Task) -> Answer {
         now.forget(slot);
     }
     let problem = Problem::of(&now, app);
-    let numbered = Numbered::of(task, &problem);
+    let numbered = NumberedTask::of(task, &problem);
     let is_misplaced = |slot: &SlotNumber| !now.fits_where_it_is(&problem.slot(*slot));
     let movable = numbered.movable.iter();
     let misplaced = movable.filter(|(slot, _)| is_misplaced(slot));
-    let must = Numbered {
+    let must = NumberedTask {
         pending: numbered.pending.clone(),
         movable: misplaced.map(|(slot, bound)| (*slot, *bound)).collect(),
         avoid: numbered.avoid.clone(),
     };
     let start = problem.layout();
-    // What must be placed or may not stay, around what stands: nothing else has to move for it, if that is possible.
+    // First place only pending and misplaced slots, so that nothing else moves if possible.
     let stay = search(&start, &must);
     let chosen = if numbered.movable.len() == must.movable.len() {
         stay
@@ -171,7 +169,7 @@ pub fn place(view: &View<'_>, app: &AppName, task: &Task) -> Answer {
 }
 
 /// Whether the moves of `go` gain enough over `stay`, or are needed.
-fn worth_it(task: &Numbered, stay: &Try<'_>, go: &Try<'_>) -> bool {
+fn worth_it(task: &NumberedTask, stay: &TrialLayout<'_>, go: &TrialLayout<'_>) -> bool {
     let [stuck, left] = [stay, go].map(|it| it.unplaced.len() + misplaced(&it.layout, task));
     if left != stuck {
         return left < stuck;
@@ -189,8 +187,8 @@ fn worth_it(task: &Numbered, stay: &Try<'_>, go: &Try<'_>) -> bool {
     !moved.is_empty() && stay.objective.saturating_sub(go.objective) >= needed.max(1)
 }
 
-/// How many slots are where they may not be.
-fn misplaced(layout: &Layout<'_>, task: &Numbered) -> usize {
+/// Counts the slots that violate a constraint.
+fn misplaced(layout: &Layout<'_>, task: &NumberedTask) -> usize {
     let mut layout = layout.clone();
     let slots = task.pending.iter().chain(task.movable.keys());
     let is_misplaced = |slot: &&SlotNumber| {
@@ -204,7 +202,7 @@ fn misplaced(layout: &Layout<'_>, task: &Numbered) -> usize {
     slots.filter(is_misplaced).count()
 }
 
-fn search<'p>(start: &Layout<'p>, task: &Numbered) -> Try<'p> {
+fn search<'p>(start: &Layout<'p>, task: &NumberedTask) -> TrialLayout<'p> {
     let problem = start.problem;
     let down = task.order(problem);
     let up: Vec<SlotNumber> = down.iter().rev().copied().collect();
@@ -221,10 +219,10 @@ fn search<'p>(start: &Layout<'p>, task: &Numbered) -> Try<'p> {
     best
 }
 
-/// The clusters that are tried as the one where all would go.
+/// The clusters for the all-in-one-cluster starts.
 fn gathering(problem: &Problem<'_>, slots: &[SlotNumber]) -> Vec<usize> {
     let services: BTreeSet<usize> = slots.iter().map(|slot| slot.service).collect();
-    // Where none of them may ever go all cannot go either: that start would be the first one again.
+    // A cluster that admits none of the slots would only repeat the first start.
     let is_place = |cluster: &usize| {
         let mut services = services.iter();
         services.any(|service| problem.fit(*service, *cluster) > Fit::Wrong)
@@ -244,7 +242,7 @@ fn gathering(problem: &Problem<'_>, slots: &[SlotNumber]) -> Vec<usize> {
 }
 
 /// The start that moves nothing but what must: pending slots are placed, then all may improve.
-fn keep<'p>(start: &Layout<'p>, task: &Numbered, order: &[SlotNumber]) -> Try<'p> {
+fn keep<'p>(start: &Layout<'p>, task: &NumberedTask, order: &[SlotNumber]) -> TrialLayout<'p> {
     let mut layout = start.clone();
     let mut unplaced = BTreeSet::new();
     let pending = order.iter().filter(|slot| task.pending.contains(slot));
@@ -260,9 +258,9 @@ fn keep<'p>(start: &Layout<'p>, task: &Numbered, order: &[SlotNumber]) -> Try<'p
 /// Places all from nothing, in order; a slot for which nothing is left goes first in the next round.
 fn attempt<'p>(
     start: &Layout<'p>,
-    task: &Numbered,
+    task: &NumberedTask,
     (order, prefer): (&[SlotNumber], Option<usize>),
-) -> Try<'p> {
+) -> TrialLayout<'p> {
     let mut order = order.to_vec();
     for _ in 0..=order.len().min(8) {
         let mut tried = start.clone();
@@ -289,7 +287,7 @@ fn attempt<'p>(
 }
 
 /// A bound slot that found no other place stays where it is.
-fn restore(layout: &mut Layout<'_>, task: &Numbered, unplaced: &mut BTreeSet<SlotNumber>) {
+fn restore(layout: &mut Layout<'_>, task: &NumberedTask, unplaced: &mut BTreeSet<SlotNumber>) {
     unplaced.retain(|slot| {
         let bound = task.movable.get(slot).copied().flatten();
         if let Some(cluster) = bound {
@@ -301,9 +299,9 @@ fn restore(layout: &mut Layout<'_>, task: &Numbered, unplaced: &mut BTreeSet<Slo
 
 fn finish<'p>(
     mut layout: Layout<'p>,
-    task: &Numbered,
+    task: &NumberedTask,
     (order, mut unplaced): (&[SlotNumber], BTreeSet<SlotNumber>),
-) -> Try<'p> {
+) -> TrialLayout<'p> {
     // Each pass looks at every slot once; single moves seldom need more than a few passes.
     for _ in 0..8 {
         let mut better = false;
@@ -337,7 +335,7 @@ fn finish<'p>(
     }
     let moves = task.movable.iter();
     let moves = moves.filter(|(slot, bound)| layout.at(**slot) != **bound);
-    Try {
+    TrialLayout {
         moves: moves.count() as u64,
         objective: layout.objective(),
         misplaced: misplaced(&layout, task),
@@ -346,7 +344,7 @@ fn finish<'p>(
     }
 }
 
-fn answer(problem: &Problem<'_>, task: &Task, numbered: &Numbered, chosen: &Try<'_>) -> Answer {
+fn answer(problem: &Problem<'_>, task: &Task, numbered: &NumberedTask, chosen: &TrialLayout<'_>) -> Answer {
     let now = problem.view;
     let layout = &chosen.layout;
     let lower_bound = layout.lower_bound();
@@ -403,8 +401,7 @@ fn answer(problem: &Problem<'_>, task: &Task, numbered: &Numbered, chosen: &Try<
     answer
 }
 
-/// Why the other clusters lost: all of them, as long as they are few; of many those that came next. `view` is what `layout`
-/// is, by name.
+/// The reasons why other clusters lost; of many, only the runners-up. `view` is `layout` by name.
 fn others(
     layout: &Layout<'_>,
     view: &View<'_>,
@@ -415,8 +412,8 @@ fn others(
     if problem.sites.len() > FEW + 1 {
         let bound = view.bound(slot).and_then(|name| problem.cluster(name));
         let held = |cluster| match bound == Some(cluster) {
-            true => Held::Already,
-            false => Held::New,
+            true => Reservation::Already,
+            false => Reservation::New,
         };
         return layout.nearest(number, held);
     }
@@ -437,12 +434,12 @@ fn others(
         .collect()
 }
 
-/// The binds in an order in which each may be done as those before it are (a near replica before a far one that
-/// relies on it); what has no such order comes last, and waits until it has: a move makes room for it.
+/// Orders the binds so that each is valid after its predecessors (a near replica before a far one that relies on it).
+/// The rest come last and wait until a move makes room.
 fn in_turn(view: &mut View<'_>, mut binds: Vec<(Slot, Decision)>) -> Vec<(Slot, Decision)> {
     let mut turn = Vec::new();
     while let Some(next) = binds.iter().position(|(slot, decision)| {
-        let refusals = view.refusals(slot, &decision.cluster, Held::New);
+        let refusals = view.refusals(slot, &decision.cluster, Reservation::New);
         refusals.is_empty()
     }) {
         let (slot, decision) = binds.remove(next);
@@ -454,21 +451,21 @@ fn in_turn(view: &mut View<'_>, mut binds: Vec<(Slot, Decision)>) -> Vec<(Slot, 
 }
 
 impl Layout<'_> {
-    /// Whether a slot that is nowhere may go to a cluster.
-    fn may_go(&self, slot: SlotNumber, cluster: usize, task: &Numbered) -> bool {
+    /// Whether an unplaced slot may go to a cluster.
+    fn may_go(&self, slot: SlotNumber, cluster: usize, task: &NumberedTask) -> bool {
         task.avoid.get(&slot) != Some(&cluster)
             && self.allows(slot, cluster, task.held(slot, cluster))
     }
 
-    /// The cheapest cluster that a slot may go to that is nowhere; `prefer` if it may go there.
-    fn best(&self, slot: SlotNumber, task: &Numbered, prefer: Option<usize>) -> Option<usize> {
+    /// The cheapest allowed cluster for an unplaced slot, or `prefer` if that is allowed.
+    fn best(&self, slot: SlotNumber, task: &NumberedTask, prefer: Option<usize>) -> Option<usize> {
         if let Some(prefer) = prefer.filter(|cluster| self.may_go(slot, *cluster, task)) {
             return Some(prefer);
         }
         let clusters = 0..self.problem.sites.len();
         let allowed = clusters.filter(|cluster| self.may_go(slot, *cluster, task));
         let allowed: Vec<usize> = allowed.collect();
-        // What the links cost takes long to sum up, and decides nothing where there is no choice.
+        // Link costs are slow to sum, and irrelevant without a choice.
         if let [only] = allowed[..] {
             return Some(only);
         }

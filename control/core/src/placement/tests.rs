@@ -35,7 +35,7 @@ fn every_hard_constraint_is_refused_by_name_and_numbers() {
     let store = slot("default/shop/store#0");
     let mut shown = Vec::new();
     for cluster in ["cloud", "edge", "fog", "moon"] {
-        for refusal in view.refusals(&store, &name(cluster), Held::New) {
+        for refusal in view.refusals(&store, &name(cluster), Reservation::New) {
             shown.push(format!("{cluster}: {refusal}"));
         }
     }
@@ -214,7 +214,7 @@ proptest! {
         let view = View::new(&world.kb, world.now_ms);
         for (slot, bindings) in &world.kb.slots {
             for binding in bindings.values() {
-                let refusals = view.refusals(slot, &binding.cluster, Held::Already);
+                let refusals = view.refusals(slot, &binding.cluster, Reservation::Already);
                 prop_assert_eq!(refusals, Vec::new());
             }
         }

@@ -1,4 +1,4 @@
-//! What placement looks at: the Knowledge Base at one moment, with what is tried on top.
+//! Placement's view of the Knowledge Base at one moment, with an overlay of trial placements.
 
 use std::{
     cell::OnceCell,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Held, Unfit, Verdict,
+    Reservation, Unfit, Verdict,
     grounds::{Grounds, Load, Site},
     problem::{Distances, Problem},
 };
@@ -18,31 +18,31 @@ use crate::{
     name::{AppName, Name, ServiceName, Slot},
 };
 
-/// A Knowledge Base, and where the slots are or would be. A copy costs what was tried on it, not what the mesh holds.
+/// The cost of a clone depends on the overlay, not on the size of the mesh.
 #[derive(Clone)]
 pub struct View<'a> {
     pub(super) kb: &'a KnowledgeBase,
     pub(super) now_ms: u64,
-    /// As everything is.
-    is: Rc<Places>,
-    /// The same for all that is tried.
+    /// The actual state.
+    is: Rc<PlacementState>,
+    /// Shared by all trials.
     distances: Rc<OnceCell<Rc<Distances>>>,
-    /// On top of it: clusters and services of which something was tried, and slots that were taken out.
+    /// The overlay: clusters and services that trials changed, and removed slots.
     booked: BTreeMap<Name, Load>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
     forgotten: BTreeSet<Slot>,
 }
 
-/// Where everything is, and what the clusters are like.
+/// The actual locations of slots and the state of the clusters.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
+pub(crate) struct PlacementState {
     grounds: Arc<Grounds>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
 }
 
-/// What a cluster has, what is free of it, and the freest node's room in each dimension.
+/// A cluster's total and free capacity, and the most that one node has free in each dimension.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Room {
+pub(super) struct ClusterCapacity {
     pub(super) capacity: Load,
     pub(super) free: Load,
     pub(super) freest: Load,
@@ -52,18 +52,18 @@ impl<'a> View<'a> {
     /// The Knowledge Base as it is, judged at `now_ms`.
     #[must_use]
     pub fn new(kb: &'a KnowledgeBase, now_ms: u64) -> Self {
-        Self::on_top_of(Places::of(kb, now_ms), kb, now_ms)
+        Self::on_top_of(PlacementState::of(kb, now_ms), kb, now_ms)
     }
 
-    /// The applications and bindings of `kb` in clusters as `grounds` say: with those of a decision, and what was known when
-    /// it was made, [`place`](super::place) decides the same again.
+    /// Views `kb` with the clusters of `grounds`. Given the grounds and state of a past decision,
+    /// [`place`](super::place) reproduces it.
     #[must_use]
     pub fn by(grounds: Arc<Grounds>, kb: &'a KnowledgeBase, now_ms: u64) -> Self {
-        Self::on_top_of(Places::by(grounds, kb), kb, now_ms)
+        Self::on_top_of(PlacementState::by(grounds, kb), kb, now_ms)
     }
 
-    /// Where everything is, and in what clusters, as `is` says; what applications want is said by `kb`.
-    pub(crate) fn on_top_of(is: Places, kb: &'a KnowledgeBase, now_ms: u64) -> Self {
+    /// Takes locations and clusters from `is`, and goals from `kb`.
+    pub(crate) fn on_top_of(is: PlacementState, kb: &'a KnowledgeBase, now_ms: u64) -> Self {
         Self {
             kb,
             now_ms,
@@ -75,20 +75,20 @@ impl<'a> View<'a> {
         }
     }
 
-    /// When it is judged, log time.
+    /// Log time.
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// As far as it says whether `slot` may be bound in `cluster`, and no further.
+    /// A minimal view for checking whether `slot` may be bound in `cluster`.
     #[must_use]
     pub(crate) fn around(kb: &'a KnowledgeBase, now_ms: u64, slot: &Slot, cluster: &Name) -> Self {
-        let mut is = Places::default();
+        let mut is = PlacementState::default();
         let app = slot.service.app();
         let links = kb.applications.get(&app).into_iter();
         let mut links = links.flat_map(|state| &state.spec.links);
         let mut near = BTreeSet::new();
-        // Where the others are counts for nothing else.
+        // Only latency limits depend on the other slots' locations.
         if links.any(|link| link.max_latency.is_some()) {
             is.note_around(kb, &app);
             near.extend(is.placed.values().flat_map(BTreeMap::values).cloned());
@@ -98,7 +98,7 @@ impl<'a> View<'a> {
         Self::on_top_of(is, kb, now_ms)
     }
 
-    /// Where a service's slots are, or are tried.
+    /// The clusters of a service's slots, including trials.
     fn placed(&self, service: &ServiceName) -> Option<&BTreeMap<u32, Name>> {
         let tried = self.placed.get(service);
         tried.or_else(|| self.is.placed.get(service))
@@ -111,18 +111,17 @@ impl<'a> View<'a> {
             .or_insert_with(|| is.placed.get(service).cloned().unwrap_or_default())
     }
 
-    /// What the clusters were like before anything was tried.
+    /// The clusters before any trial.
     pub(crate) fn grounds(&self) -> &Arc<Grounds> {
         &self.is.grounds
     }
 
-    /// How far the clusters are from each other.
     pub(super) fn distances(&self) -> Rc<Distances> {
         let distances = || Rc::new(Distances::of(self.grounds()));
         self.distances.get_or_init(distances).clone()
     }
 
-    /// What a cluster was like before anything was tried; `None` for one that is not known.
+    /// A cluster before any trial; `None` if it is unknown.
     pub(super) fn site(&self, cluster: &Name) -> Option<&Site> {
         self.is.grounds.clusters.get(cluster)
     }
@@ -134,13 +133,13 @@ impl<'a> View<'a> {
             .or_insert_with(|| site.map(|site| site.booked).unwrap_or_default())
     }
 
-    /// Where the slot is, or is tried.
+    /// The slot's cluster, including trials.
     #[must_use]
     pub fn at(&self, slot: &Slot) -> Option<&Name> {
         self.placed(&slot.service)?.get(&slot.instance)
     }
 
-    /// Where the slot is bound in the Knowledge Base.
+    /// The slot's cluster in the Knowledge Base.
     pub(super) fn bound(&self, slot: &Slot) -> Option<&Name> {
         if self.forgotten.contains(slot) {
             return None;
@@ -160,20 +159,20 @@ impl<'a> View<'a> {
     }
 
     /// Whether the slot is bound in the cluster.
-    pub(super) fn held(&self, slot: &Slot, cluster: &Name) -> Held {
+    pub(super) fn held(&self, slot: &Slot, cluster: &Name) -> Reservation {
         match self.bound(slot) == Some(cluster) {
-            true => Held::Already,
-            false => Held::New,
+            true => Reservation::Already,
+            false => Reservation::New,
         }
     }
 
     /// Whether the slot meets its constraints where it is bound.
     pub(crate) fn fits_where_it_is(&self, slot: &Slot) -> bool {
         self.bound(slot)
-            .is_none_or(|name| self.refusals(slot, name, Held::Already).is_empty())
+            .is_none_or(|name| self.refusals(slot, name, Reservation::Already).is_empty())
     }
 
-    /// What each cluster would mean for the slot, everything else being where it is.
+    /// Evaluates each cluster for the slot, with all other slots fixed.
     #[must_use]
     pub fn verdicts(&self, slot: &Slot) -> BTreeMap<Name, Verdict> {
         let problem = Problem::of(self, &slot.service.app());
@@ -200,15 +199,15 @@ impl<'a> View<'a> {
         placed.insert(slot.instance, cluster.clone());
     }
 
-    /// Gives back what a slot took in a cluster that it has left.
+    /// Releases a slot's reservation in a cluster that it has left.
     pub(crate) fn leave(&mut self, slot: &Slot, cluster: &Name) {
         let load = self.load(slot);
         let booked = self.booked_mut(cluster);
         *booked = booked.minus(load);
     }
 
-    /// Why a slot may not begin its move to where it is tried, with everything else being where it is tried.
-    pub(crate) fn obstacles(&mut self, slot: &Slot, held: Held) -> Vec<Unfit> {
+    /// The reasons why a slot cannot begin its trial move, given all other trials.
+    pub(crate) fn obstacles(&mut self, slot: &Slot, held: Reservation) -> Vec<Unfit> {
         let Some(to) = self.at(slot).cloned() else {
             return vec![Unfit::Unknown];
         };
@@ -218,8 +217,7 @@ impl<'a> View<'a> {
         obstacles
     }
 
-    /// Takes the slot out, and its booking. The room on its node, if it has one, stays taken: what is tried
-    /// next may be somewhere else on the node.
+    /// Removes a slot and its reservation in the cluster. Its capacity on its node, if it has one, stays reserved.
     pub(super) fn unplace(&mut self, slot: &Slot) {
         if self.at(slot).is_none() {
             return;
@@ -233,7 +231,7 @@ impl<'a> View<'a> {
         *booked = booked.minus(load);
     }
 
-    /// Puts a slot elsewhere that keeps its room where it is until it has moved.
+    /// Moves a slot but keeps its old reservation, which it needs until the migration ends.
     pub(crate) fn move_to(&mut self, slot: &Slot, to: &Name) {
         let from = self.at(slot).cloned();
         self.place(slot, to);
@@ -250,17 +248,17 @@ impl<'a> View<'a> {
         self.forgotten.insert(slot.clone());
     }
 
-    /// What is promised of a cluster, with what is tried.
+    /// A cluster's reserved capacity, including trials.
     pub(super) fn booked(&self, name: &Name) -> Load {
         let tried = self.booked.get(name).copied();
         tried.unwrap_or_else(|| self.site(name).map(|site| site.booked).unwrap_or_default())
     }
 
-    pub(super) fn room(&self, name: &Name) -> Room {
+    pub(super) fn room(&self, name: &Name) -> ClusterCapacity {
         let Some(site) = self.site(name) else {
-            return Room::default();
+            return ClusterCapacity::default();
         };
-        Room {
+        ClusterCapacity {
             capacity: site.capacity,
             free: site.capacity.minus(self.booked(name)),
             freest: site.freest,
@@ -275,7 +273,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Where a slot is, or is on its way to.
+/// The slot's cluster, or its target if it is moving.
 pub(super) fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
     if let Some(migration) = kb.migrating(slot) {
         return Some(&migration.to);
@@ -287,8 +285,7 @@ pub(super) fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Nam
     kb.takes_room(binding).then_some(&binding.cluster)
 }
 
-impl Places {
-    /// As the Knowledge Base is at `now_ms`.
+impl PlacementState {
     pub(crate) fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         Self::by(Arc::new(Grounds::of(kb, now_ms)), kb)
     }
@@ -304,7 +301,7 @@ impl Places {
         is
     }
 
-    /// What it takes to place `applications`, and no others.
+    /// Only the state needed to place `applications`.
     pub(crate) fn around<'a>(
         kb: &KnowledgeBase,
         now_ms: u64,
@@ -320,7 +317,7 @@ impl Places {
         is
     }
 
-    /// Notes where an application's slots are, and those of what it calls.
+    /// Records the locations of an application's slots and those of its callees.
     fn note_around(&mut self, kb: &KnowledgeBase, app: &AppName) {
         let Some(state) = kb.applications.get(app) else {
             return;
@@ -337,7 +334,6 @@ impl Places {
         }
     }
 
-    /// Notes where a slot is.
     fn note(&mut self, kb: &KnowledgeBase, slot: &Slot) {
         let Some(cluster) = place_of(kb, slot).cloned() else {
             return;

@@ -1,4 +1,4 @@
-//! Slots that a latency limit joins switch together: one that is ready where it goes waits for those that are on their way there.
+//! Slots joined by a latency limit switch together: a ready target waits for the others.
 
 use super::wants::are_joined;
 use crate::{
@@ -8,8 +8,8 @@ use crate::{
     placement::View,
 };
 
-/// What becomes of a migration whose target is ready: it goes on once the slots that must be near are ready, too, and back where
-/// one of them has not come. `None` while it waits.
+/// The event for a migration whose target is ready: proceed once the joined slots are ready too, roll back if one
+/// failed, `None` while waiting.
 pub(super) fn event(
     kb: &KnowledgeBase,
     slot: &Slot,

@@ -1,32 +1,32 @@
-//! Where the slots of one application go, in commands: what is decided together is planned, checked and carried out together.
+//! Turns one application's placement into commands. Moves decided together are planned, checked and executed together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Inputs,
-    wants::{Wants, are_joined},
+    wants::{PlacementNeeds, are_joined},
 };
 use crate::{
     base::{AppState, KnowledgeBase, PlannedMove, TOGETHER},
     command::{Bind, Command, PlanMoves, Reason, StartMigration},
     migration::State,
     name::{AppName, Name, Slot},
-    placement::{self, Answer, Decision, Held, Task, Verdict, View},
+    placement::{self, Answer, Decision, Reservation, Task, Verdict, View},
 };
 
-/// So many slots that latency limits join are on their way at once at the most, whatever the budget.
+/// The limit on concurrent moves of latency-joined slots, regardless of the budget.
 const JOINED: usize = 16;
 
 pub(super) fn place_application(
     view: &mut View<'_>,
     (kb, inputs): (&KnowledgeBase, &Inputs),
     (app, state): (&AppName, &AppState),
-    wants: Wants,
+    wants: PlacementNeeds,
 ) -> Vec<Command> {
     if let Some((slot, reason)) = failed(kb, app, &wants) {
         return vec![Command::DropMoves { slot, reason }];
     }
-    let mut orders = Orders {
+    let mut orders = CommandBuilder {
         view,
         kb,
         state,
@@ -34,7 +34,7 @@ pub(super) fn place_application(
         going: wants.moving.iter().cloned().collect(),
         commands: Vec::new(),
     };
-    let Found {
+    let FeasiblePlan {
         answer, is_group, ..
     } = orders.decide(app, &wants);
     if is_group {
@@ -88,8 +88,8 @@ pub(super) fn place_application(
     orders.commands
 }
 
-/// Why what was planned is not carried out any further, and a slot of it.
-fn failed(kb: &KnowledgeBase, app: &AppName, wants: &Wants) -> Option<(Slot, String)> {
+/// The reason to drop the planned moves, if any, with one of their slots.
+fn failed(kb: &KnowledgeBase, app: &AppName, wants: &PlacementNeeds) -> Option<(Slot, String)> {
     let (slot, first) = kb.planned(app).next()?;
     let since_ms = first.since_ms;
     let came_back = kb.migrations.range(app.service(&Name::least()).slot(0)..);
@@ -107,9 +107,9 @@ fn failed(kb: &KnowledgeBase, app: &AppName, wants: &Wants) -> Option<(Slot, Str
     ))
 }
 
-/// What was found for a task, as far as it can be carried out.
+/// The executable part of a search result.
 #[derive(Default)]
-struct Found {
+struct FeasiblePlan {
     answer: Answer,
     /// Whether it takes more than a step, or passes only as a whole.
     is_group: bool,
@@ -117,8 +117,8 @@ struct Found {
     is_pruned: bool,
 }
 
-impl Found {
-    /// How many slots find a place that have none, or leave one where they may not stay.
+impl FeasiblePlan {
+    /// Counts the pending slots placed and the misplaced slots moved.
     fn helped(&self) -> usize {
         let moves = self.answer.moves.iter();
         let must = moves.filter(|(_, reason, _)| *reason == Reason::Constraint);
@@ -126,7 +126,7 @@ impl Found {
     }
 }
 
-/// Leaves out what cannot be carried out: one after the other, as there is room, with every constraint held once all have moved.
+/// Keeps only moves that can run in sequence within capacity and that meet every constraint once all are done.
 fn feasible(view: &View<'_>, answer: &mut Answer) {
     loop {
         let binds = answer.binds.iter().map(|(slot, it)| (slot, it));
@@ -139,7 +139,7 @@ fn feasible(view: &View<'_>, answer: &mut Answer) {
         }
         let mut stuck = BTreeSet::new();
         while !left.is_empty() {
-            let may = |slot: &&&Slot| end.obstacles(slot, Held::New).is_empty();
+            let may = |slot: &&&Slot| end.obstacles(slot, Reservation::New).is_empty();
             let begun: BTreeSet<&Slot> = left.iter().filter(may).copied().collect();
             left.retain(|slot| !begun.contains(slot));
             for slot in &begun {
@@ -147,7 +147,7 @@ fn feasible(view: &View<'_>, answer: &mut Answer) {
                     end.leave(slot, from);
                 }
             }
-            // What runs nowhere waits for no move: it is looked at again when there is room.
+            // A pending slot does not wait for a move; it is reconsidered when there is room.
             let binds = answer.binds.iter().map(|(slot, _)| slot);
             stuck.extend(binds.filter(|slot| left.contains(slot)).cloned());
             if begun.is_empty() {
@@ -175,23 +175,23 @@ struct Move {
     is_planned: bool,
 }
 
-/// What is proposed for one application.
-struct Orders<'o, 'v> {
+/// Collects the commands for one application.
+struct CommandBuilder<'o, 'v> {
     view: &'o mut View<'v>,
     kb: &'o KnowledgeBase,
     state: &'o AppState,
-    /// How many more may be on their way.
+    /// The number of further migrations that may start.
     budget: usize,
-    /// Slots on their way.
+    /// Migrating slots.
     going: BTreeSet<Slot>,
     commands: Vec<Command>,
 }
 
-impl Orders<'_, '_> {
-    fn decide(&self, app: &AppName, wants: &Wants) -> Found {
+impl CommandBuilder<'_, '_> {
+    fn decide(&self, app: &AppName, wants: &PlacementNeeds) -> FeasiblePlan {
         let task = &wants.task;
         if task.pending.is_empty() && task.movable.is_empty() && task.settled.is_empty() {
-            return Found::default();
+            return FeasiblePlan::default();
         }
         let mut found = self.find(app, task);
         if wants.is_planned {
@@ -212,7 +212,7 @@ impl Orders<'_, '_> {
         if !found.is_pruned || found.helped() > 0 {
             return found;
         }
-        // What cannot be done together may be done one by one.
+        // If the group cannot move together, try its slots one by one.
         let leaving = task.movable.iter().chain(&task.settled);
         let leaving = leaving.filter(|slot| !self.view.fits_where_it_is(slot));
         let alone = task.pending.iter().chain(leaving).take(JOINED).map(|slot| {
@@ -232,7 +232,7 @@ impl Orders<'_, '_> {
         alone.find(|it| it.helped() > 0).unwrap_or(found)
     }
 
-    fn find(&self, app: &AppName, task: &Task) -> Found {
+    fn find(&self, app: &AppName, task: &Task) -> FeasiblePlan {
         let mut answer = placement::place(self.view, app, task);
         let is_group = self.kb.level >= TOGETHER && !self.begins_alone(&answer);
         let count = |answer: &Answer| answer.binds.len() + answer.moves.len();
@@ -240,14 +240,14 @@ impl Orders<'_, '_> {
         if is_group {
             feasible(self.view, &mut answer);
         }
-        Found {
+        FeasiblePlan {
             is_pruned: count(&answer) < decided,
             answer,
             is_group,
         }
     }
 
-    /// Whether all of it may be done at once, each for itself.
+    /// Whether all steps can start at once and independently.
     fn begins_alone(&self, answer: &Answer) -> bool {
         let mut view = self.view.clone();
         let binds = answer.binds.iter().map(|(slot, it)| (slot, it));
@@ -256,7 +256,7 @@ impl Orders<'_, '_> {
         answer.moves.len() <= self.budget
             && all.all(|(slot, decision)| {
                 let to = &decision.cluster;
-                let may = view.refusals(slot, to, Held::New).is_empty();
+                let may = view.refusals(slot, to, Reservation::New).is_empty();
                 view.move_to(slot, to);
                 may
             })
@@ -292,13 +292,13 @@ impl Orders<'_, '_> {
         })));
     }
 
-    /// Why a slot cannot go to a cluster now; it counts as being there if it can.
-    fn obstacles(&mut self, (slot, to): (&Slot, &Name), held: Held, is_planned: bool) -> String {
+    /// The reasons why a slot cannot go to a cluster now. If there are none, the view places it there.
+    fn obstacles(&mut self, (slot, to): (&Slot, &Name), held: Reservation, is_planned: bool) -> String {
         let obstacles = match is_planned {
             true => self.view.obstacles(slot, held),
             false => self.view.refusals(slot, to, held),
         };
-        // What it leaves keeps its room until it is known to be gone.
+        // The source keeps its reservation until it is known to be gone.
         if obstacles.is_empty() && !is_planned {
             self.view.move_to(slot, to);
         }
@@ -313,9 +313,9 @@ impl Orders<'_, '_> {
 
     fn bind(&mut self, slot: Slot, decision: Decision, is_planned: bool) {
         let to = decision.cluster.clone();
-        // What a move must make room for waits for it: until then the Knowledge Base refuses it.
+        // A bind that needs a move to free capacity waits; the Knowledge Base would refuse it.
         if !self
-            .obstacles((&slot, &to), Held::New, is_planned)
+            .obstacles((&slot, &to), Reservation::New, is_planned)
             .is_empty()
         {
             return;
@@ -356,7 +356,7 @@ impl Orders<'_, '_> {
             })));
     }
 
-    /// Begins as many moves as may be on their way at once; returns what is in the way of one that could not begin.
+    /// Starts moves up to the budget. Returns the obstacle of one that could not start.
     fn begin(&mut self, moves: Vec<Move>) -> Option<(Slot, String)> {
         let mut left = moves;
         loop {
@@ -387,15 +387,15 @@ impl Orders<'_, '_> {
         }
     }
 
-    /// Whether a slot may be on its way, too: those that must be near each other go together.
+    /// Whether a slot may start moving now. Latency-joined slots move together.
     fn has_turn(&self, slot: &Slot) -> bool {
         let is_joined = |other: &Slot| are_joined(&self.state.spec, &slot.service, &other.service);
         self.budget > 0 || self.going.len() < JOINED && self.going.iter().any(is_joined)
     }
 }
 
-/// Where the new version of a slot starts: where the old one runs if there is room for both, else in the
-/// cheapest cluster that has room. `None` also for what stays where it is and has no room there: it waits.
+/// The cluster for a slot's new version: the current one if both copies fit, else the cheapest with room. A slot that
+/// must stay and has no room gets `None` and waits.
 fn update_target(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot) -> Option<Name> {
     let here = &kb.live(slot)?.1.cluster;
     let held = kb.held_by_move(slot, here);

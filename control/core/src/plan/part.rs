@@ -1,40 +1,39 @@
-//! A plan in parts: which applications are placed next, on a copy of what that takes.
+//! Incremental planning: places a batch of applications at a time, on an excerpt of the state.
 
 use std::{ops::Bound, sync::Arc};
 
 use super::{
     Inputs,
     moves::place_application,
-    tried::{Tried, When},
-    wants::{Wants, wants},
+    cache::{PlanCache, InputVersions},
+    wants::{PlacementNeeds, wants},
 };
 use crate::{
     base::{KnowledgeBase, LAST},
     command::Command,
     name::{AppName, Atom},
-    placement::{Decision, Grounds, Places, View, grounds::LEVEL},
+    placement::{Decision, Grounds, PlacementState, View, grounds::LEVEL},
 };
 
-/// So many slots are enough for one part of a plan: about what one entry of the log holds.
+/// Slots per part: about one log entry's worth.
 const PART: usize = 256;
-/// So many slots are looked at for one part at the most, whatever they want: who applies the log waits meanwhile.
+/// The limit on slots scanned per part, because the scan blocks applying the log.
 const LOOKS: usize = 16_384;
 
-/// Where the slots of some applications go.
+/// The plan for one batch of applications.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// What to propose.
     pub commands: Vec<Command>,
-    /// The first application that was not looked at.
+    /// The first application that was not scanned.
     pub next: Option<AppName>,
-    /// What was found where there was nothing to do.
-    pub tried: Tried,
-    /// By what it was decided; `None` where nothing was, or while some lead does not know decisions that name it.
+    /// Cache entries for the applications with nothing to do.
+    pub tried: PlanCache,
+    /// The decisions' inputs; `None` without decisions, or while some lead does not support grounds.
     pub grounds: Option<Arc<Grounds>>,
 }
 
 impl Part {
-    /// Has every decision name its grounds by their hash.
+    /// Stamps every decision with the hash of its grounds.
     pub fn name_grounds(&mut self, hash: &str) {
         let hash: Atom = hash.into();
         for decision in self.commands.iter_mut().filter_map(decision) {
@@ -51,31 +50,30 @@ fn decision(command: &mut Command) -> Option<&mut Decision> {
     }
 }
 
-/// What is to be placed in one part of a plan, and all that is looked at for that: the Knowledge Base may go on meanwhile.
-/// To make it takes no longer than to look at every slot.
+/// The work and inputs for one part of a plan, copied so that the Knowledge Base can advance meanwhile. Building it is
+/// linear in the slots.
 #[derive(Debug)]
 pub struct Draft {
     /// `None` where nothing is to be placed.
-    copy: Option<(KnowledgeBase, Places)>,
+    copy: Option<(KnowledgeBase, PlacementState)>,
     inputs: Inputs,
     now_ms: u64,
-    pub(super) restless: Restless,
+    pub(super) restless: PlanBacklog,
 }
 
 impl Draft {
-    /// Of application `from` and those after it, as many as make a part; without those that are at rest, and those that
-    /// were tried before.
+    /// Collects one part, starting at application `from`. Skips idle applications and cached attempts.
     #[must_use]
     pub fn of(
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
-        tried: &Tried,
+        tried: &PlanCache,
         from: Option<&AppName>,
     ) -> Self {
         let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
         let restless = restless((kb, inputs, now_ms), tried, (from, PART, LOOKS));
         let copy = || {
             let applications = || restless.wants.iter().map(|(app, ..)| app);
-            let places = Places::around(kb, now_ms, applications());
+            let places = PlacementState::around(kb, now_ms, applications());
             (kb.excerpt(applications()), places)
         };
         Self {
@@ -86,7 +84,7 @@ impl Draft {
         }
     }
 
-    /// Places one application after the other, until it is enough; asked whenever one is placed.
+    /// Places applications in turn, checking `is_enough` after each.
     #[must_use]
     pub fn place(self, is_enough: impl FnMut() -> bool) -> Part {
         let Some((kb, places)) = self.copy else {
@@ -101,18 +99,18 @@ impl Draft {
     }
 }
 
-/// Applications of which slots are to be placed or may move.
+/// Applications with slots to place or move.
 #[derive(Debug)]
-pub(super) struct Restless {
-    /// Each with until when that stays the same if nothing happens, milliseconds.
-    pub(super) wants: Vec<(AppName, When, (Wants, u64))>,
-    /// The first that was not looked at.
+pub(super) struct PlanBacklog {
+    /// Each with the time (ms) until which its needs hold if nothing changes.
+    pub(super) wants: Vec<(AppName, InputVersions, (PlacementNeeds, u64))>,
+    /// The first application that was not scanned.
     pub(super) next: Option<AppName>,
     /// The others.
-    tried: Tried,
+    tried: PlanCache,
 }
 
-impl Restless {
+impl PlanBacklog {
     pub(super) fn place(
         self,
         mut view: View<'_>,
@@ -122,7 +120,7 @@ impl Restless {
         let mut commands = Vec::new();
         let mut tried = self.tried;
         let mut wants = self.wants.into_iter();
-        // One view for all of them, so that what one is given is not promised to the next.
+        // A shared view prevents reserving the same capacity twice.
         for (app, when, (wanted, until_ms)) in wants.by_ref() {
             if let Some(state) = kb.applications.get(&app) {
                 let wants = wanted.clone();
@@ -148,23 +146,22 @@ impl Restless {
     }
 }
 
-/// Those of application `from` and after it that were not tried, until they want as many slots as are enough, or as many were
-/// looked at.
+/// Collects uncached applications starting at `from`, until enough slots are found or scanned.
 pub(super) fn restless(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
-    tried: &Tried,
+    tried: &PlanCache,
     (from, enough, looks): (Option<&AppName>, usize, usize),
-) -> Restless {
+) -> PlanBacklog {
     let from = from.map_or(Bound::Unbounded, Bound::Included);
     let mut applications = kb.applications.range((from, Bound::Unbounded));
     let mut all = Vec::new();
-    let mut looked = Tried::default();
+    let mut looked = PlanCache::default();
     let (mut slots, mut looked_at) = (0, 0);
     while slots < enough && looked_at < looks {
         let Some((app, state)) = applications.next() else {
             break;
         };
-        let when = When::of((kb, inputs, now_ms), (app, state));
+        let when = InputVersions::of((kb, inputs, now_ms), (app, state));
         if tried.knows(app, &when) {
             continue;
         }
@@ -179,7 +176,7 @@ pub(super) fn restless(
         }
     }
     let next = applications.next().map(|(app, _)| app.clone());
-    Restless {
+    PlanBacklog {
         wants: all,
         next,
         tried: looked,

@@ -50,8 +50,8 @@ fn a_plan_in_parts_goes_on_behind_what_can_be_placed_nowhere() {
     }
     let mut counts = Vec::new();
     let mut next = None;
-    let tried = Tried::default();
-    // What is in flight is planned once more, and changes nothing.
+    let tried = PlanCache::default();
+    // Planning in-flight commands again changes nothing.
     while counts.len() < 4 {
         let (kb, inputs) = (&world.kb, &world.inputs);
         let draft = Draft::of((kb, inputs, world.now_ms), &tried, next.as_ref());
@@ -65,8 +65,8 @@ fn a_plan_in_parts_goes_on_behind_what_can_be_placed_nowhere() {
     assert_eq!((counts, next), (vec![4, 4, 3, 0], None));
 }
 
-/// What is placed now, and what is known of it afterwards.
-fn place(world: &World, now_ms: u64, tried: &mut Tried) -> usize {
+/// Runs placement and updates the cache.
+fn place(world: &World, now_ms: u64, tried: &mut PlanCache) -> usize {
     let draft = Draft::of((&world.kb, &world.inputs, now_ms), tried, None);
     let looked_at = draft.restless.wants.len();
     tried.extend(draft.place(|| false).tried, now_ms);
@@ -87,7 +87,7 @@ fn what_found_no_place_is_tried_again_when_it_or_what_is_there_has_changed_or_af
         world.apply(&nowhere(app, "no")).unwrap();
     }
     world.settle();
-    let mut tried = Tried::default();
+    let mut tried = PlanCache::default();
     let now_ms = world.kb.log_time_ms;
     let mut counts = vec![place(&world, now_ms, &mut tried)];
     counts.push(place(&world, now_ms, &mut tried));
@@ -116,7 +116,7 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
             .unwrap();
     }
     world.settle();
-    assert_eq!(place(&world, world.now_ms, &mut Tried::default()), 0);
+    assert_eq!(place(&world, world.now_ms, &mut PlanCache::default()), 0);
     // One has moved.
     for weights in ["{ latency: 1 }", "{ cost: 1 }"] {
         let goal = SHOP.replace("{ cost: 1 }", weights);
@@ -126,9 +126,9 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
         world.settle();
     }
     assert!(!world.kb.migrations.is_empty());
-    // What runs is left alone for ten minutes.
+    // Running instances are left alone for ten minutes.
     let later = world.now_ms + 600_000;
-    let mut tried = Tried::default();
+    let mut tried = PlanCache::default();
     assert_eq!(place(&world, later, &mut tried), 12);
     // A report changes what they are placed by, and touches none of them.
     world.step();
@@ -142,7 +142,7 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
     assert_eq!(place(&world, later + 1_201, &mut tried), 1);
 }
 
-/// Every step compares what is planned with what is planned by who looks only at what may have changed.
+/// Every step compares the full plan with the incremental one.
 #[test]
 fn what_is_not_ready_for_too_long_is_replaced_although_its_application_had_its_turn() {
     let mut world = World::new();
@@ -154,7 +154,7 @@ fn what_is_not_ready_for_too_long_is_replaced_although_its_application_had_its_t
         world.apply(&goal).unwrap();
     }
     world.settle();
-    // What runs may move from now on.
+    // Running instances may move from now on.
     world.step_ms = 600_000;
     world.step();
     world.step_ms = 1_000;
@@ -223,7 +223,7 @@ fn a_part_of_a_plan_is_as_large_as_an_entry() {
         world.apply(&goal).unwrap();
     }
     let (kb, inputs) = (&world.kb, &world.inputs);
-    let draft = Draft::of((kb, inputs, world.now_ms), &Tried::default(), None);
+    let draft = Draft::of((kb, inputs, world.now_ms), &PlanCache::default(), None);
     let wanted: Vec<_> = draft
         .restless
         .wants
@@ -731,7 +731,7 @@ fn decisions_name_their_grounds_once_every_lead_knows_that() {
     world.apply(SHOP).unwrap();
     let part = |world: &World| {
         let kb = (&world.kb, &world.inputs, world.now_ms);
-        Draft::of(kb, &Tried::default(), None).place(|| false)
+        Draft::of(kb, &PlanCache::default(), None).place(|| false)
     };
     assert_eq!(part(&world).grounds, None);
     let level = LEVEL;

@@ -1,4 +1,4 @@
-//! What an application's slots ask for: to be bound, to move, to run another version.
+//! Finds the slots of an application that need binding, moving or updating.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +13,16 @@ use crate::{
     report::Phase,
 };
 
-/// Why a live binding has to be made anew.
-enum Broken {
+/// The allowed location for a failed binding's replacement.
+enum RebindScope {
     /// Anywhere, the same cluster too.
     Anywhere,
     /// Anywhere but where it is.
     Elsewhere,
 }
 
-/// What an application's slots ask for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wants {
+pub(super) struct PlacementNeeds {
     pub(super) task: Task,
     /// Slots that may stay and move only to make room for others: those that a latency limit joins with any.
     pub(super) neighbours: BTreeSet<Slot>,
@@ -33,27 +32,27 @@ pub(super) struct Wants {
     pub(super) planned: BTreeSet<Slot>,
     /// Whether some move is planned, also of a slot that cannot begin it any more.
     pub(super) is_planned: bool,
-    /// Slots that are on their way.
+    /// Migrating slots.
     pub(super) moving: Vec<Slot>,
-    /// Whether it may become another with time: something runs, moves, or waits for what ran.
+    /// Whether time alone can change this: an instance runs, moves, or waits for its predecessor.
     pub(super) ages: bool,
     /// Whether something may not stay where it is.
     pub(super) must_move: bool,
 }
 
-impl Wants {
+impl PlacementNeeds {
     pub(super) fn is_at_rest(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many slots are looked at.
+    /// The number of slots to consider.
     pub(super) fn len(&self) -> usize {
         let task = &self.task;
         let task = task.pending.len() + task.movable.len() + task.settled.len();
         task + self.outdated.len() + self.planned.len() + usize::from(self.is_planned)
     }
 
-    /// Whether a better place is all that is asked for.
+    /// Whether only optional moves are asked for.
     pub(super) fn is_choice(&self) -> bool {
         !self.must_move
             && !self.is_planned
@@ -62,14 +61,14 @@ impl Wants {
     }
 }
 
-/// What an application's slots ask for at `now_ms`, and until when that stays the same if nothing happens, milliseconds.
+/// An application's needs at `now_ms`, and the time (ms) until which they hold if nothing changes.
 pub(super) fn wants(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     (app, state): (&AppName, &AppState),
-) -> (Wants, u64) {
-    let mut wants = Wants {
+) -> (PlacementNeeds, u64) {
+    let mut wants = PlacementNeeds {
         is_planned: kb.planned(app).next().is_some(),
-        ..Wants::default()
+        ..PlacementNeeds::default()
     };
     let mut until_ms = match wants.is_planned {
         true => now_ms,
@@ -95,17 +94,17 @@ pub(super) fn wants(
                 continue;
             };
             match broken((kb, inputs, now_ms), &slot, binding) {
-                // Its cluster is out of sight: nobody there could make way.
+                // Its cluster is unreachable, so it cannot migrate.
                 None if kb.is_lost(&binding.cluster) => {}
                 None => {
                     let is_joined = joined.contains(name);
                     let goal = (state, is_joined);
                     wants.add_running((kb, inputs, now_ms), goal, (slot, binding));
                 }
-                // One writer: what can still be asked to stop is stopped first, anything else is waited for.
+                // One writer: stop a reachable copy first, otherwise wait for fencing.
                 Some(_) if !fenced && !stops_when_asked(kb, binding) => until_ms = now_ms,
-                Some(Broken::Anywhere) => _ = wants.task.pending.insert(slot),
-                Some(Broken::Elsewhere) => {
+                Some(RebindScope::Anywhere) => _ = wants.task.pending.insert(slot),
+                Some(RebindScope::Elsewhere) => {
                     let avoid = binding.cluster.clone();
                     wants.task.avoid.insert(slot.clone(), avoid);
                     wants.task.pending.insert(slot);
@@ -127,7 +126,7 @@ pub(super) fn wants(
     (wants, until_ms)
 }
 
-impl Wants {
+impl PlacementNeeds {
     /// Adds a slot that runs where it is wanted, or may.
     fn add_running(
         &mut self,
@@ -180,34 +179,34 @@ fn broken(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     slot: &Slot,
     binding: &Binding,
-) -> Option<Broken> {
+) -> Option<RebindScope> {
     if kb.is_lost(&binding.cluster) {
-        return is_given_up(kb, inputs.failover, &binding.cluster).then_some(Broken::Elsewhere);
+        return is_given_up(kb, inputs.failover, &binding.cluster).then_some(RebindScope::Elsewhere);
     }
     let since_ms = now_ms.saturating_sub(binding.phase_since_ms);
     match binding.phase {
         Phase::Ready => None,
-        Phase::Stopped => Some(Broken::Anywhere),
+        Phase::Stopped => Some(RebindScope::Anywhere),
         Phase::Refused => {
             let service = kb.services.get(&slot.service);
             let refused = service.and_then(|service| service.refused_by.get(&binding.cluster));
             match refused.is_some_and(|refused| refused.counts(now_ms)) {
-                true => Some(Broken::Elsewhere),
-                false => Some(Broken::Anywhere),
+                true => Some(RebindScope::Elsewhere),
+                false => Some(RebindScope::Anywhere),
             }
         }
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
-            (since_ms >= limit_ms).then_some(Broken::Elsewhere)
+            (since_ms >= limit_ms).then_some(RebindScope::Elsewhere)
         }
         Phase::Starting => {
-            (since_ms >= start_limit_ms(inputs, binding)).then_some(Broken::Elsewhere)
+            (since_ms >= start_limit_ms(inputs, binding)).then_some(RebindScope::Elsewhere)
         }
     }
 }
 
-/// How long a new instance may take to become ready, milliseconds. Who runs and does not answer yet may have much to load:
-/// elsewhere it would begin anew.
+/// The time for a new instance to become ready. One that runs but is not ready may be loading data, and would start
+/// over elsewhere.
 pub(super) fn start_limit_ms(inputs: &Inputs, binding: &Binding) -> u64 {
     let runs = binding.phase == Phase::Starting && binding.endpoint.is_some();
     match binding.template.runtime.startup_s {
@@ -217,8 +216,8 @@ pub(super) fn start_limit_ms(inputs: &Inputs, binding: &Binding) -> u64 {
     }
 }
 
-/// How long an instance that was ready may be so no more, milliseconds. One that its own probe takes out of the traffic for a
-/// while, as a busy database does, is still where its data are warm: it has as long as a start, unless its node is away.
+/// The time for which a once-ready instance may be unready. One that fails its own probe for a while, like a busy
+/// database, still has warm data, so it gets as long as a start unless its node is away.
 fn not_ready_limit_ms((kb, inputs): (&KnowledgeBase, &Inputs), binding: &Binding) -> u64 {
     let runtime = &binding.template.runtime;
     if runtime.readiness.is_none() || !stops_when_asked(kb, binding) {
@@ -229,7 +228,7 @@ fn not_ready_limit_ms((kb, inputs): (&KnowledgeBase, &Inputs), binding: &Binding
         .map_or(STARTING_MS, |seconds| u64::from(seconds) * 1_000)
 }
 
-/// Whether a binding's copy ends when its cluster is told so: both its agent and its node are there.
+/// Whether a stop would reach the instance: its agent and its node are both connected.
 fn stops_when_asked(kb: &KnowledgeBase, binding: &Binding) -> bool {
     let cluster = kb.clusters.get(&binding.cluster);
     let node = cluster.and_then(|cluster| cluster.nodes.get(&binding.node));
@@ -237,8 +236,8 @@ fn stops_when_asked(kb: &KnowledgeBase, binding: &Binding) -> bool {
     !kb.is_lost(&binding.cluster) && (binding.node.is_empty() || answers)
 }
 
-/// Until when a slot wants nothing new if nothing happens, milliseconds: what runs well is left alone for a while, what starts has
-/// its time, and all else may change with time alone.
+/// The time (ms) until which a slot's needs hold if nothing changes: the rest time of a healthy instance, or the
+/// deadline of a starting one. Any other may change at any time.
 fn calm_until(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     slot: &Slot,
@@ -269,14 +268,14 @@ fn calm_until(
     let migration = kb.migrations.get(slot);
     let rolled_back = migration.filter(|it| it.state == State::RolledBack);
     let tried_again_ms = rolled_back.map(|it| it.state_since_ms.saturating_add(COOL_DOWN_MS));
-    // What is over already makes no more difference.
+    // Past deadlines no longer matter.
     let ends = [Some(end_ms), tried_again_ms].into_iter().flatten();
     ends.filter(|end_ms| *end_ms > now_ms)
         .min()
         .unwrap_or(u64::MAX)
 }
 
-/// When a slot may move because another place serves its goals better.
+/// The earliest time for an optimising move.
 fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding: &Binding) -> u64 {
     let migration = kb.migrations.get(slot);
     let has_moved =
@@ -288,7 +287,7 @@ fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding:
     binding.since_ms.saturating_add(rest_ms)
 }
 
-/// Since when the operator of a cluster wants it empty.
+/// Log time at which the cluster's drain began.
 pub(super) fn drained_since(kb: &KnowledgeBase, cluster: &Name) -> Option<u64> {
     kb.clusters.get(cluster)?.drained_since_ms
 }
@@ -297,13 +296,13 @@ fn is_drained(kb: &KnowledgeBase, binding: &Binding) -> bool {
     drained_since(kb, &binding.cluster).is_some()
 }
 
-/// Whether the slot's last move came to nothing, and neither time nor its owner, nor the operator of the cluster where
-/// it is, has changed anything since. That the other cluster was lost says nothing of the slot.
+/// Whether the slot's last move was rolled back recently, with no change by its owner or its cluster's operator since.
+/// Losing the target cluster does not count against the slot.
 fn just_rolled_back(kb: &KnowledgeBase, slot: &Slot, state: &AppState, now_ms: u64) -> bool {
     let here = kb.live(slot).map(|(_, binding)| &binding.cluster);
     let drained_ms = here.and_then(|here| drained_since(kb, here));
     let refused_by = kb.services.get(&slot.service).map(|it| &it.refused_by);
-    // Who must leave goes on to the next cluster where one refused it: that one is not tried again.
+    // A slot that must leave tries the next cluster after a refusal.
     let goes_on = |to: &Name| {
         let refused = refused_by.and_then(|all| all.get(to));
         drained_ms.is_some() && refused.is_some_and(|it| it.counts(now_ms))

@@ -1,4 +1,4 @@
-//! What differs between two reports of a cluster: thousands of instances run on while one becomes ready.
+//! Deltas between a cluster's reports: thousands of instances stay the same while one becomes ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,16 @@ use super::{InstanceId, InstanceReport, NodeReport, Report};
 /// The feature level whose leads take [`Changes`] into the log.
 pub const LEVEL: u32 = 8;
 
-/// What differs from the report before; empty where all is as it was.
+/// The difference from the previous report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// Nodes that are new or of which something else is said.
+    /// New or changed nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeReport>,
     /// Nodes that are not reported any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone_nodes: Vec<String>,
-    /// Instances that are new or of which something else is said.
+    /// New or changed instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceReport>,
     /// Instances that are not reported any more.
@@ -27,13 +27,12 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// How many nodes and instances they name.
+    /// The number of nodes and instances named.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len() + self.gone_nodes.len() + self.instances.len() + self.gone.len()
     }
 
-    /// Whether all is as it was.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -41,7 +40,7 @@ impl Changes {
 }
 
 impl Report {
-    /// What differs from the report `before`, and what is said of the instances `again` whether it differs or not.
+    /// The delta from `before`. Instances in `again` are included even if unchanged.
     #[must_use]
     pub fn since(&self, before: &Self, again: &BTreeSet<InstanceId>) -> Changes {
         let known = by_id(&before.instances);
@@ -64,7 +63,7 @@ impl Report {
         }
     }
 
-    /// Becomes the report after `changes`, but for the order of the instances.
+    /// Applies a delta. The order of instances is not preserved.
     pub fn take(&mut self, changes: Changes) {
         for name in &changes.gone_nodes {
             self.nodes.remove(name);

@@ -35,7 +35,7 @@ fn delete() -> Command {
     }
 }
 
-/// What the instances are given that run anywhere.
+/// The secret values of all running instances.
 fn given(world: &World) -> Vec<Option<Value>> {
     let orders = world.kb.clusters.keys();
     let orders = orders.flat_map(|cluster| assignment::project(&world.kb, cluster));
@@ -50,7 +50,7 @@ fn given(world: &World) -> Vec<Option<Value>> {
 fn what_names_a_secret_waits_for_it_and_says_how_it_is_set() {
     let mut world = World::new();
     world.apply(GOAL).unwrap();
-    // Of another namespace it is another secret.
+    // The same name in another namespace is a different secret.
     assert_eq!(world.one(set("bank", b"other")), Ok(Applied::Changed));
     world.run(5);
     assert_eq!(given(&world), []);

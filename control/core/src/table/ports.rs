@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use super::{Backend, BackendState};
 use crate::goal::Port;
 
-/// The ports that the VIPs answer: those of the goal, and those that only a ready backend of another template serves. Takes
-/// the ports of each backend that serves others than the goal's, and leaves them where it serves others than these.
+/// The VIPs' ports: those of the goal, plus those that only a ready backend of another template serves. On entry a
+/// backend lists its ports if they differ from the goal's; on return, if they differ from the result.
 pub(super) fn settle(goal: &[Port], backends: &mut [Backend]) -> Vec<Port> {
     let mut ports = goal.to_vec();
     if backends.iter().all(|backend| backend.ports.is_none()) {

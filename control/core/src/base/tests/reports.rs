@@ -19,7 +19,7 @@ fn changes_count_only_on_top_of_the_report_that_they_follow() {
     let last = world.kb.clusters[&edge].reported_index;
     assert!(last > 0);
     assert_eq!(world.one(changes(last)), Ok(Applied::Changed));
-    // As one that was on its way when another came.
+    // Like a report that was overtaken in flight.
     let refusal = world.refusal(changes(last));
     assert!(refusal.to_string().contains("report all"), "{refusal}");
 }
@@ -77,7 +77,7 @@ fn what_runs_in_a_mesh_that_was_founded_anew_is_left_alone() {
     let mut world = World::new();
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
     world.run(2);
-    // The one that says it first has the later life.
+    // The first cluster to report has the highest epoch.
     for (cluster, epoch) in [("cloud", 5_000), ("edge", 3_000), ("fog", 4_000)] {
         let id = slot("default/old/web#0").at(epoch);
         world.run_again(&name(cluster), id);

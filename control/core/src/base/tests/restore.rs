@@ -1,4 +1,4 @@
-//! A backup that is restored: what it brings back, and what it leaves alone.
+//! Restoring a backup.
 
 use super::*;
 
@@ -86,9 +86,8 @@ fn a_backup_of_another_mesh_is_refused() {
     }
 }
 
-/// Leads that were restored from a backup, before any cluster is back: the slot's copy that they know of, and another's that is
-/// later.
-struct Restored {
+/// Restored leads before any cluster has reconnected. They know one copy of a slot; another cluster runs a later one.
+struct RestoredMesh {
     kb: KnowledgeBase,
     moved: Slot,
     old: u64,
@@ -97,7 +96,7 @@ struct Restored {
     copy: InstanceReport,
 }
 
-impl Restored {
+impl RestoredMesh {
     fn new() -> Self {
         let mut world = World::new();
         let level = LEVEL;
@@ -141,7 +140,7 @@ impl Restored {
             .unwrap();
     }
 
-    /// A cluster comes back, and says all.
+    /// Reconnects a cluster with a full report.
     fn say(&mut self, cluster: &Name, instances: Vec<InstanceReport>) {
         self.one(Command::RegisterCluster {
             cluster: cluster.clone(),
@@ -172,7 +171,7 @@ impl Restored {
 #[test]
 fn what_came_to_run_after_the_backup_is_adopted_by_the_restored_leads_and_the_old_copy_is_stopped()
 {
-    let mut back = Restored::new();
+    let mut back = RestoredMesh::new();
     // The one that had it has it no more, another has a later copy.
     let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
     back.say(&from, Vec::new());
@@ -182,7 +181,7 @@ fn what_came_to_run_after_the_backup_is_adopted_by_the_restored_leads_and_the_ol
 
 #[test]
 fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
-    let mut back = Restored::new();
+    let mut back = RestoredMesh::new();
     let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
     back.say(&to, vec![copy.clone()]);
     let report = Report {
@@ -193,7 +192,7 @@ fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
     assert_eq!(again, [copy.id.clone()].into());
     assert_eq!(back.kb.live(&back.moved).unwrap().0, back.old);
     back.say(&from, Vec::new());
-    let changes = |back: &Restored, again| Command::ReportChanges {
+    let changes = |back: &RestoredMesh, again| Command::ReportChanges {
         cluster: to.clone(),
         session: 77,
         after: back.kb.clusters[&to].reported_index,

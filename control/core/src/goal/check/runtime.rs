@@ -1,4 +1,4 @@
-//! The surroundings of instances, checked.
+//! Validates the runtime settings of instances.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ use crate::{
 
 /// A day.
 const LONGEST: i64 = 86_400;
-/// How long leads would wait for a fenced copy at the most.
+/// Bounds the leads' wait for a fenced copy, seconds.
 const LONGEST_GRACE: i64 = 3_600;
-/// Where nothing can be mounted: the kernel's own trees, and the whole.
+/// Forbidden mount points.
 const RESERVED: [&str; 4] = ["/", "/proc", "/sys", "/dev"];
 
 impl Check {
@@ -142,7 +142,7 @@ impl Check {
         number
     }
 
-    /// What may stand in a request line.
+    /// A path that is valid in an HTTP request line.
     fn request_path(&mut self, path: &str, text: &Text) -> Option<String> {
         let is_path =
             text.value.starts_with('/') && text.value.bytes().all(|byte| byte.is_ascii_graphic());

@@ -1,4 +1,4 @@
-//! The surroundings of instances as they are written.
+//! The runtime settings of instances, as written in a goal file.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ pub(in crate::goal) struct ProbeDoc {
     /// A GET that is answered with a status from 200 to 399.
     #[serde(default, alias = "http")]
     pub(in crate::goal) http_get: Option<HttpDoc>,
-    /// A connection that is taken.
+    /// A TCP connection that is accepted.
     #[serde(default, alias = "tcp")]
     pub(in crate::goal) tcp_socket: Option<TcpDoc>,
     /// A command inside the instance that exits with 0.
@@ -26,7 +26,7 @@ pub(in crate::goal) struct ProbeDoc {
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]
     pub(in crate::goal) period_seconds: Option<Whole>,
-    /// When a check has failed; 1 when it is left out.
+    /// The timeout of one check; 1 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]
     pub(in crate::goal) timeout_seconds: Option<Whole>,
@@ -78,7 +78,7 @@ pub(in crate::goal) struct VolumeDoc {
     /// An RFC 1123 label, unique in the service.
     #[schemars(with = "String")]
     pub(in crate::goal) name: Text,
-    /// Where an instance finds it.
+    /// The path inside the instance.
     #[schemars(with = "String")]
     pub(in crate::goal) mount_path: Text,
     /// The host's directory; when it is left out, each slot has one of its own on the machine where it runs.
@@ -94,7 +94,7 @@ pub(in crate::goal) struct VolumeDoc {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(in crate::goal) struct FileDoc {
-    /// Where an instance finds it.
+    /// The path inside the instance.
     #[schemars(with = "String")]
     pub(in crate::goal) path: Text,
     /// Its text.

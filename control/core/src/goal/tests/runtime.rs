@@ -1,4 +1,4 @@
-//! The surroundings of instances: what a goal file may say of them, and what it may not.
+//! Valid and invalid runtime settings.
 
 use super::super::{
     Application, parse,

@@ -1,4 +1,4 @@
-//! What becomes of what lost clusters ran.
+//! Failover of the instances of lost clusters.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Seeded meshes of 20 clusters: what is lost or drained finds its place, and constant input comes to rest.
+//! Seeded meshes of 20 clusters: instances of lost or drained clusters are placed again, and constant input converges.
 //!
 //! Agents here run what they are told and say that it is ready, as long as a node has room. `WEFT_SEEDS=7,100` tries a hundred
 //! meshes from seed 7 on; without it a few are tried.
@@ -66,7 +66,7 @@ struct Mesh {
     kb: KnowledgeBase,
     now_ms: u64,
     sites: Vec<Site>,
-    tried: Tried,
+    tried: PlanCache,
 }
 
 fn distance_us(a: &Site, b: &Site) -> u32 {
@@ -82,7 +82,7 @@ impl Mesh {
             kb: founded(),
             now_ms: 10_000,
             sites: Vec::new(),
-            tried: Tried::default(),
+            tried: PlanCache::default(),
         };
         let level = crate::command::LEVEL;
         mesh.entry(vec![Command::RaiseLevel { level }]);
@@ -189,7 +189,7 @@ impl Mesh {
         moves
     }
 
-    /// What the agent of a site does, and says if it is news.
+    /// Runs a site's agent and reports any change.
     fn report(&mut self, at: usize) {
         if !self.sites[at].is_there {
             return;
@@ -511,7 +511,7 @@ fn goal(random: &mut Random, number: usize) -> (String, u64) {
     (yaml, total)
 }
 
-/// With other times to rest, seconds, for who looks for better ones: `WEFT_REST=120,3600`.
+/// `WEFT_REST=120,3600` overrides the rest times in seconds, for tuning.
 fn inputs() -> Inputs {
     let mut inputs = Inputs::default();
     if let Ok(text) = std::env::var("WEFT_REST") {

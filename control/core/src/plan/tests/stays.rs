@@ -1,4 +1,4 @@
-//! What stays where it is: by hand, pinned, with one writer, or because it still starts.
+//! Slots that do not move: placed by hand, pinned, with one writer, or still starting.
 
 use super::*;
 use crate::{assignment, goal::Writers, placement::Stay};

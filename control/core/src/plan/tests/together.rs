@@ -1,4 +1,4 @@
-//! What a latency limit joins moves together; what was decided together is carried out to its end.
+//! Latency-joined slots move together, and a group of moves runs to completion.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! What is looked up in the index.
+//! Queries on the index.
 
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Index, Place};
+use super::{Index, NodeKey};
 use crate::{
     base::KnowledgeBase,
     goal::{Grant, Grantee},
@@ -14,12 +14,10 @@ use crate::{
     placement::Load,
 };
 
-/// Which nodes' tables may differ.
+/// The nodes whose tables may have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changed {
-    /// Any.
+pub enum DirtyTables {
     All,
-    /// These.
     Nodes(Vec<Atom>),
 }
 
@@ -92,9 +90,9 @@ impl Index {
     }
 
     /// The nodes whose tables hold `service`.
-    pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<Place> {
+    pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
         let callers = self.linked_to(kb, service);
-        let mut nodes: BTreeSet<Place> = callers
+        let mut nodes: BTreeSet<NodeKey> = callers
             .flat_map(|caller| self.nodes_with(caller))
             .cloned()
             .collect();
@@ -120,7 +118,7 @@ impl Index {
         nodes
     }
 
-    fn nodes_of_namespace(&self, namespace: &Name) -> impl Iterator<Item = &Place> {
+    fn nodes_of_namespace(&self, namespace: &Name) -> impl Iterator<Item = &NodeKey> {
         let first = ServiceName {
             namespace: namespace.clone(),
             application: Name::least(),
@@ -132,7 +130,7 @@ impl Index {
     }
 
     /// The nodes on which a service has instances.
-    pub(crate) fn nodes_with(&self, service: &ServiceName) -> impl Iterator<Item = &Place> {
+    pub(crate) fn nodes_with(&self, service: &ServiceName) -> impl Iterator<Item = &NodeKey> {
         let places = self.places.get(service).into_iter();
         let places = places.flat_map(BTreeMap::keys);
         places.filter(|(_, node)| !node.is_empty())
@@ -144,7 +142,7 @@ impl Index {
         services.into_iter().flatten()
     }
 
-    /// What is promised on each node of a cluster; the node's name is empty for what has none yet.
+    /// Reserved capacity per node. The empty name holds bindings that have no node yet.
     pub(crate) fn promised(&self, cluster: &Name) -> impl Iterator<Item = (&str, Load)> {
         self.promised.within(cluster)
     }
@@ -164,7 +162,7 @@ impl Index {
         self.draining.iter()
     }
 
-    /// True for a service that, as far as is known, nobody answers for at its IPv4 addresses.
+    /// True for a service whose known instances all lack IPv4.
     pub(crate) fn is_reached_by_ipv6_alone(&self, service: &ServiceName) -> bool {
         self.only6.contains(service)
     }
@@ -181,7 +179,7 @@ impl Index {
 }
 
 impl KnowledgeBase {
-    /// Whether what `cluster` must run may have changed after entry `seen`.
+    /// Whether the assignments of `cluster` may have changed after entry `seen`.
     #[must_use]
     pub fn orders_changed(&self, cluster: &Name, seen: u64) -> bool {
         let dirt = self.lookup.dirt.get(cluster);
@@ -192,10 +190,10 @@ impl KnowledgeBase {
 
     /// The nodes of `cluster` whose tables may have changed after entry `seen`.
     #[must_use]
-    pub fn tables_changed(&self, cluster: &Name, seen: u64) -> Changed {
+    pub fn tables_changed(&self, cluster: &Name, seen: u64) -> DirtyTables {
         let all = self.lookup.everything.max(self.lookup.all_tables);
         if !self.lookup.is_settled() || all > seen {
-            return Changed::All;
+            return DirtyTables::All;
         }
         let dirt = self
             .lookup
@@ -204,10 +202,10 @@ impl KnowledgeBase {
             .filter(|dirt| dirt.tables > seen);
         let nodes = dirt.into_iter().flat_map(|dirt| &dirt.nodes);
         let newer = nodes.filter(|(_, at)| **at > seen);
-        Changed::Nodes(newer.map(|(node, _)| node.clone()).collect())
+        DirtyTables::Nodes(newer.map(|(node, _)| node.clone()).collect())
     }
 
-    /// The last entry that may have changed what an application wants, what runs of it, or where it can.
+    /// The last entry that may have changed an application's goals, bindings or usable clusters.
     #[must_use]
     pub fn touched_index(&self, app: &AppName) -> u64 {
         let touched = self.lookup.applications.get(app);
@@ -217,13 +215,12 @@ impl KnowledgeBase {
             .max(self.lookup.everything)
     }
 
-    /// How many bindings `cluster` has.
     #[must_use]
     pub fn bound_to(&self, cluster: &Name) -> u32 {
         self.index().bound.get(cluster).copied().unwrap_or(0)
     }
 
-    /// The index, made anew where something was touched since.
+    /// The index, rebuilt if changes are pending.
     pub(crate) fn index(&self) -> Cow<'_, Index> {
         if self.lookup.is_settled() {
             Cow::Borrowed(&self.lookup)
@@ -232,7 +229,6 @@ impl KnowledgeBase {
         }
     }
 
-    /// Brings the index up to date.
     pub fn settle(&mut self) {
         if !self.lookup.is_settled() {
             let mut lookup = std::mem::take(&mut self.lookup);
