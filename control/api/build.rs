@@ -1,4 +1,4 @@
-//! Generates the clients and servers of the leads' gRPC doors from their description; messages are our own serde types.
+//! Generates the clients and servers of the leads' gRPC services. The messages are our own serde types.
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let follow = tonic_build::manual::Method::builder()
@@ -13,7 +13,7 @@ fn main() {
     let door = tonic_build::manual::Service::builder()
         .name("LeadDoor")
         .package("weft.agent.v1")
-        .comment("A lead's door for the agents of the mesh.")
+        .comment("A lead's service for the agents of the mesh.")
         .method(follow)
         .build();
     let renew = tonic_build::manual::Method::builder()
@@ -33,7 +33,7 @@ fn main() {
     let renewals = tonic_build::manual::Service::builder()
         .name("RenewDoor")
         .package("weft.agent.v1")
-        .comment("A lead's door for agents whose certificate ends, and for their nodes.")
+        .comment("A lead's service for agents whose certificate expires, and for their nodes.")
         .method(renew)
         .method(sign_node)
         .build();
@@ -47,7 +47,7 @@ fn main() {
     let joins = tonic_build::manual::Service::builder()
         .name("JoinDoor")
         .package("weft.join.v1")
-        .comment("A lead's door for clusters that join by a token.")
+        .comment("A lead's service for clusters that join by a token.")
         .method(join)
         .build();
     let call = |name: &str, route: &str| {
@@ -64,13 +64,13 @@ fn main() {
     let calls = tonic_build::manual::Service::builder()
         .name("CallDoor")
         .package("weft.agent.v1")
-        .comment("A lead's door for agents that answer a call.")
+        .comment("A lead's service for agents that answer a call.")
         .method(call("answer", "Answer"))
         .build();
     let relays = tonic_build::manual::Service::builder()
         .name("RelayDoor")
         .package("weft.lead.v1")
-        .comment("A lead's door for the calls that other leads were asked for.")
+        .comment("A lead's service for the calls that other leads were asked for.")
         .method(call("relay", "Relay"))
         .build();
     tonic_build::manual::Builder::new().compile(&[door, renewals, joins, calls, relays]);

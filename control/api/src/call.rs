@@ -1,4 +1,4 @@
-//! Calls: what somebody has to do with one instance, as it happens. Its output, or a command inside it.
+//! Calls: live streams to one instance, for its logs or a command inside it.
 //!
 //! ```text
 //!  user --HTTP--> lead --[RelayDoor]--> lead that has the agent's stream --ToAgent::Call--> agent
@@ -8,9 +8,9 @@
 //!  instance -> caller   Taken or Refused, Output and Errors ..., Ended
 //! ```
 //!
-//! A call has a connection of its own: one that nobody reads holds up neither tables nor leases. Whoever goes away ends it.
-//! In the body of `POST /v1/exec` a frame is its kind (a byte), the length of the rest (four bytes, the highest first), and
-//! the rest.
+//! Each call has its own connection, so a stalled reader blocks neither tables nor leases. It ends when either side
+//! disconnects. In the body of `POST /v1/exec` a frame is its kind (one byte), the payload's length (four bytes,
+//! big-endian) and the payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use control_core::report::InstanceId;
@@ -25,43 +25,41 @@ use crate::http::Problem;
 
 /// The most that one frame holds, bytes.
 pub const FRAME: usize = 1 << 20;
-/// So much output is put into one frame, bytes.
+/// Bytes of output per frame.
 pub const CHUNK: usize = 32 << 10;
 /// The length of a frame's head in a body, bytes.
 const HEAD: usize = 5;
 
-/// What is wanted of an instance.
+/// The operation requested of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Wish {
-    /// Its output.
+pub enum CallOperation {
     Logs(LogsQuery),
-    /// A command that runs inside it.
     Exec(ExecQuery),
 }
 
-/// How much of an instance's output is wanted.
+/// Selects an instance's output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct LogsQuery {
-    /// Of which life of the slot; the one that takes traffic where none is named.
+    /// The binding's epoch; by default the one that takes traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// Go on with what it writes until it ends.
+    /// Stream new output until the instance ends.
     pub follow: bool,
-    /// Of the instance that its cluster ran before it for the same slot.
+    /// Read the slot's previous instance in the same cluster.
     pub previous: bool,
     /// Only the last lines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail: Option<u64>,
 }
 
-/// What runs inside an instance.
+/// A command to run inside an instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ExecQuery {
-    /// In which life of the slot; the one that takes traffic where none is named.
+    /// The binding's epoch; by default the one that takes traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// The program and its arguments.
@@ -71,43 +69,40 @@ pub struct ExecQuery {
     pub terminal: Option<(u16, u16)>,
 }
 
-/// The first word to another lead.
+/// The first message of a call relayed to another lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opening {
     /// The cluster that runs the instance.
     pub cluster: String,
-    /// The instance.
     pub instance: InstanceId,
-    /// What is wanted of it.
-    pub wish: Wish,
+    pub wish: CallOperation,
 }
 
-/// What is said during a call.
+/// One message of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// For the command's standard input.
     Input(Bytes),
-    /// Of the instance's output, or the command's.
+    /// The instance's or the command's output.
     Output(Bytes),
-    /// Of the command's standard error.
+    /// The command's standard error.
     Errors(Bytes),
-    /// It is over: the command's exit code, as a shell says it.
+    /// The command's exit code, by shell convention.
     Ended(i32),
     /// The caller's terminal has another size: rows and columns.
     Size(u16, u16),
     /// There is no more input.
     InputEnds,
-    /// From lead to lead: who is called.
+    /// From lead to lead: the call's target.
     Open(Box<Opening>),
     /// From agent to lead: the call that it answers.
     Answer(String),
-    /// The call begins.
+    /// The call is accepted.
     Taken,
-    /// There is no call.
     Refused(Box<Problem>),
 }
 
-/// Bytes that are no frame.
+/// A malformed frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no frame of a call: is it another version?")]
 pub struct NoFrame;
@@ -163,7 +158,7 @@ impl Frame {
         })
     }
 
-    /// The frame as it stands in a body.
+    /// Encodes the frame for an HTTP body.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let rest = self.rest();
@@ -176,20 +171,19 @@ impl Frame {
     }
 }
 
-/// Frames out of the bytes of a body.
+/// An incremental frame decoder for an HTTP body.
 #[derive(Debug, Default)]
 pub struct Frames(BytesMut);
 
 impl Frames {
-    /// Takes more bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
-    /// The next frame that is there whole.
+    /// The next complete frame.
     ///
     /// # Errors
-    /// When the bytes are none, or too many for one.
+    /// If the frame is malformed or too large.
     pub fn take(&mut self) -> Result<Option<Frame>, NoFrame> {
         let Some((kind, mut length)) = self.0.get(..HEAD).map(|head| (head[0], &head[1..])) else {
             return Ok(None);
@@ -206,7 +200,7 @@ impl Frames {
     }
 }
 
-/// Frames as gRPC messages: the kind, and the rest.
+/// Encodes a frame as a gRPC message: kind, then payload.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FrameCodec;
 
@@ -283,7 +277,7 @@ mod tests {
                 instance: 0,
                 epoch: 41,
             },
-            wish: Wish::Exec(ExecQuery {
+            wish: CallOperation::Exec(ExecQuery {
                 epoch: None,
                 command: vec!["sh".to_owned()],
                 terminal: Some((24, 80)),

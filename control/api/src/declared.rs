@@ -54,7 +54,6 @@ pub type GoalStates = BTreeMap<AppName, GoalState>;
 pub struct GoalState {
     /// The [`Goal::version`] that it answers.
     pub version: String,
-    /// Its phase.
     pub phase: GoalPhase,
     /// The reason for the phase, for people.
     pub message: String,
@@ -66,7 +65,6 @@ pub struct GoalState {
     pub clusters: BTreeSet<Name>,
 }
 
-/// The phase of a MeshApplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GoalPhase {

@@ -1,4 +1,4 @@
-//! The control API: what users and tools say to any lead, as JSON over HTTPS.
+//! The control API: JSON over HTTPS, served by any lead.
 //!
 //! ```text
 //!  POST   /v1/applications[?dry_run=true]            a goal file (YAML) -> ApplyResponse
@@ -39,36 +39,36 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::watch::Revision;
 
-/// The header with a change's own key: asked again with the same one, it is carried out once.
+/// The idempotency header: requests with the same key are executed once.
 pub const KEY: &str = "idempotency-key";
-/// What the header `Prefer` says where a change is to be carried out also while no key can be kept, because some lead does not
-/// know keys yet (RFC 7240, section 4.4).
+/// The `Prefer` value that executes a change even if its key cannot be stored, because some lead does not support keys
+/// yet (RFC 7240, section 4.4).
 pub const LENIENT: &str = "handling=lenient";
 
-/// Why a request was not served.
+/// The reason why a request failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// What is wrong, lower case, without a full stop.
+    /// The error message, lower case, without a full stop.
     pub error: String,
     /// The path of the field that is wrong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// What it was.
+    /// The offending value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The line of the goal file, from 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<u64>,
-    /// The way out.
+    /// A suggested fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// What else is wrong with the same request.
+    /// Further errors in the same request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(no_recursion)]
     pub more: Vec<Self>,
 }
 
-/// How a read is answered.
+/// Options of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
@@ -84,28 +84,28 @@ impl Default for ReadQuery {
     }
 }
 
-/// How a goal file is applied.
+/// Options for applying a goal file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct ApplyQuery {
-    /// Only say what would happen.
+    /// Report the result without changing anything.
     pub dry_run: bool,
 }
 
-/// How a cluster is forgotten.
+/// Options for forgetting a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct ForgetQuery {
-    /// Although it has not said that all it ran has stopped: its machines are gone for good.
+    /// Forget it even if it has not confirmed that its instances stopped: its machines are gone for good.
     pub abandon: bool,
 }
 
-/// Things of one kind, and how fresh the answer is.
+/// Objects of one kind, and the freshness of the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct List<T> {
-    /// The things, by name.
+    /// The objects, by name.
     pub items: Vec<T>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
@@ -115,36 +115,36 @@ pub struct List<T> {
     pub revision: Option<Revision>,
     /// Whether newer changes may be missing.
     pub stale: bool,
-    /// How old the answer may be, milliseconds: 0 unless it is stale, `None` where nobody knows.
+    /// The answer's maximum age, milliseconds: 0 unless it is stale, `None` if unknown.
     #[serde(default)]
     pub age_ms: Option<u64>,
 }
 
-/// What came of a goal file.
+/// The result of applying a goal file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApplyResponse {
     /// One per application in the file, in its order.
     pub applications: Vec<AppliedApplication>,
-    /// Whether nothing was changed because none was asked.
+    /// Whether this was a dry run.
     pub dry_run: bool,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
 }
 
-/// What came of one application.
+/// The result for one application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppliedApplication {
     /// `namespace/application`.
     pub name: String,
-    /// What happened to it.
+    /// The effect on the application.
     pub result: ApplyResult,
     /// Its generation; `None` in a dry run that would create it.
     pub generation: Option<u64>,
-    /// Where each slot runs, or why it does not yet; in a dry run, where it would.
+    /// The placement of each slot; in a dry run, the predicted one.
     pub slots: Vec<PlacedSlot>,
 }
 
-/// What happened to an application.
+/// The effect on the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ApplyResult {
@@ -156,21 +156,21 @@ pub enum ApplyResult {
     Unchanged,
 }
 
-/// Where a slot runs, or why it does not.
+/// A slot's cluster, or the reasons why it has none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlacedSlot {
     /// `namespace/application/service#instance`.
     pub slot: String,
     /// The cluster that it is bound to; `None` while it is pending.
     pub cluster: Option<String>,
-    /// Why there, and why each other cluster lost.
+    /// The placement decision, with the reason why each other cluster lost.
     #[schema(value_type = Object)]
     pub decision: Option<Decision>,
     /// There and now, without weights: `cost_ueur_h`, `carbon_mg_h`, and the mean round trip of its calls, `rtt_us`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub footprint: Option<Footprint>,
-    /// Why it is pending: for each cluster each constraint that it does not meet, with the numbers.
+    /// For a pending slot: the constraints that each cluster fails, with the numbers.
     pub pending: BTreeMap<String, Vec<String>>,
 }
 
@@ -183,13 +183,13 @@ pub struct Application {
     pub generation: u64,
     /// Its services.
     pub services: Vec<String>,
-    /// How many instances its owner wants.
+    /// The desired number of instances.
     pub wanted: u32,
-    /// How many of them are ready.
+    /// The number of ready instances.
     pub ready: u32,
-    /// When it was last changed.
+    /// The time of the last change.
     pub changed_ms: u64,
-    /// Why instances of it still run an old version, one text for each.
+    /// One reason for each instance that still runs an old version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updates: Vec<String>,
 }
@@ -201,9 +201,9 @@ pub struct Service {
     pub name: String,
     /// Its number in IPv6 VIPs.
     pub number: u32,
-    /// How many instances its owner wants.
+    /// The desired number of instances.
     pub wanted: u32,
-    /// How many of them are ready.
+    /// The number of ready instances.
     pub ready: u32,
     /// The clusters that its live instances are bound to.
     pub clusters: Vec<String>,
@@ -229,7 +229,7 @@ pub struct Port {
 /// A semantic service IP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Vip {
-    /// How it picks a backend.
+    /// The policy that picks a backend.
     pub policy: String,
     /// The slot's number, for policy `instance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -247,9 +247,9 @@ pub struct Vip {
 pub struct Binding {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// Which life of the slot.
+    /// The epoch, which identifies this binding of the slot.
     pub epoch: u64,
-    /// Where it runs.
+    /// The cluster that runs it.
     pub cluster: String,
     /// Its node; empty until one is chosen.
     pub node: String,
@@ -257,7 +257,7 @@ pub struct Binding {
     pub state: String,
     /// `starting`, `ready`, `not_ready`, `refused` or `stopped`.
     pub phase: String,
-    /// Why it is not running, or not reached by IPv4; else empty.
+    /// The reason why it is not running, or not reachable by IPv4; else empty.
     pub reason: String,
     /// The application's generation that it was bound for.
     pub generation: u64,
@@ -267,7 +267,7 @@ pub struct Binding {
     /// Its endpoint's IPv4 address.
     #[schema(value_type = Option<String>)]
     pub addr4: Option<Ipv4Addr>,
-    /// When it was bound.
+    /// The time at which it was bound.
     pub since_ms: u64,
 }
 
@@ -278,35 +278,35 @@ pub struct Cluster {
     pub name: String,
     /// `ready` or `lost`.
     pub state: String,
-    /// Since when it is lost.
+    /// The time at which it was lost.
     pub lost_since_ms: Option<u64>,
-    /// Since when its operator wants it empty.
+    /// The time at which draining began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained_since_ms: Option<u64>,
-    /// Since when its operator wants it out of the mesh.
+    /// The time at which its operator asked it to leave the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving_since_ms: Option<u64>,
-    /// When the certificate ends that its agent was last seen to have.
+    /// The expiry of its agent's last seen certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_ends_ms: Option<u64>,
     /// Cloud, fog or edge.
     #[schema(value_type = String)]
     pub tier: Tier,
-    /// Where it stands in law.
+    /// Its jurisdiction.
     pub region: String,
     /// Free labels.
     pub labels: BTreeMap<String, String>,
     /// The session of its agent.
     pub session: u64,
-    /// How many nodes it reports.
+    /// The number of reported nodes.
     pub nodes: u32,
-    /// How many of them are ready.
+    /// The number of ready nodes.
     pub ready: u32,
-    /// How many instances are bound to it.
+    /// The number of instances bound to it.
     pub bindings: u32,
-    /// When its agent last reported; 0 before the first report.
+    /// The time of its agent's last report; 0 before the first.
     pub reported_ms: u64,
-    /// Why it has no IPv4 of the mesh's.
+    /// The reason why mesh IPv4 is off in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_ipv4: Option<String>,
 }
@@ -320,7 +320,7 @@ pub struct Node {
     pub name: String,
     /// Its number in endpoint addresses.
     pub number: u32,
-    /// Whether its NetManager is connected and its tunnel stands.
+    /// Whether its NetManager is connected and its tunnel is up.
     pub ready: bool,
     /// Allocatable processing power, thousandths of a vCPU.
     pub cpu_milli: u64,
@@ -328,7 +328,7 @@ pub struct Node {
     pub memory_bytes: u64,
     /// Allocatable GPUs.
     pub gpus: u32,
-    /// Where other nodes reach its tunnel.
+    /// Its tunnel's address for other nodes.
     #[schema(value_type = Option<String>)]
     pub tunnel: Option<SocketAddr>,
     /// Its addresses in the underlay.
@@ -357,16 +357,16 @@ pub struct Migration {
     pub state: String,
     /// `goal`, `update`, `constraint` or `user`.
     pub reason: String,
-    /// When it began.
+    /// The start time.
     pub since_ms: u64,
-    /// When it came to this state.
+    /// The time at which it entered this state.
     pub state_since_ms: u64,
-    /// Why it was rolled back; left out unless it was.
+    /// The reason for a rollback; otherwise left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
-/// A wish to move a slot.
+/// A request to move a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MigrationRequest {
@@ -385,7 +385,7 @@ pub struct Changed {
     pub index: u64,
 }
 
-/// Why a service is where it is.
+/// The explanation of a service's placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explained {
     /// `namespace/application/service`.
@@ -401,12 +401,12 @@ pub struct Explained {
     pub index: u64,
     /// Whether newer changes may be missing.
     pub stale: bool,
-    /// How old the answer may be, milliseconds: 0 unless it is stale, `None` where nobody knows.
+    /// The answer's maximum age, milliseconds: 0 unless it is stale, `None` if unknown.
     #[serde(default)]
     pub age_ms: Option<u64>,
 }
 
-/// How a lead and its group are.
+/// The status of a lead and its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// The lead that answers.
@@ -429,7 +429,7 @@ pub struct Status {
     pub failover: String,
     /// Whether newer changes may be missing: no majority of the leads was reached.
     pub stale: bool,
-    /// How old the answer may be, milliseconds: 0 unless it is stale, `None` where nobody knows.
+    /// The answer's maximum age, milliseconds: 0 unless it is stale, `None` if unknown.
     #[serde(default)]
     pub age_ms: Option<u64>,
     /// Version of the lead.
@@ -444,7 +444,7 @@ pub struct Status {
 pub struct Member {
     /// Its name.
     pub name: String,
-    /// Where it is reached.
+    /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
 }
@@ -456,7 +456,7 @@ pub struct Lead {
     pub name: String,
     /// Its number in the group; a lead that lost its disk comes back under another.
     pub id: u64,
-    /// Where it is reached.
+    /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
     /// `leader`, `voter`, or `learner`: it catches up, and becomes a voter then.
@@ -481,7 +481,7 @@ pub struct Lead {
     /// The authorities whose certificates it accepts, the one that signs first: SHA-256, hexadecimal digits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub authorities: Vec<String>,
-    /// When what it signs certificates of agents with ends; `None` where it signs none.
+    /// The expiry of its issuer of agent certificates; `None` if it signs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ends_ms: Option<u64>,
     /// The number of the lead that leaves once this one is a voter.
@@ -505,30 +505,30 @@ pub struct LeadState {
 pub struct LeadDisk {
     /// Bytes that can still be written.
     pub free_bytes: u64,
-    /// Bytes that are not for changes.
+    /// Bytes held in reserve, which changes may not use.
     pub reserve_bytes: u64,
     /// Whether there is too little: with too few leads that have room, changes are refused.
     pub is_short: bool,
 }
 
-/// How long a lead waits for the others, which follows how far they are.
+/// A lead's Raft timers, which adapt to round-trip times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeadTimers {
     /// The longest of its round-trip times to the other leads, microseconds; nothing while none is measured.
     pub rtt_us: Option<u64>,
-    /// Between two heartbeats, and the limit of one, milliseconds.
+    /// The heartbeat interval and timeout, milliseconds.
     pub heartbeat_ms: u64,
-    /// How long it believes in a silent leader, milliseconds.
+    /// The election timeout, milliseconds.
     pub election_ms: u64,
 }
 
-/// A wish for one lead more, or for another in the place of one.
+/// A request to add or replace a lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LeadRequest {
     /// The name in its certificate.
     pub name: String,
-    /// Where the other leads will reach it.
+    /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
     /// The lead that leaves once the new one is a voter.
@@ -543,10 +543,10 @@ pub struct LeadAdded {
     pub name: String,
     /// Its number in the group.
     pub id: u64,
-    /// Where it is looked for.
+    /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
-    /// Where it finds the group: `NAME=IP:PORT`.
+    /// The members to join through: `NAME=IP:PORT`.
     pub join: Vec<String>,
 }
 
@@ -555,7 +555,7 @@ pub struct LeadAdded {
 pub struct Restored {
     /// The mesh's incarnation from now on.
     pub incarnation: u64,
-    /// The log entry up to which the backup knew.
+    /// The last log entry in the backup.
     pub backup_index: u64,
     /// Index of the log entry.
     pub index: u64,
@@ -566,15 +566,15 @@ pub struct Restored {
 pub struct Token {
     /// Its name.
     pub name: String,
-    /// What its holder may do: `viewer`, `deployer/NAMESPACE...` or `admin`.
+    /// The holder's role: `viewer`, `deployer/NAMESPACE...` or `admin`.
     pub access: String,
-    /// When it was made.
+    /// The creation time.
     pub created_ms: u64,
-    /// When it ends.
+    /// The expiry time.
     pub expires_ms: u64,
 }
 
-/// A wish for a token, which is then `NAME.SECRET` in a header `Authorization: Bearer`.
+/// A request for a token, which is then sent as `Authorization: Bearer NAME.SECRET`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
@@ -582,24 +582,24 @@ pub struct TokenRequest {
     pub name: String,
     /// SHA-256 of its secret, in hexadecimal digits: the secret itself is not sent. Take at least 32 random bytes.
     pub hash: String,
-    /// What its holder may do: `viewer`, `deployer/NAMESPACE...` or `admin`.
+    /// The holder's role: `viewer`, `deployer/NAMESPACE...` or `admin`.
     pub access: String,
-    /// How long it lasts, days.
+    /// Its lifetime, days.
     pub days: u64,
 }
 
-/// What the goals of a namespace may ask for together.
+/// A namespace's resource limits and usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Quota {
     /// The namespace.
     pub namespace: String,
-    /// The most that they may ask for.
+    /// The limits.
     pub most: Amounts,
-    /// What they ask for now.
+    /// The current requests of its goals.
     pub used: Amounts,
 }
 
-/// What goals ask for together; of a quota, what is not named is not bounded.
+/// Resource totals. In a quota, an omitted amount is unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Amounts {
@@ -627,16 +627,16 @@ pub struct Secret {
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// When its value was set.
+    /// The time at which its value was set.
     pub changed_ms: u64,
     /// The services that name it.
     pub services: Vec<String>,
 }
 
-/// Certificates that count no more.
+/// Revoked certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Revocation {
-    /// Whose, as a URI.
+    /// The holder: the URI in the certificate.
     pub holder: String,
     /// All that were issued until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -646,23 +646,23 @@ pub struct Revocation {
     pub certificate: Option<String>,
 }
 
-/// A wish that certificates count no more.
+/// A request to revoke certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevocationRequest {
-    /// Whose: the URI in the certificate.
+    /// The holder: the URI in the certificate.
     pub holder: String,
     /// Only the one with this SHA-256, in hexadecimal digits; else all that were issued until now.
     #[serde(default)]
     pub certificate: Option<String>,
 }
 
-/// How much of the audit log is answered.
+/// Options for reading the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct AuditQuery {
-    /// How many changes at most.
+    /// The maximum number of entries.
     pub limit: usize,
     /// Whether the answer shows every change acknowledged before.
     pub consistent: bool,
@@ -682,11 +682,11 @@ impl Default for AuditQuery {
 pub struct AuditEntry {
     /// The revision that it made: incarnation and log index.
     pub revision: [u64; 2],
-    /// When.
+    /// The time of the change.
     pub at_ms: u64,
-    /// Who: a certificate's name, `token:NAME`, or `cluster:NAME` of one that joins.
+    /// The caller: a certificate's name, `token:NAME`, or `cluster:NAME` for a joining cluster.
     pub by: String,
-    /// What.
+    /// A description of the change.
     pub what: String,
 }
 
@@ -695,14 +695,14 @@ pub struct AuditEntry {
 pub struct InvitationRequest {
     /// SHA-256 of the token's secret, in hexadecimal digits.
     pub hash: String,
-    /// How long the token lasts, minutes.
+    /// The token's lifetime, minutes.
     pub minutes: u64,
 }
 
 /// A lead does not lead any more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Drained {
-    /// Who leads.
+    /// The current leader.
     pub leader: String,
 }
 
@@ -717,7 +717,7 @@ pub struct Mesh {
     pub prefix4: Option<String>,
     /// Raised by restore and recovery.
     pub incarnation: u64,
-    /// How long a cluster may be silent, milliseconds.
+    /// The silence after which a cluster is lost, milliseconds.
     pub lease_ms: u64,
 }
 

@@ -1,14 +1,14 @@
-//! How a cluster joins by a token, and how its agent's certificate is renewed: what is said at the leads' doors.
+//! Messages for joining a cluster by token and for renewing its agent's certificate.
 //!
 //! ```text
-//!  agent -> lead   JoinRequest    at the door for who has no certificate (ALPN), once
-//!                  RenewRequest   at the agents' door, by the certificate that it has
-//!                  NodeRequest    at the same, for a node of its cluster
-//!  lead -> agent   Joined, Certificate    the agent's certificate, then who signed it
+//!  agent -> lead   JoinRequest    without a certificate (ALPN), once
+//!                  RenewRequest   with its current certificate
+//!                  NodeRequest    likewise, for a node of its cluster
+//!  lead -> agent   Joined, Certificate    the agent's certificate, then its issuer
 //! ```
 //!
-//! The key stays with the agent: a request (CSR, RFC 2986) shows that it has it, and of what else a request says nothing
-//! counts. What an admin hands over is a [`JoinString`].
+//! The private key stays with the agent. A CSR (RFC 2986) proves possession; its other fields are ignored. The admin
+//! hands over a [`JoinString`].
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
 
@@ -16,20 +16,18 @@ use control_core::name::Name;
 use netmanager_api::identity::fingerprint;
 use serde::{Deserialize, Serialize};
 
-/// What a connection without a certificate asks for in its handshake (ALPN) to get to the door for joins.
+/// The ALPN protocol by which a client without a certificate reaches the join service.
 pub const ALPN: &[u8] = b"weft-join/1";
 
-/// The largest message at the door for joins, bytes.
+/// The largest message of the join service, bytes.
 pub const MESSAGE_LIMIT: usize = 32 * 1024;
 
-/// Who wants to join.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// As which cluster.
     pub cluster: String,
     /// The token's secret.
     pub secret: String,
-    /// For which key: a certificate signing request, PEM.
+    /// A certificate signing request, PEM.
     pub request: String,
 }
 
@@ -41,52 +39,46 @@ impl fmt::Debug for JoinRequest {
     }
 }
 
-/// An agent whose certificate is to be renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRequest {
-    /// For which key: a certificate signing request, PEM.
+    /// A certificate signing request, PEM.
     pub request: String,
 }
 
 /// A node for which its cluster's agent vouches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRequest {
-    /// The node's name.
     pub node: String,
-    /// For which key: a certificate signing request, PEM.
+    /// A certificate signing request, PEM.
     pub request: String,
 }
 
-/// The answer to who joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
-    /// The agent's certificate, then who signed it, PEM.
+    /// The agent's certificate, then its issuer, PEM.
     pub chain: String,
-    /// The authorities that count, PEM; the agent believes in those that it was told of before.
+    /// The mesh's authorities, PEM. The agent trusts only those that it was given beforehand.
     pub authorities: String,
 }
 
-/// The answer to who renews.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// The agent's certificate, then who signed it, PEM.
+    /// The agent's certificate, then its issuer, PEM.
     pub chain: String,
 }
 
-/// All that the other machine needs to know.
+/// Everything that a new cluster needs to join.
 ///
 /// ```text
 ///  weft-join://edge:SECRET@192.0.2.1:7000,192.0.2.2:7000/SHA256[+SHA256]
 /// ```
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinString {
-    /// As which cluster.
     pub cluster: Name,
     /// The token's secret, hexadecimal digits.
     pub secret: String,
-    /// Where the leads are.
     pub leads: Vec<SocketAddr>,
-    /// The authorities that count, by their SHA-256: two while another takes the place of the mesh's.
+    /// SHA-256 of each trusted authority: two during a rotation.
     pub authorities: BTreeSet<String>,
 }
 
@@ -100,7 +92,6 @@ impl fmt::Debug for JoinString {
     }
 }
 
-/// No join string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no join string ({0}): copy the whole line that weft cluster join-string prints")]
 pub struct NoJoinString(&'static str);
@@ -110,7 +101,7 @@ const SCHEME: &str = "weft-join://";
 const DIGITS: usize = 64;
 
 impl JoinString {
-    /// What the leads know of the secret.
+    /// The secret's hash, as the leads store it.
     #[must_use]
     pub fn hash(&self) -> String {
         fingerprint(self.secret.as_bytes())
@@ -194,7 +185,7 @@ mod tests {
         assert_eq!(text.parse(), Ok(whole.clone()));
         assert_eq!(format!(" {text}\n").parse(), Ok(whole.clone()));
         for cut in 0..text.len() {
-            // Without one of two authorities it is one for the other.
+            // Cutting off the second authority leaves a valid join string.
             if text[..cut].ends_with(&"a".repeat(DIGITS)) {
                 continue;
             }

@@ -1,24 +1,24 @@
-//! Wire types of the leads' doors, and what their doors and the agents' have in common.
+//! Wire types of the leads' services, and helpers that the servers of leads and agents share.
 //!
-//! - [`http`]: what users and tools say to any lead;
-//! - [`watch`]: how they are told what changes;
-//! - [`rollout`]: how far what they want is;
-//! - [`stream`]: what an agent and the leads say to each other;
-//! - [`call`]: what somebody has to do with one instance, as it happens;
-//! - [`join`]: how a cluster joins, and how its agent's certificate is renewed;
-//! - [`places`], [`rates`]: how many of something each caller has at once, and how often it may ask;
-//! - [`begun`]: who knocks and says nothing is let go.
+//! - [`http`]: the control API for users and tools;
+//! - [`watch`]: its change streams;
+//! - [`rollout`]: rollout progress;
+//! - [`stream`]: the stream between an agent and the leads;
+//! - [`call`]: logs and exec for one instance;
+//! - [`join`]: joining a cluster and renewing its certificate;
+//! - [`permits`], [`rates`]: concurrency and rate limits per caller;
+//! - [`preface`]: a timeout for a connection's first bytes.
 //!
 //! A change here changes what N and N-1 must both read: the golden files under `tests/snapshots` show it.
 #![forbid(unsafe_code)]
 
-pub mod begun;
 pub mod call;
 pub mod declared;
 pub mod http;
 pub mod join;
 pub mod line;
-pub mod places;
+pub mod permits;
+pub mod preface;
 pub mod rates;
 pub mod rollout;
 pub mod stream;

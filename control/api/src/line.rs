@@ -1,4 +1,4 @@
-//! Connections over slow lines: a time limit grows with what is sent, and only silence ends a connection early.
+//! Connections over slow links: timeouts grow with the bytes sent, and only silence ends a connection early.
 //!
 //! An HTTP/2 ping waits behind all that was written before it, so its answer says little about a busy line. TCP knows better
 //! whether data still arrive.
@@ -8,12 +8,12 @@ use std::{io, time::Duration};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-/// The slowest line that is waited for, bytes per second.
+/// The slowest supported link, bytes per second.
 const SLOWEST: u64 = 16 << 10;
 /// Unsent bytes that the kernel holds: a ping or a heartbeat cannot overtake them.
 const UNSENT: u32 = 32 << 10;
 
-/// The limit of a ping's answer on a connection that may be full.
+/// The ping timeout on a connection that may be saturated.
 pub const BUSY_PING: Duration = Duration::from_secs(30);
 
 /// The time that so many bytes may take.

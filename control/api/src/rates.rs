@@ -1,4 +1,4 @@
-//! How often each may do something: requests of a caller, messages of a node.
+//! Rate limits per key, such as requests per caller or messages per node.
 
 use std::{hash::Hash, num::NonZeroU32, time::Duration};
 
@@ -7,15 +7,15 @@ use governor::{
     clock::{Clock, DefaultClock},
 };
 
-/// Beyond so many those are forgotten that have not done it for a while.
+/// Idle keys are dropped beyond this many.
 const KNOWN: usize = 4_096;
 
-/// So often in a second for each, and some times as often at once.
+/// A rate limiter with bursts, per key.
 #[derive(Debug)]
 pub struct Rates<K: Clone + Eq + Hash>(DefaultKeyedRateLimiter<K>);
 
 impl<K: Clone + Eq + Hash> Rates<K> {
-    /// `per_second`, and `times` as many at once.
+    /// Allows bursts of `times * per_second`.
     #[must_use]
     pub fn new(per_second: NonZeroU32, times: NonZeroU32) -> Self {
         let burst = per_second.saturating_mul(times);
@@ -23,10 +23,10 @@ impl<K: Clone + Eq + Hash> Rates<K> {
         Self(RateLimiter::keyed(quota))
     }
 
-    /// Counts one more of `key`; how long that has to wait otherwise, where there were too many.
+    /// Counts one event for `key`.
     ///
     /// # Errors
-    /// The time after which there is room for it.
+    /// The time to wait, if `key` is over its limit.
     pub fn count(&self, key: &K) -> Result<(), Duration> {
         if self.0.len() > KNOWN {
             self.0.retain_recent();
@@ -35,7 +35,7 @@ impl<K: Clone + Eq + Hash> Rates<K> {
         checked.map_err(|until| until.wait_time_from(DefaultClock::default().now()))
     }
 
-    /// Counts one more of `key` as soon as there is room for it.
+    /// Waits until `key` is within its limit, then counts one event.
     pub async fn wait(&self, key: &K) {
         while let Err(wait) = self.count(key) {
             tokio::time::sleep(wait).await;

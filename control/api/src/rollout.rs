@@ -1,4 +1,4 @@
-//! Rollouts: how far an application is from what its owner wants.
+//! Rollouts: an application's progress towards its desired state.
 //!
 //! ```text
 //!  GET /v1/rollouts/{namespace}/{application} -> Rollout
@@ -9,19 +9,19 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// So many waiting slots are named at most.
+/// The limit on listed waiting slots.
 pub const NAMED: usize = 16;
 
-/// How far an application is from what its owner wants.
+/// An application's progress towards its desired state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Rollout {
     /// `namespace/application`.
     pub name: String,
     /// Its generation.
     pub generation: u64,
-    /// How many instances its owner wants.
+    /// The desired number of instances.
     pub wanted: u32,
-    /// How many of them are ready, and run what its owner wants now.
+    /// The number of instances that are ready and up to date.
     pub updated: u32,
     /// The other slots; of many the first 16, those that are stuck before the others.
     pub waiting: Vec<WaitingSlot>,
@@ -29,24 +29,24 @@ pub struct Rollout {
     pub index: u64,
 }
 
-/// A slot that does not run as its owner wants it yet.
+/// A slot that is not yet ready and up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WaitingSlot {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// How far it is.
+    /// The slot's progress.
     pub state: SlotState,
     /// The cluster where its next instance is, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// Why it waits, as far as somebody said so.
+    /// The reason for the wait, if known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// Whether it stays as it is unless somebody changes something.
     pub is_stuck: bool,
 }
 
-/// How far a slot is.
+/// The slot's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SlotState {
@@ -69,7 +69,6 @@ pub enum SlotState {
 }
 
 impl SlotState {
-    /// In words.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -85,10 +84,10 @@ impl SlotState {
     }
 }
 
-/// A wish for another number of replicas.
+/// A request to change the number of replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleRequest {
-    /// How many.
+    /// The desired number of instances.
     pub replicas: u32,
 }

@@ -1,4 +1,4 @@
-//! The agent stream: what an agent and the leads say to each other.
+//! The agent stream: the messages between an agent and the leads.
 //!
 //! ```text
 //!  agent -> lead   Hello                      once, first
@@ -13,10 +13,9 @@
 //!                  Conditions                 of the mesh, the answer to the agent's
 //! ```
 //!
-//! The agent dials any lead. Reports and assignments are complete and every message may come again, so a
-//! stream needs no history. Where the agent says how far it was told all ([`Hello::reached`]), another lead goes on from
-//! there: when a lead falls, hundreds of agents come to the others at once. Revisions order what comes from
-//! leads that are not equally far; the agent never goes back to an older one.
+//! The agent dials any lead. Reports and assignments are complete and every message may be repeated, so a stream needs
+//! no history. A lead resumes from [`Hello::reached`] if it can, because hundreds of agents reconnect at once when a
+//! lead fails. Revisions order the messages of leads that lag differently; the agent never goes back to an older one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,17 +27,16 @@ use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    call::Wish,
+    call::CallOperation,
     declared::{Addresses, Exports, GoalStates, Goals},
 };
 
 /// The largest message that either side takes, bytes: some 20,000 table rows.
 pub const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
 
-/// The longest that an agent is silent about its state.
+/// The longest interval between reports.
 pub const REPORT_AT_LEAST: Duration = Duration::from_secs(10);
 
-/// What an agent says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FromAgent {
@@ -46,16 +44,16 @@ pub enum FromAgent {
     Hello(Hello),
     /// The state of the cluster.
     Report(Report),
-    /// What changed of it since it was last said on this stream, to a lead that takes this ([`Welcome::takes_changes`]).
+    /// A delta against the last report on this stream. Needs [`Welcome::takes_changes`].
     Changes(Changes),
     /// Renews the lease; the lead hands it on to the leader.
     Alive {
         /// Counts up within the stream; comes back in [`ToAgent::Renewed`].
         sequence: u64,
     },
-    /// Where the cluster's nodes are and how loaded its instances; never in the log.
+    /// Network coordinates of the nodes and load of the instances; never logged.
     Conditions(Conditions),
-    /// What the cluster's operator says of it since the hello, to a lead that takes this ([`Welcome::takes_facts`]).
+    /// Facts that changed since the hello. Needs [`Welcome::takes_facts`].
     Facts(ClusterFacts),
     /// The cluster's exports, to a lead that takes them ([`Welcome::takes_declared`]).
     Exports(Exports),
@@ -63,41 +61,37 @@ pub enum FromAgent {
     Goals(Goals),
 }
 
-/// Who an agent is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The cluster's name; must be the one in the agent's certificate.
     pub cluster: String,
-    /// What the cluster's operator says of it.
     pub facts: ClusterFacts,
     /// The session that the agent last had, to be continued unless it was lost meanwhile.
     pub session: Option<u64>,
     /// The newest assignments that the agent has, (incarnation, log index).
     pub revision: Option<(u64, u64)>,
-    /// Up to where the agent was told all, since it was started: the last [`ToAgent::Renewed`] said so, and no lead has told
-    /// it anew since ([`Welcome::goes_on`]).
+    /// The resume point from the last [`ToAgent::Renewed`] since the agent started, unless a lead has begun a full
+    /// resend since ([`Welcome::goes_on`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reached: Option<Reached>,
-    /// Version of the agent.
+    pub reached: Option<ResumePoint>,
     pub version: String,
     /// Whether the agent takes [`ToAgent::Call`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_calls: bool,
 }
 
-/// Up to where an agent was told all that concerns it.
+/// The point up to which an agent has received all its updates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct ResumePoint {
     /// The state of the Knowledge Base, (incarnation, log index).
     pub state: (u64, u64),
-    /// The version of the program that worked it out: another may make something else of the same state.
+    /// The lead's version. Another version may project the same state differently.
     pub by: String,
-    /// Which list of certificates that count no more it was told; `None` where there are none.
+    /// Identifies the revocation list that was sent; `None` if it is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<String>,
 }
 
-/// What a lead says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ToAgent {
@@ -105,19 +99,19 @@ pub enum ToAgent {
     Welcome(Welcome),
     /// The leader counted the renewal of this number.
     Renewed {
-        /// Of the [`FromAgent::Alive`] that it answers.
+        /// Echoes [`FromAgent::Alive`].
         sequence: u64,
-        /// Up to where all was said before this.
+        /// All updates up to this point precede this message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        reached: Option<Reached>,
+        reached: Option<ResumePoint>,
     },
-    /// What the cluster must run, complete.
+    /// The complete list of instances that the cluster must run or stop.
     Assignments(Assignments),
     /// The tables that changed, by node name; a node that is not named keeps its own.
     Tables(BTreeMap<String, Table>),
-    /// The same of the mesh, as far as this cluster's tables name it; complete.
+    /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
-    /// Somebody calls an instance; to an agent that takes this ([`Hello::takes_calls`]).
+    /// A logs or exec request. Needs [`Hello::takes_calls`].
     Call(Call),
     /// The answer to [`FromAgent::Exports`].
     Addresses(Addresses),
@@ -128,34 +122,32 @@ pub enum ToAgent {
 /// A call that waits for the agent, on another connection to the same lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// By which the lead knows it.
+    /// The lead's identifier for the call.
     pub number: String,
-    /// The instance.
     pub instance: InstanceId,
-    /// What is wanted of it.
-    pub wish: Wish,
+    pub wish: CallOperation,
 }
 
-/// What a cluster must run, and what it must have stopped.
+/// The complete list of instances that the cluster must run or stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignments {
     /// The state of the Knowledge Base that they show, (incarnation, log index).
     pub revision: (u64, u64),
     /// Every order for the cluster; an instance that none names is left alone and reported.
     pub list: Vec<Assignment>,
-    /// The certificates of its nodes, of leads, and earlier ones of its agent that count no more.
+    /// Revoked certificates of its nodes, its agent and the leads.
     #[serde(default, skip_serializing_if = "Revoked::is_empty")]
     pub revoked: Revoked,
 }
 
-/// What an agent works under.
+/// The parameters of an agent's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The cluster's session: another one means that the cluster was lost in between.
     pub session: u64,
-    /// How long the leader waits for a renewal, milliseconds.
+    /// The time that the leader waits for a renewal.
     pub lease_ms: u64,
-    /// Within this time the agent comes to another lead when this one falls, milliseconds: not all agents at once.
+    /// Agents spread their reconnects over this time when the lead fails.
     #[serde(default)]
     pub spread_ms: u64,
     /// Whether the lead takes [`FromAgent::Changes`].
@@ -167,22 +159,20 @@ pub struct Welcome {
     /// True where the lead takes [`FromAgent::Exports`] and [`FromAgent::Goals`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_declared: bool,
-    /// Whether only what is new since [`Hello::reached`] is said; the agent is told all anew otherwise.
+    /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,
-    /// Whether the agent's orders are the newest: they are not said again.
+    /// True if the agent's assignments are current and will not be resent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_stand: bool,
 }
 
 impl Welcome {
-    /// How long the leader waits for a renewal.
     #[must_use]
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms)
     }
 
-    /// Within what time the agent comes to another lead when this one falls.
     #[must_use]
     pub fn spread(&self) -> Duration {
         Duration::from_millis(self.spread_ms)

@@ -1,4 +1,4 @@
-//! Watches of the control API: what there is and how it changes, as a stream of lines of JSON.
+//! Watches of the control API: the current objects and their changes, as a stream of JSON lines.
 //!
 //! ```text
 //!  GET /v1/watch/services              {"event":"put","key":"shop/front/web","item":{...}}    all that there is
@@ -9,7 +9,7 @@
 //!  GET /v1/watch/services?from=0.44    goes on from there, at any lead
 //! ```
 //!
-//! Whoever keeps what was put and not deleted has, at each bookmark, what a list would have shown at its revision.
+//! A client that applies all puts and deletes has, at each bookmark, the same objects as a list at that revision.
 
 use std::{fmt, str::FromStr};
 
@@ -18,7 +18,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::http::{Application, Binding, Cluster, Migration, Node, Problem, Service};
 
-/// The kinds of things that are watched, as the path names them.
+/// The kinds of watchable objects, as named in the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -40,13 +40,12 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Revision {
-    /// Raised by restore and recovery: who knows of another begins anew.
+    /// Raised by restore and recovery. A client with another incarnation starts over.
     pub incarnation: u64,
     /// The last log entry that it shows.
     pub index: u64,
 }
 
-/// Why a string is not a revision.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a revision: take one from a list or a bookmark, such as 0.41")]
 pub struct RevisionError(String);
@@ -84,12 +83,12 @@ impl From<Revision> for String {
     }
 }
 
-/// Where a watch begins.
+/// The starting point of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct WatchQuery {
-    /// The revision up to which everything is known, of a list or a bookmark; without it the watch tells first what there is.
+    /// The revision of a list or bookmark to resume from. Without it the watch first sends all current objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
 }
@@ -98,35 +97,35 @@ pub struct WatchQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum WatchEvent<T> {
-    /// A thing is new, or not what it was.
+    /// An object was created or changed.
     Put {
-        /// What it is known by among its kind.
+        /// The object's key within its kind.
         key: String,
-        /// All of it.
+        /// The whole object.
         item: T,
     },
-    /// A thing is gone.
+    /// An object was deleted.
     Delete {
-        /// What it was known by.
+        /// The object's key within its kind.
         key: String,
     },
-    /// Everything up to this revision was told. Comes after all changes of a revision, and now and then without any.
+    /// All changes up to this revision were sent. Follows the changes of each revision, and also comes periodically.
     Bookmark {
-        /// Where a watch can go on.
+        /// The revision to resume from.
         #[schema(value_type = String)]
         revision: Revision,
     },
     /// The last line of a watch that the lead ends.
     End {
-        /// Where a watch can go on, here or at another lead; `None`: it has to begin anew.
+        /// The revision to resume from, at any lead; `None` if the watch must start over.
         #[schema(value_type = Option<String>)]
         from: Option<Revision>,
-        /// Why.
+        /// The reason.
         problem: Problem,
     },
 }
 
-/// A thing of any kind.
+/// An object of any kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
 pub enum Item {

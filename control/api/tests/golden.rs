@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use control_api::call::{ExecQuery, LogsQuery, Wish};
+use control_api::call::{ExecQuery, LogsQuery, CallOperation};
 use control_api::join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest};
-use control_api::stream::{Assignments, Call, FromAgent, Hello, Reached, ToAgent, Welcome};
+use control_api::stream::{Assignments, Call, FromAgent, Hello, ResumePoint, ToAgent, Welcome};
 use control_api::{
     http::{Application, Problem},
     watch::WatchEvent,
@@ -62,8 +62,8 @@ fn conditions() -> Conditions {
     }
 }
 
-fn reached() -> Reached {
-    Reached {
+fn reached() -> ResumePoint {
+    ResumePoint {
         state: (0, 43),
         by: "1f3a".to_owned(),
         revoked: Some("c0ffee".to_owned()),
@@ -179,13 +179,13 @@ fn what_a_lead_says_has_a_golden_file() {
         previous: false,
         tail: Some(10),
     };
-    golden("to_agent_call_logs", &call(Wish::Logs(logs)));
+    golden("to_agent_call_logs", &call(CallOperation::Logs(logs)));
     let exec = ExecQuery {
         epoch: Some(41),
         command: vec!["sh".to_owned(), "-c".to_owned(), "id".to_owned()],
         terminal: Some((24, 80)),
     };
-    golden("to_agent_call_exec", &call(Wish::Exec(exec)));
+    golden("to_agent_call_exec", &call(CallOperation::Exec(exec)));
     let renewed = ToAgent::Renewed {
         sequence: 3,
         reached: Some(reached()),

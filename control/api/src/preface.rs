@@ -1,6 +1,6 @@
-//! A connection that has to begin: whoever knocks and then says nothing is let go.
+//! Closes connections whose peer stays silent after connecting.
 //!
-//! Until the first bytes nothing else would end it: pings and the time limits of HTTP begin behind them.
+//! Nothing else would: pings and HTTP timeouts start only after the first bytes.
 
 use std::{
     future::Future,
@@ -16,32 +16,31 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-/// How long a peer has for its first bytes.
-pub const PATIENCE: Duration = Duration::from_secs(5);
-/// How many: HTTP/2's preface, which no request of HTTP/1.1 is shorter than (RFC 9113, 3.4).
+/// The timeout for the first bytes.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// The bytes awaited: the length of HTTP/2's preface (RFC 9113, 3.4). No HTTP/1.1 request is shorter.
 const FIRST: usize = 24;
 
-/// A connection that breaks where its peer has not begun in time.
+/// A stream that fails unless its peer sends the first bytes in time.
 #[derive(Debug)]
-pub struct Begun<S> {
+pub struct PrefaceTimeout<S> {
     stream: S,
     missing: usize,
     ends: Pin<Box<Sleep>>,
 }
 
-impl<S> Begun<S> {
-    /// `stream`, whose peer has [`PATIENCE`] for its first bytes.
+impl<S> PrefaceTimeout<S> {
     #[must_use]
     pub fn new(stream: S) -> Self {
         Self {
             stream,
             missing: FIRST,
-            ends: Box::pin(sleep(PATIENCE)),
+            ends: Box::pin(sleep(TIMEOUT)),
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Begun<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -58,7 +57,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Begun<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -76,8 +75,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
     }
 }
 
-/// For doors that find out by what is said who calls.
-impl<S> Connected for Begun<S> {
+/// For servers that identify the caller from the request.
+impl<S> Connected for PrefaceTimeout<S> {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
@@ -93,10 +92,10 @@ mod tests {
     async fn who_says_nothing_or_too_little_is_let_go_and_who_began_is_not() {
         for (said, is_let_go) in [(0, true), (FIRST - 1, true), (FIRST, false)] {
             let (mut peer, own) = duplex(64);
-            let mut begun = Begun::new(own);
+            let mut begun = PrefaceTimeout::new(own);
             peer.write_all(&vec![b'x'; said]).await.unwrap();
             begun.read_exact(&mut vec![0; said]).await.unwrap();
-            let next = tokio::time::timeout(PATIENCE * 10, begun.read_u8()).await;
+            let next = tokio::time::timeout(TIMEOUT * 10, begun.read_u8()).await;
             let let_go = next.map(|read| read.unwrap_err().kind());
             let want = is_let_go.then_some(io::ErrorKind::TimedOut);
             assert_eq!(let_go.ok(), want, "{said} bytes");

@@ -1,4 +1,4 @@
-//! What each holder may have a number of at once: connections of an identity, strangers at an address.
+//! Concurrency limits per key, such as connections per identity or handshakes per address.
 
 use std::{
     collections::HashMap,
@@ -7,21 +7,21 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The places that there are, so many for each holder.
+/// A non-blocking semaphore per holder.
 #[derive(Debug)]
-pub struct Places<K: Eq + Hash> {
+pub struct KeyedSemaphore<K: Eq + Hash> {
     taken: Mutex<HashMap<K, u32>>,
     most: u32,
 }
 
-/// One of the places that somebody has, until it is dropped.
+/// Released on drop.
 #[derive(Debug)]
-pub struct Place<K: Eq + Hash> {
-    places: Arc<Places<K>>,
+pub struct KeyedPermit<K: Eq + Hash> {
+    semaphore: Arc<KeyedSemaphore<K>>,
     holder: K,
 }
 
-/// Who an address counts as: a host has a whole /64 of IPv6 addresses.
+/// The key under which an address is limited. An IPv6 host owns a whole /64.
 #[must_use]
 pub fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -30,15 +30,14 @@ pub fn host(address: IpAddr) -> IpAddr {
     }
 }
 
-impl<K: Eq + Hash> Places<K> {
-    /// `most` for each holder; nobody has one yet.
+impl<K: Eq + Hash> KeyedSemaphore<K> {
+    /// Allows `most` permits per holder.
     #[must_use]
     pub fn new(most: u32) -> Arc<Self> {
         let taken = Mutex::default();
         Arc::new(Self { taken, most })
     }
 
-    /// Whether nobody has one.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.taken().is_empty()
@@ -49,23 +48,23 @@ impl<K: Eq + Hash> Places<K> {
     }
 }
 
-impl<K: Clone + Eq + Hash> Places<K> {
-    /// A place for `holder`; `None` where it has all that it may.
-    pub fn take(self: &Arc<Self>, holder: K) -> Option<Place<K>> {
+impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
+    /// `None` if `holder` is at its limit.
+    pub fn take(self: &Arc<Self>, holder: K) -> Option<KeyedPermit<K>> {
         let mut taken = self.taken();
         let count = taken.entry(holder.clone()).or_default();
         if *count >= self.most {
             return None;
         }
         *count += 1;
-        let places = self.clone();
-        Some(Place { places, holder })
+        let semaphore = self.clone();
+        Some(KeyedPermit { semaphore, holder })
     }
 }
 
-impl<K: Eq + Hash> Drop for Place<K> {
+impl<K: Eq + Hash> Drop for KeyedPermit<K> {
     fn drop(&mut self) {
-        let mut taken = self.places.taken();
+        let mut taken = self.semaphore.taken();
         if let Some(count) = taken.get_mut(&self.holder) {
             *count -= 1;
             if *count == 0 {
@@ -81,15 +80,15 @@ mod tests {
 
     #[test]
     fn a_holder_has_so_many_and_another_when_one_is_free() {
-        let places = Places::new(2);
-        let mut held: Vec<_> = (0..2).map(|_| places.take("ann").unwrap()).collect();
-        assert!(places.take("ann").is_none());
-        assert!(places.take("bob").is_some());
+        let semaphore = KeyedSemaphore::new(2);
+        let mut held: Vec<_> = (0..2).map(|_| semaphore.take("ann").unwrap()).collect();
+        assert!(semaphore.take("ann").is_none());
+        assert!(semaphore.take("bob").is_some());
         held.pop();
-        let last = places.take("ann");
-        assert!(last.is_some() && places.take("ann").is_none());
+        let last = semaphore.take("ann");
+        assert!(last.is_some() && semaphore.take("ann").is_none());
         drop((held, last));
-        assert!(places.is_empty());
+        assert!(semaphore.is_empty());
     }
 
     #[test]
