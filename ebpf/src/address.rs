@@ -1,4 +1,4 @@
-//! What an address of a packet names, by the tested codec of `ebpf_common::addr`.
+//! Classifies a packet's addresses with the codec of `ebpf_common::addr`.
 
 use ebpf_common::{
     addr::{Mesh4, Mesh6, Name4, Name6, Policy},
@@ -7,18 +7,17 @@ use ebpf_common::{
 
 use crate::parse::Family;
 
-/// What an address names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Name {
     /// A semantic service IP.
     Vip(Policy),
-    /// An endpoint; on this node where the address says so (an IPv4 address does not say).
+    /// `here` is true if the address encodes this node; IPv4 addresses encode no node.
     Endpoint { here: bool },
-    /// Nothing of this mesh.
+    /// Outside this mesh.
     Foreign,
 }
 
-/// What `address` names in this mesh.
+/// Classifies `address`.
 #[inline(always)]
 pub(crate) fn name(config: &Config, family: Family, address: &Addr) -> Name {
     match family {

@@ -14,7 +14,7 @@ pub(crate) unsafe fn add(word: *mut u64, value: u64) {
     let _ = unsafe { atomic_xadd::<u64, u64, { AtomicOrdering::Relaxed }>(word, value) };
 }
 
-/// Sets bits of a word of map memory; what it was before.
+/// Sets bits in a word of map memory; returns the old value.
 ///
 /// # Safety
 ///
@@ -25,7 +25,7 @@ pub(crate) unsafe fn or(word: *mut u64, bits: u64) -> u64 {
     unsafe { atomic_or::<u64, u64, { AtomicOrdering::Relaxed }>(word, bits) }
 }
 
-/// Keeps only the bits `bits` of a word of map memory; what it was before.
+/// Masks a word of map memory with `bits`; returns the old value.
 ///
 /// # Safety
 ///
@@ -36,7 +36,7 @@ pub(crate) unsafe fn and(word: *mut u64, bits: u64) -> u64 {
     unsafe { atomic_and::<u64, u64, { AtomicOrdering::Relaxed }>(word, bits) }
 }
 
-/// Makes a word of map memory `new` where it is `old`; whether it was. Orders what is written before and after it.
+/// Compare-and-swap on a word of map memory; true on success. Orders the writes before and after it.
 ///
 /// # Safety
 ///

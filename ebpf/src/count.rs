@@ -1,8 +1,7 @@
-//! What passes and what is refused, by VIP, by backend and by reason.
+//! Counters of forwarded and refused packets, by VIP, backend and reason.
 //!
-//! Every count is this CPU's own, an element of an array by its index: a packet that passes costs two look-ups
-//! without a hash and four additions. Who has which index is user space's to know. Element 0 collects what
-//! belongs to nobody.
+//! The counters are per-CPU arrays, so a forwarded packet costs two array lookups and four additions. User space
+//! assigns the indexes. Element 0 collects unattributed traffic.
 
 use aya_ebpf::{
     macros::map,
@@ -87,8 +86,8 @@ pub(crate) fn refused(reason: Reason) {
         reason: reason as u32,
     };
     match REFUSED.get_ptr_mut(&key) {
-        // SAFETY: as in `passed`. User space removes the entry once its VIP is gone; whose it is next is then counted
-        // for, once.
+        // SAFETY: as in `passed`. User space removes the entry once its VIP is gone; a race miscounts one packet for
+        // the element's next owner.
         Some(count) => unsafe { *count += 1 },
         // A full map is no reason to stop: `REASONS` has counted it.
         None => {

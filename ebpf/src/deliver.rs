@@ -18,38 +18,38 @@ use crate::{
 /// Every tunnel has buffers for packets of this size, whatever its device's MTU.
 const ETHERNET_MTU: u32 = 1_500;
 
-/// Where an endpoint address is reached.
+/// The next hop towards an endpoint address.
 #[derive(Clone, Copy)]
-pub(crate) enum Way {
+pub(crate) enum NextHop {
     Local(&'static Endpoint),
     Tunnel,
 }
 
-/// The way to an endpoint address.
+/// Looks up the next hop.
 #[inline(always)]
-pub(crate) fn way(config: &Config, family: Family, address: &Addr) -> Result<Way, Reason> {
+pub(crate) fn way(config: &Config, family: Family, address: &Addr) -> Result<NextHop, Reason> {
     if let Some(endpoint) = maps::local(address) {
-        return Ok(Way::Local(endpoint));
+        return Ok(NextHop::Local(endpoint));
     }
     let here = address::name(config, family, address) == (Name::Endpoint { here: true });
     if here || config.tunnel_ifindex == 0 {
         Err(Reason::NoEndpoint)
     } else {
-        Ok(Way::Tunnel)
+        Ok(NextHop::Tunnel)
     }
 }
 
-/// Makes a frame of an endpoint fit its way: what is larger than the path carries is refused, with the size in
-/// `packet.path_mtu`; what opens or accepts a connection is told the largest segment.
+/// Enforces the path MTU: refuses an oversized frame, leaving the MTU in `packet.path_mtu`, and clamps the MSS of a SYN
+/// or SYN-ACK.
 #[inline(always)]
 pub(crate) fn fit(
     skb: &mut Skb,
     config: &Config,
     packet: &mut Packet,
-    way: Way,
+    way: NextHop,
     to: &Addr,
 ) -> Result<(), Reason> {
-    if let Way::Local(_) = way {
+    if let NextHop::Local(_) = way {
         return Ok(());
     }
     let len = match skb.segment_len() {
@@ -68,7 +68,7 @@ pub(crate) fn fit(
     clamp(skb, config, packet, to)
 }
 
-/// Tells a connection with the endpoint `peer` of another node the largest segment that the path carries.
+/// Clamps the MSS to the path to the remote endpoint `peer`.
 #[inline(always)]
 pub(crate) fn clamp(
     skb: &mut Skb,
@@ -111,13 +111,13 @@ fn may_fragment(skb: &Skb, packet: &Packet) -> bool {
         })
 }
 
-/// Sends an Ethernet frame its way.
+/// Sends the Ethernet frame to its next hop.
 #[inline(always)]
-pub(crate) fn frame(skb: &mut Skb, config: &Config, way: Way) -> Result<i32, Reason> {
+pub(crate) fn frame(skb: &mut Skb, config: &Config, way: NextHop) -> Result<i32, Reason> {
     match way {
         // The device has no Ethernet; the kernel strips the header.
-        Way::Tunnel => Ok(skb.redirect(config.tunnel_ifindex)),
-        Way::Local(endpoint) => {
+        NextHop::Tunnel => Ok(skb.redirect(config.tunnel_ifindex)),
+        NextHop::Local(endpoint) => {
             let ethernet = skb.header_mut::<Ethernet>(0).ok_or(Reason::Internal)?;
             copy_mac(&mut ethernet.dst, &endpoint.mac);
             copy_mac(&mut ethernet.src, &endpoint.host_mac);

@@ -23,7 +23,7 @@ use crate::{
         IPV4_OFFSET, IPV6_LEN, Icmp, Ipv4, Ipv6,
     },
     parse::{Family, Packet, odd},
-    skb::{Covers, Skb},
+    skb::{ChecksumScope, Skb},
 };
 
 /// Translates the error at hand, whose `packet.key` has the direction and endpoint of its flow, and notes in
@@ -38,12 +38,12 @@ pub(crate) fn translate(
     let quote = packet.l4() + ICMP_LEN;
     skb.pull(quote + odd::DEEPEST);
     packet.quoted = packet.key;
-    // Where the outer transport header is, is known; from here on the walk's place is the quote's.
+    // The outer transport offset is saved; from here on the cursor walks the quote.
     packet.l4.set(quote);
     find_transport(skb, packet)?;
     let carried = ports(skb, packet)?;
     let found = match flow::find(&packet.quoted) {
-        // An error goes to whom sent what it quotes.
+        // An error must be addressed to the sender of the quoted packet.
         Some(found) if packet.quoted.dst == packet.key.dst => found,
         _ => return Ok(None),
     };
@@ -57,7 +57,7 @@ pub(crate) fn translate(
     Ok(Some(()))
 }
 
-/// What the quoted packet carries.
+/// The transport header of the quoted packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Inner {
     /// Source and destination port.
@@ -135,7 +135,7 @@ fn rewrite(
 ) -> Result<(), Reason> {
     let (key, tuple) = (&packet.quoted, &packet.to);
     let l4 = quote - ICMP_LEN;
-    // Whoever speaks for an end of the flow speaks for it on the other side too; a router keeps its address.
+    // An error from an end of the flow gets that end's translated address; a router keeps its own.
     let src = if packet.key.src == key.src {
         &tuple.src
     } else {
@@ -152,11 +152,11 @@ fn rewrite(
         // The quoted header's own checksum makes up for its addresses.
         Family::V4 => ports,
         Family::V6 => {
-            skb.add_to_checksum(l4 + 2, csum::fold32(outer), Covers::Pseudo, 0)?;
+            skb.add_to_checksum(l4 + 2, csum::fold32(outer), ChecksumScope::Pseudo, 0)?;
             inner + ports
         }
     };
-    skb.add_to_checksum(l4 + 2, csum::fold32(quoted), Covers::Payload, 0)?;
+    skb.add_to_checksum(l4 + 2, csum::fold32(quoted), ChecksumScope::Payload, 0)?;
     match packet.family {
         Family::V4 => {
             let ip = skb.header_mut::<Ipv4>(l2).ok_or(Reason::Internal)?;

@@ -1,7 +1,7 @@
-//! What is remembered of a flow, and the life of a TCP connection.
+//! Connection tracking and the life cycle of a TCP connection.
 //!
 //! ```text
-//!            FLOWS, TCP                                    gives way?
+//!            FLOWS, TCP                                    evicted?
 //!   SYN      forward + reverse, and the key into AGEING    oldest first
 //!   SYN, ACK the reverse entry notes it                    oldest first
 //!   ACK      both are established                          never
@@ -11,13 +11,11 @@
 //!   FIN              are on this node
 //! ```
 //!
-//! `AGEING` is a queue of bounded length. Whoever finds it full takes the oldest key out, and if that connection is
-//! not established or over, both of its entries go; so do they when `FLOWS` is full. So what opens and what lingers
-//! is bounded, without user space, and a flood of either never costs an established connection. What is over still
-//! translates the last acknowledgements, but counts for no quota. Between two ends on this node no segment is lost on
-//! a way, so nothing is to come after the last of them: what is forgotten then leaves its memory to the next
-//! connection while it is in the cache. An end that misses it after all (its queue was full) says FIN again, and is
-//! reset.
+//! `AGEING` is a bounded queue. When it or `FLOWS` is full, the oldest key is popped, and its connection is evicted if
+//! it is half-open or closed. This bounds both kinds without user space, and a flood of either never evicts an
+//! established connection. A closed connection still translates the last ACKs but uses no quota. Between two local ends
+//! no segment is lost in transit, so the connection is removed at the last ACK and the next one reuses its cache-warm
+//! memory. An end that misses that ACK (its queue was full) retransmits its FIN and is reset.
 //!
 //! A flow has a forward and a reverse entry; each holds what is needed to make the other's key. UDP and ICMP echo
 //! live in `FLOWS_LRU`.
@@ -43,12 +41,11 @@ use ebpf_common::{
 };
 
 use crate::{
-    maps::{self, Entry, Inserted, Table, Tally},
+    maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
     translate::Tuple,
 };
 
-/// The entry of `key`.
 #[inline(never)]
 pub(crate) fn find(key: &FlowKey) -> Option<Entry> {
     Table::of(key.proto).get(key)
@@ -63,7 +60,7 @@ pub(crate) const fn is_over(flags: u32) -> bool {
     flags & FLOW_RST != 0 || flags & ENDED == ENDED
 }
 
-/// Whether a connection with these flags gives way to others.
+/// Whether a connection with these flags may be evicted.
 #[inline(always)]
 const fn gives_way(flags: u32) -> bool {
     is_over(flags) || flags & FLOW_ESTABLISHED == 0
@@ -208,11 +205,11 @@ pub(crate) fn establish(config: &Config, key: &FlowKey, forward: Entry) -> Resul
     }
 }
 
-// What happens once per flow is a function of its own, also in the object: the kernel's 512 bytes of stack are
-// counted over the chain of calls, and the path of every packet needs its share.
+// Once-per-flow work stays in separate functions, also in the object: the kernel's 512 bytes of stack cover the whole
+// call chain, and the per-packet path needs its share.
 
-/// Decides what a backend's packet is to the endpoint `client`; `None` where it belongs to no translated flow.
-/// `sender` is the number of the endpoint that it comes from, 0 for the tunnel.
+/// Finds the reverse translation of a backend's packet to `client`; `None` if it belongs to no translated flow.
+/// `sender` is the sending endpoint's number, 0 for the tunnel.
 #[inline(always)]
 pub(crate) fn undo(config: &Config, packet: &mut Packet, client: u32, sender: u32) -> Option<()> {
     packet.key.direction = FLOW_REVERSE;
@@ -299,10 +296,10 @@ fn first_inbound(key: &FlowKey, endpoint: &Endpoint) -> Result<(), Reason> {
         ..EMPTY
     };
     match Table::Datagrams.insert(key, &flow) {
-        Inserted::Yes => tally.opened(ACCOUNT_INBOUND),
+        InsertResult::Yes => tally.opened(ACCOUNT_INBOUND),
         // Another CPU was first.
-        Inserted::Exists => {}
-        Inserted::Full => return Err(Reason::Internal),
+        InsertResult::Exists => {}
+        InsertResult::Full => return Err(Reason::Internal),
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Fragments that have no ports: they become what the first one of their datagram became.
+//! Later fragments have no ports, so they reuse the translation of their datagram's first fragment.
 //!
 //! ```text
 //!  first fragment --parsed and translated as any packet--> FRAGMENTS: (src, dst, id, proto, endpoint) -> addresses
@@ -24,7 +24,7 @@ use crate::{
 /// bits are used up in a second by 65,536 datagrams.
 const LIFE_NS: u64 = 1_000_000_000;
 
-/// Remembers what the first fragment at hand became: `packet.to`. `endpoint` sent it, 0 is the tunnel.
+/// Stores the first fragment's translation, `packet.to`. `endpoint` is the sender, 0 for the tunnel.
 #[inline(never)]
 pub(crate) fn remember(packet: &Packet, endpoint: u32) {
     let fragment = Fragment {
@@ -39,7 +39,7 @@ pub(crate) fn remember(packet: &Packet, endpoint: u32) {
     maps::put_fragment(&key(packet, endpoint), &fragment);
 }
 
-/// Decides what the later fragment at hand becomes: `packet.to`.
+/// Looks up a later fragment's translation into `packet.to`.
 #[inline(never)]
 pub(crate) fn recall(packet: &mut Packet, endpoint: u32) -> Result<(), Reason> {
     let first = maps::fragment(&key(packet, endpoint)).ok_or(Reason::Fragment)?;

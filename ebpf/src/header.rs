@@ -92,7 +92,7 @@ pub(crate) const ETH_P_IPV6: u16 = 0x86dd;
 pub(crate) const IPV4_PLAIN: u8 = 0x45;
 /// The bits of `Ipv4::fragment_be` that make a packet a fragment: more-fragments and the offset.
 pub(crate) const IPV4_FRAGMENT: u16 = 0x3fff;
-/// Of those the offset, in units of eight bytes.
+/// The offset bits, in units of eight bytes.
 pub(crate) const IPV4_OFFSET: u16 = 0x1fff;
 /// The flag DF of `Ipv4::fragment_be`.
 pub(crate) const IPV4_DONT_FRAGMENT: u16 = 0x4000;

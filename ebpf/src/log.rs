@@ -1,8 +1,8 @@
-//! The flow log: a bounded sample of what happens to flows, for whoever looks on from user space.
+//! The flow log: a rate-limited sample of flow events for user space.
 //!
-//! A flow is in the sample or not by its hash, so that its opening and its end are both told or both not. A
-//! marked packet ([`LOG_MARK`]) is always told of, at every step. A bound per second and CPU keeps a flood
-//! from filling the ring, and a full ring loses what comes, counted: nothing ever waits.
+//! Sampling is by flow hash, so a flow's opening and end are either both logged or neither. A marked packet
+//! ([`LOG_MARK`]) is logged at every step. A per-CPU rate limit keeps a flood from filling the ring. A full ring drops
+//! and counts new events; nothing blocks.
 
 use aya_ebpf::{
     macros::map,
@@ -17,7 +17,7 @@ use ebpf_common::{
     reason::Reason,
 };
 
-use crate::{deliver::Way, maps, parse::Packet};
+use crate::{deliver::NextHop, maps, parse::Packet};
 
 #[map]
 static LOG: RingBuf = RingBuf::with_byte_size(256 << 10, 0);
@@ -26,10 +26,10 @@ static LOG_CONFIG: Array<LogConfig> = Array::with_max_entries(1, 0);
 #[map]
 static LOG_STATE: PerCpuArray<LogState> = PerCpuArray::with_max_entries(1, 0);
 
-/// What the log's window is long, ns.
+/// The rate limit's window.
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Whether a packet may be of the sample at all: what every packet that is none pays.
+/// A cheap precheck, the only cost for packets that are not logged.
 #[inline(always)]
 fn is_wanted(packet: &Packet) -> bool {
     packet.marked != 0
@@ -38,7 +38,7 @@ fn is_wanted(packet: &Packet) -> bool {
             .is_some_and(|config| config.sample_every != 0)
 }
 
-/// Tells of a flow that was opened.
+/// Logs a new flow.
 #[inline(always)]
 pub(crate) fn opened(packet: &Packet) {
     if is_wanted(packet) {
@@ -46,7 +46,7 @@ pub(crate) fn opened(packet: &Packet) {
     }
 }
 
-/// Tells of a connection that is over and began at `born_s`, seconds.
+/// Logs the end of a connection that began at `born_s`.
 #[inline(always)]
 pub(crate) fn ended(packet: &Packet, born_s: u32) {
     if is_wanted(packet) {
@@ -55,7 +55,7 @@ pub(crate) fn ended(packet: &Packet, born_s: u32) {
     }
 }
 
-/// Tells of the packet at hand, which is refused, where its addresses are known.
+/// Logs the refusal of the current packet, if its addresses were parsed.
 #[inline(always)]
 pub(crate) fn refused(reason: Reason) {
     if let Ok(packet) = maps::scratch()
@@ -66,13 +66,13 @@ pub(crate) fn refused(reason: Reason) {
     }
 }
 
-/// Tells where a marked packet goes.
+/// Logs a marked packet's next hop.
 #[inline(always)]
-pub(crate) fn passed(packet: &Packet, way: Way) {
+pub(crate) fn passed(packet: &Packet, way: NextHop) {
     if packet.marked != 0 {
         match way {
-            Way::Local(endpoint) => write(packet, EVENT_DELIVERED, endpoint.number),
-            Way::Tunnel => write(packet, EVENT_TUNNELLED, 0),
+            NextHop::Local(endpoint) => write(packet, EVENT_DELIVERED, endpoint.number),
+            NextHop::Tunnel => write(packet, EVENT_TUNNELLED, 0),
         }
     }
 }
@@ -86,7 +86,7 @@ fn write(packet: &Packet, kind: u32, detail: u32) {
     // SAFETY: this CPU's own, and nothing interrupts a program with itself.
     let state = unsafe { &mut *state };
     let is_marked = packet.marked != 0;
-    // By the hash's upper bits, as slots are picked: its lowest bits hardly differ between ports.
+    // Use the hash's upper bits, as slot selection does: the lowest hardly differ between ports.
     if !is_marked && pick::slot(hash_of(packet), config.sample_every) != Some(0) {
         return;
     }
@@ -146,7 +146,7 @@ fn write(packet: &Packet, kind: u32, detail: u32) {
 
 const NOWHERE: Addr = Addr { words: [0; 4] };
 
-/// The hash by which a flow is in the sample: of the client's side of it, whichever direction the packet has.
+/// The sampling hash. It covers the client side of the flow in both directions.
 #[inline(always)]
 fn hash_of(packet: &Packet) -> u32 {
     let (key, to) = (&packet.key, &packet.to);

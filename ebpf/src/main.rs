@@ -60,8 +60,8 @@ pub(crate) fn weft_dispatch_tunnel(context: TcContext) -> i32 {
     maps::call(&context, PROGRAM_TUNNEL).unwrap_or(TC_ACT_SHOT)
 }
 
-/// What an endpoint sends. Where the connections are too many, it starts over after one has given way; the
-/// kernel bounds how often (33 tail calls).
+/// Handles packets from an endpoint. If the flow table is full, it evicts a connection and starts over, within the
+/// kernel's limit of 33 tail calls.
 #[classifier]
 #[inline(always)]
 pub(crate) fn weft_pod(context: TcContext) -> i32 {
@@ -78,7 +78,7 @@ pub(crate) fn weft_pod(context: TcContext) -> i32 {
     }
 }
 
-/// What comes out of the tunnel.
+/// Handles packets from the tunnel.
 #[classifier]
 pub(crate) fn weft_tunnel(context: TcContext) -> i32 {
     let mut skb = Skb::new(context);
@@ -112,7 +112,7 @@ fn counted(reason: Reason, action: i32) -> i32 {
     action
 }
 
-/// Counts a packet and drops it, unless it is to come again.
+/// Counts a packet and drops it, or requeues it if it is held.
 #[inline(always)]
 fn lost(skb: &Skb, reason: Reason) -> i32 {
     match reason {

@@ -25,8 +25,8 @@ use ebpf_common::{
 
 mod place;
 
-use self::place::Found;
-pub(crate) use self::place::{Place, Taken};
+use self::place::CellLookup;
+pub(crate) use self::place::{DirectCell, LockedCell};
 use crate::{atomic, parse::Packet};
 
 // The sizes are what one node of a few hundred pods needs; the loader may set others.
@@ -73,27 +73,26 @@ static SCRATCH: PerCpuArray<Packet> = PerCpuArray::with_max_entries(1, 0);
 #[map]
 static PROGRAMS: ProgramArray = ProgramArray::with_max_entries(PROGRAM_SLOTS, 0);
 
-/// What the mesh and this node are.
 #[inline(always)]
 pub(crate) fn config() -> Result<&'static Config, Reason> {
     CONFIG.get(0).ok_or(Reason::Internal)
 }
 
-/// Room for the packet at hand. Stack is scarce, and what the verifier does not follow it need not try in every
-/// combination. A program takes it at its start; who answers, counts and tells of what it refused takes it again, each
-/// after the one before is done with it.
+/// Per-CPU working memory for the current packet. It saves stack, and the verifier does not track its contents. A
+/// program borrows it at its start; the code that answers, counts and logs a refusal borrows it again, strictly in
+/// turn.
 #[inline(always)]
 pub(crate) fn scratch() -> Result<&'static mut Packet, Reason> {
     let packet = SCRATCH.get_ptr_mut(0).ok_or(Reason::Internal)?;
-    // SAFETY: this CPU's own; a program runs to its end before the next one on this CPU starts (softirq), and who
-    // takes it again does so where the reference before is not used any more: what refuses has returned by then. Zero,
-    // which the map starts with, is a value of each of its enums.
+    // SAFETY: the element is this CPU's own, and a program runs to its end before the next starts on this CPU
+    // (softirq). It is borrowed again only after the refusing code has returned and the earlier reference is dead. The
+    // initial zeroes are valid for each of its enums.
     Ok(unsafe { &mut *packet })
 }
 
 // Two look-ups by hash were half of what a packet of a known flow cost (measured: 170 of 350 ns).
 
-/// Who sits behind a host-side link.
+/// The endpoint behind a host-side link.
 #[inline(always)]
 pub(crate) fn endpoint(ifindex: u32) -> Option<&'static Endpoint> {
     match ENDPOINTS_DIRECT.get(direct_link(ifindex)) {
@@ -103,7 +102,7 @@ pub(crate) fn endpoint(ifindex: u32) -> Option<&'static Endpoint> {
     }
 }
 
-/// Where a local endpoint address is delivered.
+/// The local endpoint with this address.
 #[inline(always)]
 pub(crate) fn local(address: &Addr) -> Option<&'static Endpoint> {
     match LOCAL_DIRECT.get(address.direct()) {
@@ -175,17 +174,16 @@ pub(crate) const fn seconds(ns: u64) -> u32 {
     (ns / 1_000_000_000) as u32
 }
 
-/// What the first fragment of a datagram became.
+/// The translation of a datagram's first fragment.
 #[inline(always)]
 pub(crate) fn fragment(key: &FragmentKey) -> Option<&'static Fragment> {
     // SAFETY: as for `endpoint`.
     unsafe { FRAGMENTS.get(key) }
 }
 
-/// Notes what the first fragment of a datagram became.
 #[inline(always)]
 pub(crate) fn put_fragment(key: &FragmentKey, fragment: &Fragment) {
-    // Where the map cannot take it, the later fragments are dropped with their reason.
+    // If the insert fails, later fragments are dropped and counted.
     let _ = FRAGMENTS.insert(key, fragment, u64::from(BPF_ANY));
 }
 
@@ -196,12 +194,12 @@ pub(crate) fn peer(address: &Addr) -> Option<&'static Peer> {
     unsafe { PEERS.get(&address.of_peer()) }
 }
 
-/// How many answers a second one endpoint may make the programs give, and how many at once.
+/// Rate and burst of the resets and ICMP errors that one endpoint may trigger.
 const ANSWERS_PER_SECOND: u64 = 10_000;
 const ANSWERS_AT_ONCE: u64 = 2_000;
 
-/// Whether an endpoint (0: the tunnel) is answered once more: a bucket of [`ANSWERS_AT_ONCE`] that fills with
-/// [`ANSWERS_PER_SECOND`], kept as the time at which it would be full.
+/// Takes a token for an endpoint (0: the tunnel). The bucket holds [`ANSWERS_AT_ONCE`], refills at
+/// [`ANSWERS_PER_SECOND`], and is stored as the time at which it is full.
 #[inline(always)]
 pub(crate) fn spend_answer(endpoint: u32) -> bool {
     const COST_NS: u64 = 1_000_000_000 / ANSWERS_PER_SECOND;
@@ -223,7 +221,7 @@ pub(crate) fn spend_answer(endpoint: u32) -> bool {
     true
 }
 
-/// Zeroes words one by one: of zeroes side by side the compiler makes a call that loops over octets.
+/// Zeroes words one by one. The compiler would turn adjacent stores into a bytewise `memset`.
 #[inline(always)]
 pub(crate) fn clear<const N: usize>(words: [&mut u32; N]) {
     for word in words {
@@ -232,20 +230,18 @@ pub(crate) fn clear<const N: usize>(words: [&mut u32; N]) {
     }
 }
 
-/// A number that a loop carries in map memory, so that the verifier sees the same state at every step of it: some
-/// number. What is read is bounded where it is used.
+/// A loop variable in map memory, so that the verifier sees the same unknown scalar in every iteration. Users bound it
+/// after reading.
 #[repr(transparent)]
 pub(crate) struct Cursor(u32);
 
 impl Cursor {
-    /// The number.
     #[inline(always)]
     pub(crate) fn get(&self) -> usize {
         // SAFETY: a valid reference; volatile keeps the compiler from carrying the number in a register.
         unsafe { (&raw const self.0).read_volatile() as usize }
     }
 
-    /// Makes it another.
     #[inline(always)]
     pub(crate) fn set(&mut self, value: usize) {
         // SAFETY: as for `get`.
@@ -257,11 +253,11 @@ impl Cursor {
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     flow: NonNull<Flow>,
-    /// The other entry of its connection, where both share a place.
+    /// The connection's other entry, if both are in one `FLOWS_DIRECT` cell.
     other: Option<NonNull<Flow>>,
 }
 
-/// How old `last_seen_ns` may become while a flow is used.
+/// The maximum age of `last_seen_ns` on an active flow.
 const REFRESH_NS: u64 = 1_000_000_000;
 
 impl Entry {
@@ -270,7 +266,7 @@ impl Entry {
         NonNull::new(flow).map(|flow| Self { flow, other: None })
     }
 
-    /// The other entry of the connection, where both share a place.
+    /// The connection's other entry, if both are in one `FLOWS_DIRECT` cell.
     #[inline(always)]
     pub(crate) fn other(self) -> Option<Self> {
         self.other.map(|other| Self {
@@ -279,7 +275,6 @@ impl Entry {
         })
     }
 
-    /// The entry's value.
     #[inline(always)]
     pub(crate) fn flow(&self) -> &'static Flow {
         // SAFETY: the lookup returned it, so it is map memory; torn reads as in the module's text.
@@ -293,7 +288,7 @@ impl Entry {
         unsafe { (&raw const (*self.flow.as_ptr()).flags).read_volatile() }
     }
 
-    /// Sets bits; what they were before. Of two CPUs that set the last bit of something, one sees that it did.
+    /// Sets bits atomically and returns the old flags, so exactly one of two racing CPUs sees a transition.
     #[inline(always)]
     pub(crate) fn set(&self, bits: u32) -> u32 {
         // SAFETY: as for `flow`; an aligned word of map memory, whose lower half no bit is set in. BPF has no
@@ -302,7 +297,7 @@ impl Entry {
         (before >> 32) as u32
     }
 
-    /// Clears bits; what they were before.
+    /// Clears bits and returns the old flags.
     #[inline(always)]
     pub(crate) fn clear(&self, bits: u32) -> u32 {
         // SAFETY: as for `set`; no bit of the lower half is cleared.
@@ -322,14 +317,14 @@ impl Entry {
         unsafe { self.flow.as_ptr().byte_add(WORD).cast() }
     }
 
-    /// The number that is awaited, or was first ([`Flow::isn_be`]).
+    /// The expected ACK number, or the initial sequence number ([`Flow::isn_be`]).
     #[inline(always)]
     pub(crate) fn number_be(&self) -> u32 {
         // SAFETY: as for `flow`; volatile, because the other direction's CPU writes it too.
         unsafe { (&raw const (*self.flow.as_ptr()).isn_be).read_volatile() }
     }
 
-    /// Notes which number is awaited.
+    /// Records the expected ACK number.
     #[inline(always)]
     pub(crate) fn await_number(&self, number_be: u32) {
         // SAFETY: as for `flow`; an aligned word of map memory.
@@ -365,13 +360,11 @@ pub(crate) enum Table {
     Datagrams,
 }
 
-/// What became of an insert.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Inserted {
+pub(crate) enum InsertResult {
     Yes,
     /// There is an entry with that key.
     Exists,
-    /// The table is full.
     Full,
 }
 
@@ -385,14 +378,13 @@ impl Table {
         }
     }
 
-    /// The entry of `key`.
     #[inline(always)]
     pub(crate) fn get(self, key: &FlowKey) -> Option<Entry> {
         match self {
             Self::Connections => match place::find(key) {
-                Found::Here(entry) => return Some(entry),
-                Found::Nowhere => return None,
-                Found::Elsewhere => FLOWS.get_ptr_mut(key),
+                CellLookup::Here(entry) => return Some(entry),
+                CellLookup::Nowhere => return None,
+                CellLookup::Elsewhere => FLOWS.get_ptr_mut(key),
             },
             Self::Datagrams => FLOWS_LRU.get_ptr_mut(key),
         }
@@ -401,29 +393,30 @@ impl Table {
 
     /// Writes an entry where there is none.
     #[inline(always)]
-    pub(crate) fn insert(self, key: &FlowKey, flow: &Flow) -> Inserted {
+    pub(crate) fn insert(self, key: &FlowKey, flow: &Flow) -> InsertResult {
         /// `EEXIST` of errno(3).
         const EXISTS: i32 = -17;
         let inserted = match self {
             Self::Connections => {
-                if let Found::Here(_) = place::find(key) {
-                    return Inserted::Exists;
+                if let CellLookup::Here(_) = place::find(key) {
+                    return InsertResult::Exists;
                 }
                 place::spill(key, flow.last_seen_ns);
                 let inserted = FLOWS.insert(key, flow, u64::from(BPF_NOEXIST));
-                // Who takes the place looks here once it is taken, and who comes here looks there: one of them sees the other.
+                // A CPU that claims the cell checks `FLOWS` afterwards, and this one checks the cell: one of them sees
+                // the other.
                 if inserted.is_ok() && key.direction == FLOW_REVERSE && place::is_contended(key) {
                     let _ = FLOWS.remove(key);
-                    return Inserted::Exists;
+                    return InsertResult::Exists;
                 }
                 inserted
             }
             Self::Datagrams => FLOWS_LRU.insert(key, flow, u64::from(BPF_NOEXIST)),
         };
         match inserted {
-            Ok(()) => Inserted::Yes,
-            Err(EXISTS) => Inserted::Exists,
-            Err(_) => Inserted::Full,
+            Ok(()) => InsertResult::Yes,
+            Err(EXISTS) => InsertResult::Exists,
+            Err(_) => InsertResult::Full,
         }
     }
 
@@ -441,7 +434,7 @@ impl Table {
     }
 }
 
-/// Whether the connections' table that all share has an entry of `key`.
+/// Whether `FLOWS` has an entry for `key`.
 #[inline(never)]
 pub(crate) fn is_shared(key: &FlowKey) -> bool {
     FLOWS.get_ptr(key).is_some()
@@ -464,7 +457,7 @@ pub(crate) fn oldest() -> Option<FlowKey> {
 pub(crate) struct Tally(NonNull<Account>);
 
 impl Tally {
-    /// An endpoint's; it is made where there is none yet, and `None` where there is no room for it.
+    /// Finds or creates an endpoint's account; `None` if the map is full.
     #[inline(always)]
     pub(crate) fn of(endpoint: u32) -> Option<Self> {
         const NONE: Account = Account {

@@ -1,4 +1,4 @@
-//! What a packet says, as a flow key.
+//! Parses a packet into a flow key.
 //!
 //! Plain headers are read here: IPv4 without options, IPv6 without extension headers, no fragments. What is not
 //! plain is walked in [`odd`]; after that nothing depends on it but the place of the transport header
@@ -70,7 +70,7 @@ impl Family {
     }
 }
 
-/// What follows the IP header.
+/// The kind of transport header.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -81,7 +81,7 @@ pub(crate) enum Kind {
     IcmpError,
 }
 
-/// Which part of a datagram a packet is.
+/// A packet's position in its datagram.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Part {
@@ -101,17 +101,17 @@ pub(crate) struct Packet {
     pub(crate) key: FlowKey,
     /// Whether addresses and protocol in `key` are this packet's: 0 or 1.
     pub(crate) known: u32,
-    /// For whom it is counted, once that is known: the VIP's counter and the backend's index; 0 before.
+    /// The VIP's counter and the backend's index to account to; 0 until known.
     pub(crate) counter: u32,
     pub(crate) backend: u32,
     /// The number of the endpoint that sent it; 0 is the tunnel.
     pub(crate) sender: u32,
-    /// Of a SYN that opened a connection: whether that has a place of its own, 0 or 1.
+    /// For an opening SYN: 1 if the connection is in `FLOWS_DIRECT`, else 0.
     pub(crate) placed: u32,
     /// Whether it carries [`LOG_MARK`]: 0 or 1.
     pub(crate) marked: u32,
     pub(crate) family: Family,
-    /// Of a later fragment: nothing that can be relied on.
+    /// Undefined for a later fragment.
     pub(crate) kind: Kind,
     pub(crate) part: Part,
     /// Time to live or hop limit.
@@ -120,24 +120,24 @@ pub(crate) struct Packet {
     pub(crate) tcp_flags: u8,
     /// TCP's sequence number; 0 for the others.
     pub(crate) seq_be: u32,
-    /// TCP's acknowledgement number; nothing that can be relied on for the others.
+    /// TCP's acknowledgement number; undefined for other protocols.
     pub(crate) ack_be: u32,
-    /// What it becomes, once that is decided.
+    /// The tuple after translation, once decided.
     pub(crate) to: Tuple,
     /// For an ICMP error: the key of the flow that it is about.
     pub(crate) quoted: FlowKey,
-    /// Where the IP packet ends, an offset as every other.
+    /// The offset of the IP packet's end.
     pub(crate) end: u32,
     /// Length of the transport header, bytes.
     pub(crate) l4_len: u32,
-    /// Of a fragment: where its bytes belong in the datagram, and the datagram's identification.
+    /// For a fragment: its offset in the datagram, and the datagram's identification.
     pub(crate) offset: u32,
     pub(crate) id_be: u32,
-    /// What the path of a packet that is too big for it carries, bytes.
+    /// The path MTU, set if the packet exceeds it.
     pub(crate) path_mtu: u32,
-    /// Where the transport header is, or the data of a later fragment.
+    /// The offset of the transport header, or of a later fragment's data.
     pub(crate) l4: Cursor,
-    /// For walks: the kind of the next header, a place among options.
+    /// Cursors for header walks: the next header's type and an offset in the options.
     pub(crate) next: Cursor,
     pub(crate) at: Cursor,
     /// Bytes of the packet that an answer quotes.
@@ -188,7 +188,7 @@ impl Packet {
         self.l4.get() & odd::FURTHEST
     }
 
-    /// Notes that the packet goes on as it is, as far as is known yet.
+    /// Marks the packet as untranslated for now.
     #[inline(always)]
     pub(crate) fn stays(&mut self) {
         if self.part == Part::First {
@@ -205,7 +205,7 @@ impl Packet {
 }
 
 impl Packet {
-    /// Nothing is known of the packet that comes now.
+    /// Resets the state for a new packet.
     #[inline(always)]
     pub(crate) fn begin(&mut self) {
         maps::clear([
@@ -217,7 +217,7 @@ impl Packet {
         ]);
     }
 
-    /// Notes for whom it is counted.
+    /// Accounts the packet to the flow's VIP and backend.
     #[inline(always)]
     pub(crate) fn belongs_to(&mut self, flow: &Flow) {
         self.counter = flow.counter;
@@ -262,7 +262,7 @@ fn available(skb: &Skb, l2: usize) -> usize {
 #[inline(always)]
 fn ipv4(skb: &mut Skb, l2: usize, packet: &mut Packet) -> Result<(), Reason> {
     let ip = skb.header::<Ipv4>(l2).ok_or(Reason::Malformed)?;
-    // Multicast and broadcast are no place in a mesh.
+    // The mesh carries neither multicast nor broadcast.
     if ip.dst.to_ne_bytes()[0] >= 224 {
         return Err(Reason::NotMesh);
     }
@@ -313,7 +313,7 @@ fn payload(packet: &Packet) -> usize {
     packet.end.wrapping_sub(packet.l4() as u32) as usize
 }
 
-/// Why a transport header that is not all there is refused: in a first fragment somebody hides the rest of it.
+/// The drop reason for a truncated transport header. In a first fragment it is an attempt to hide the rest.
 #[inline(always)]
 fn cut_short(packet: &Packet) -> Reason {
     match packet.part {
@@ -391,7 +391,7 @@ fn icmp(skb: &Skb, packet: &mut Packet) -> Result<(), Reason> {
         | (Family::V6, ICMP6_UNREACHABLE..=ICMP6_PARAMETER_PROBLEM) => Kind::IcmpError,
         _ => return Err(Reason::Protocol),
     };
-    // What it quotes is all in the first packet; errors are never larger than every path carries.
+    // ICMP errors fit the minimum MTU, so they are never fragmented.
     if packet.kind == Kind::IcmpError && packet.part != Part::Whole {
         return Err(Reason::Fragment);
     }

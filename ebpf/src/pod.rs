@@ -9,7 +9,7 @@ use ebpf_common::{
 use crate::{
     address::{self, Name},
     count,
-    deliver::{self, Way},
+    deliver::{self, NextHop},
     error, flow, fragment,
     header::{ETHERNET_LEN, TCP_LEN},
     hold, log, maps,
@@ -18,7 +18,7 @@ use crate::{
     translate, vip,
 };
 
-/// Decides about one frame; the result is the TC action of a packet on its way.
+/// Handles one frame; returns the TC action that forwards it.
 #[inline(always)]
 pub(crate) fn from_endpoint(skb: &mut Skb) -> Result<i32, Reason> {
     let packet = maps::scratch()?;
@@ -91,7 +91,7 @@ fn to_endpoint(
     packet: &mut Packet,
 ) -> Result<i32, Reason> {
     let way = deliver::way(config, packet.family, &packet.key.dst)?;
-    if let (Way::Local(receiver), Kind::IcmpError) = (way, packet.kind) {
+    if let (NextHop::Local(receiver), Kind::IcmpError) = (way, packet.kind) {
         packet.key.direction = FLOW_REVERSE;
         packet.key.endpoint = receiver.number;
         return match error::translate(skb, ETHERNET_LEN, config, packet)? {
@@ -102,14 +102,14 @@ fn to_endpoint(
             }
         };
     }
-    if let Way::Local(receiver) = way
+    if let NextHop::Local(receiver) = way
         && flow::undo(config, packet, receiver.number, endpoint.number).is_some()
     {
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
         return back(skb, config, packet, way);
     }
-    let is_answer = matches!(way, Way::Local(_)) && endpoint.number != NODE_ENDPOINT;
+    let is_answer = matches!(way, NextHop::Local(_)) && endpoint.number != NODE_ENDPOINT;
     if is_answer && hold::is_on(config, CONFIG_HOLD_UNKNOWN) {
         return Err(Reason::Held);
     }
@@ -139,20 +139,20 @@ fn later_fragment(
 
 /// Delivers what was translated back; a hairpin's answer goes to the pod that it came from, not to the node endpoint.
 #[inline(always)]
-fn back(skb: &mut Skb, config: &Config, packet: &Packet, way: Way) -> Result<i32, Reason> {
+fn back(skb: &mut Skb, config: &Config, packet: &Packet, way: NextHop) -> Result<i32, Reason> {
     let way = if packet.to.dst == packet.key.dst {
         way
     } else {
-        Way::Local(maps::local(&packet.to.dst).ok_or(Reason::NoEndpoint)?)
+        NextHop::Local(maps::local(&packet.to.dst).ok_or(Reason::NoEndpoint)?)
     };
     send(skb, config, packet, way)
 }
 
 /// Only answers go from endpoint to endpoint; the node endpoint's probes go too.
 #[inline(always)]
-fn admit(endpoint: &Endpoint, packet: &Packet, way: Way) -> Result<(), Reason> {
+fn admit(endpoint: &Endpoint, packet: &Packet, way: NextHop) -> Result<(), Reason> {
     if endpoint.number == NODE_ENDPOINT {
-        if let (Kind::Udp, Way::Local(receiver)) = (packet.kind, way) {
+        if let (Kind::Udp, NextHop::Local(receiver)) = (packet.kind, way) {
             flow::note_inbound(packet, receiver)?;
         }
         return Ok(());
@@ -170,9 +170,9 @@ fn admit(endpoint: &Endpoint, packet: &Packet, way: Way) -> Result<(), Reason> {
     }
 }
 
-/// Sends the frame at hand its way.
+/// Sends the Ethernet frame to its next hop.
 #[inline(always)]
-fn send(skb: &mut Skb, config: &Config, packet: &Packet, way: Way) -> Result<i32, Reason> {
+fn send(skb: &mut Skb, config: &Config, packet: &Packet, way: NextHop) -> Result<i32, Reason> {
     log::passed(packet, way);
     deliver::frame(skb, config, way)
 }

@@ -1,7 +1,6 @@
-//! What a sender hears of a packet that goes nowhere: a TCP reset or an ICMP error at once, so that nobody
-//! waits for a timeout. The answer is made of the packet itself and goes back to the link that it came from. How many
-//! answers one endpoint causes is bounded ([`maps::spend_answer`]); a later fragment and an ICMP message that is no
-//! echo request are never answered (RFC 1122 3.2.2).
+//! Answers a refused packet with a TCP reset or an ICMP error, so that its sender need not wait for a timeout. The
+//! packet is rewritten in place and sent back on its link. Answers are rate-limited per endpoint
+//! ([`maps::spend_answer`]). Later fragments and ICMP other than echo requests get none (RFC 1122 3.2.2).
 
 mod reset;
 mod unreachable;
@@ -19,10 +18,9 @@ use crate::{
 
 /// Hop count of packets that a program makes (RFC 1340's recommendation).
 const HOPS: u8 = 64;
-/// Who is answered through the tunnel, for the bound.
+/// The tunnel's key for the rate limit.
 const TUNNEL: u32 = 0;
 
-/// What is said for a reason.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
     /// Nothing: the sender is not to be trusted, or there is nobody to tell.
@@ -31,7 +29,7 @@ enum Answer {
     Refused,
     /// The packet is too big for its path.
     TooBig,
-    /// It has gone far enough.
+    /// Its hop limit is used up.
     Expired,
 }
 

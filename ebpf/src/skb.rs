@@ -1,4 +1,4 @@
-//! The packet at hand, and the only place that touches its memory.
+//! The current packet. No other module touches packet memory.
 //!
 //! A header is handed out as a reference that borrows the [`Skb`]; what may move the packet (every helper that
 //! changes it) takes the [`Skb`] mutably. So the compiler keeps the verifier's rule that no packet pointer
@@ -46,7 +46,7 @@ unsafe impl<const N: usize> Header for [u32; N] {}
 
 /// Whether a transport checksum covers the pseudo header that changes with the addresses, and how UDP says "none".
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Covers {
+pub(crate) enum ChecksumScope {
     /// Only what follows the IP header.
     Payload,
     /// The pseudo header.
@@ -55,7 +55,6 @@ pub(crate) enum Covers {
 
 /// `pkt_type` of a frame that is for this host (`PACKET_HOST`, linux/if_packet.h).
 const PACKET_HOST: u32 = 0;
-/// The packet at hand.
 pub(crate) struct Skb(TcContext);
 
 impl Skb {
@@ -77,14 +76,14 @@ impl Skb {
         unsafe { (*self.0.skb.skb).ifindex }
     }
 
-    /// Payload bytes of each segment of an aggregate; 0 for a packet that is one.
+    /// Payload bytes per segment of an aggregate; 0 for a single packet.
     #[inline(always)]
     pub(crate) fn segment_len(&self) -> u32 {
         // SAFETY: as for `ifindex`.
         unsafe { (*self.0.skb.skb).gso_size }
     }
 
-    /// How many packets an aggregate is of; 0 or 1 for a packet that is one.
+    /// The number of segments in an aggregate; 0 or 1 for a single packet.
     #[inline(always)]
     pub(crate) fn segments(&self) -> u32 {
         // SAFETY: as for `ifindex`.
@@ -146,13 +145,13 @@ impl Skb {
         &mut self,
         offset: usize,
         difference: u32,
-        covers: Covers,
+        covers: ChecksumScope,
         udp: u64,
     ) -> Result<(), Reason> {
         let flags = udp
             | match covers {
-                Covers::Payload => 0,
-                Covers::Pseudo => u64::from(BPF_F_PSEUDO_HDR),
+                ChecksumScope::Payload => 0,
+                ChecksumScope::Pseudo => u64::from(BPF_F_PSEUDO_HDR),
             };
         // SAFETY: the context is valid; the kernel checks the offset.
         let result = unsafe {
@@ -246,14 +245,14 @@ impl Skb {
         unsafe { bpf_redirect(ifindex, 0) as i32 }
     }
 
-    /// Hands the packet to a veth's other end, in its own network namespace.
-    /// Puts the packet at the end of the queue of what arrives on its own link.
+    /// Requeues the packet at the ingress of its own link.
     #[inline(always)]
     pub(crate) fn requeue(&self) -> i32 {
         // SAFETY: the helper only notes where the packet goes; an index that is no link drops it.
         unsafe { bpf_redirect(self.ifindex(), BPF_F_INGRESS as u64) as i32 }
     }
 
+    /// Hands the packet to a veth's other end, in its own network namespace.
     #[inline(always)]
     pub(crate) fn redirect_peer(&self, ifindex: u32) -> i32 {
         // SAFETY: takes numbers only.
@@ -261,7 +260,7 @@ impl Skb {
     }
 }
 
-/// Copies an address word by word: a copy as a whole, of places that may overlap, is a call that loops over octets.
+/// Copies an address word by word. A whole copy that may overlap compiles to a byte loop.
 #[inline(always)]
 pub(crate) fn copy_address(to: &mut [u32; 4], from: &[u32; 4]) {
     let [a, b, c, d] = *from;
@@ -271,7 +270,7 @@ pub(crate) fn copy_address(to: &mut [u32; 4], from: &[u32; 4]) {
     }
 }
 
-/// The same for a hardware address, which stands at an even place wherever it stands.
+/// The same for a MAC address, which is always 2-byte aligned.
 #[inline(always)]
 pub(crate) fn copy_mac(to: &mut [u8; 6], from: &[u8; 6]) {
     let from = from.as_ptr().cast::<u16>();

@@ -1,6 +1,6 @@
 //! Writes another tuple into a packet, with the checksums that follow from it.
 //!
-//! Undoing a translation gives the packet that was sent, bit for bit (I3): nothing but addresses, ports (or the
+//! Undoing a translation gives the packet that was sent, bit for bit: nothing but addresses, ports (or the
 //! echo identifier) and their checksums is touched, so DSCP, ECN and payload stay. The exception is the time to live:
 //! each program is a router on the way and takes one hop off, translated or not.
 //!
@@ -13,7 +13,7 @@ use crate::{
     csum,
     header::{Icmp, Ipv4, Ipv6},
     parse::{Family, Kind, Packet},
-    skb::{Covers, Skb, UDP_CHECKSUM, copy_address},
+    skb::{ChecksumScope, Skb, UDP_CHECKSUM, copy_address},
 };
 
 /// Addresses and ports; for ICMP echo the identifier stands in `sport_be` (request) or `dport_be` (reply).
@@ -26,7 +26,7 @@ pub(crate) struct Tuple {
     pub(crate) dport_be: u16,
 }
 
-/// Makes `packet`, whose IP header is at `l2`, what it is to be (`packet.to`).
+/// Rewrites the packet, whose IP header is at `l2`, to `packet.to`.
 #[inline(always)]
 pub(crate) fn translate(skb: &mut Skb, l2: usize, packet: &Packet) -> Result<(), Reason> {
     let tuple = &packet.to;
@@ -41,10 +41,10 @@ pub(crate) fn translate(skb: &mut Skb, l2: usize, packet: &Packet) -> Result<(),
     };
     let pseudo = matches!(packet.kind, Kind::Tcp | Kind::Udp) || packet.family == Family::V6;
     if pseudo {
-        skb.add_to_checksum(l4 + check, csum::fold32(addresses), Covers::Pseudo, udp)?;
+        skb.add_to_checksum(l4 + check, csum::fold32(addresses), ChecksumScope::Pseudo, udp)?;
     }
     if ports != 0 {
-        skb.add_to_checksum(l4 + check, csum::fold32(ports), Covers::Payload, udp)?;
+        skb.add_to_checksum(l4 + check, csum::fold32(ports), ChecksumScope::Payload, udp)?;
     }
     write_addresses(skb, l2, packet.family, tuple, addresses)?;
     if ports != 0 {

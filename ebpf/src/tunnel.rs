@@ -9,7 +9,7 @@ use ebpf_common::{
 use crate::{
     address::{self, Name},
     count,
-    deliver::{self, Way},
+    deliver::{self, NextHop},
     error, flow, fragment,
     header::TCP_LEN,
     hold, log, maps,
@@ -18,10 +18,10 @@ use crate::{
     translate,
 };
 
-/// Who sends fragments that come out of the tunnel.
+/// The sender number of fragments from the tunnel.
 const TUNNEL: u32 = 0;
 
-/// Decides about one packet without Ethernet header; the result is the TC action of a packet on its way.
+/// Handles one packet without Ethernet header; returns the TC action that forwards it.
 #[inline(always)]
 pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     let packet = maps::scratch()?;
@@ -43,7 +43,7 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
         fragment::recall(packet, TUNNEL)?;
         translate::readdress(skb, 0, packet)?;
         count::passed(skb, 0, packet);
-        log::passed(packet, Way::Local(endpoint));
+        log::passed(packet, NextHop::Local(endpoint));
         return deliver::packet(skb, family, endpoint);
     }
     packet.stays();
@@ -71,12 +71,12 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     if packet.part == Part::First {
         fragment::remember(packet, TUNNEL);
     }
-    log::passed(packet, Way::Local(endpoint));
+    log::passed(packet, NextHop::Local(endpoint));
     deliver::packet(skb, family, endpoint)
 }
 
-/// Whether the node endpoint takes a packet that belongs to no flow of its own. The host behind it is a client and
-/// is asked by the probes of its peers; what else it listens to is nothing of the mesh's.
+/// Whether the node endpoint accepts a packet outside its own flows. The host is only a client and a target of its
+/// peers' probes; its other listeners are not exposed to the mesh.
 #[inline(always)]
 const fn is_for_host(packet: &Packet) -> bool {
     match packet.kind {

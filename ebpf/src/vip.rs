@@ -15,14 +15,14 @@ use ebpf_common::{
 
 use crate::{
     count, flow, hold, log,
-    maps::{self, Entry, Inserted, Table, Tally},
+    maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
 };
 
-/// How many source ports are tried for a reverse entry before the flow is refused.
+/// The number of source ports tried for a reverse entry before the flow is refused.
 const PORT_TRIES: u32 = 16;
 
-/// Decides what a client's packet to a VIP is to the backend.
+/// Finds or creates the translation of a client's packet to a VIP.
 #[inline(always)]
 pub(crate) fn resolve(
     config: &Config,
@@ -57,7 +57,7 @@ pub(crate) fn resolve(
     }
 }
 
-/// A segment that opens a connection, or repeats that it does.
+/// Handles a SYN, new or retransmitted.
 #[inline(always)]
 fn syn(
     config: &Config,
@@ -67,8 +67,8 @@ fn syn(
     found: Option<Entry>,
 ) -> Result<(), Reason> {
     if let Some(entry) = found {
-        // One that is over may be this very SYN's: a client that forgot its connection resets what the backend still
-        // has of it, and sends the SYN again.
+        // A closed entry may belong to this very SYN: a client that forgot a connection resets the backend's half and
+        // resends the SYN.
         if entry.flow().isn_be == packet.seq_be
             && flow::live_backend(entry.flow()).is_some()
             && !flow::is_over(entry.flags())
@@ -88,7 +88,7 @@ fn syn(
     Ok(())
 }
 
-/// Counts a flow that was opened, and tells of it.
+/// Counts and logs a new flow.
 #[inline(always)]
 fn begun(packet: &Packet, tally: Tally, kind: usize) {
     tally.opened(kind);
@@ -142,7 +142,7 @@ fn datagram(
     if backend.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
         if follows(packet) {
             match open_datagrams(config, packet, policy) {
-                // Where there is nowhere else to go, a draining backend serves on.
+                // A draining backend keeps serving if there is no other.
                 Err(Reason::NoBackend) if backend.is_some() => {}
                 moved => return moved,
             }
@@ -374,14 +374,14 @@ fn address_of(backend: &Backend, family: Family) -> Addr {
 fn claim_reverse(table: Table, key: &mut FlowKey, reverse: &Flow, hash: u32) -> Result<(), Reason> {
     for attempt in 0..PORT_TRIES {
         match table.insert(key, reverse) {
-            Inserted::Yes => return Ok(()),
-            Inserted::Exists if displaces(table, key, reverse) => return Ok(()),
-            Inserted::Exists => {
-                // Ports 32768 to 65535, from a place of the flow's own; an odd step never repeats one.
+            InsertResult::Yes => return Ok(()),
+            InsertResult::Exists if displaces(table, key, reverse) => return Ok(()),
+            InsertResult::Exists => {
+                // Ports 32768 to 65535, from a per-flow offset; an odd step never repeats one.
                 let port = 0x8000 | (hash.wrapping_add(attempt.wrapping_mul(7919)) & 0x7fff);
                 key.dport_be = (port as u16).to_be();
             }
-            Inserted::Full => return Err(Reason::FlowTableFull),
+            InsertResult::Full => return Err(Reason::FlowTableFull),
         }
     }
     Err(Reason::NoSourcePort)
@@ -391,7 +391,7 @@ fn claim_reverse(table: Table, key: &mut FlowKey, reverse: &Flow, hash: u32) -> 
 #[inline(always)]
 fn displaces(table: Table, key: &FlowKey, reverse: &Flow) -> bool {
     match table.get(key) {
-        // What shares a place goes only with its connection.
+        // An entry in `FLOWS_DIRECT` is removed only with its connection.
         Some(owner)
             if is_ours(owner.flow(), reverse)
                 || (owner.other().is_none() && flow::is_over(owner.flags())) =>
@@ -407,12 +407,12 @@ fn displaces(table: Table, key: &FlowKey, reverse: &Flow) -> bool {
 #[inline(always)]
 fn write(table: Table, key: &FlowKey, flow: &Flow) -> Result<(), Reason> {
     match table.insert(key, flow) {
-        Inserted::Yes => Ok(()),
-        Inserted::Exists => {
+        InsertResult::Yes => Ok(()),
+        InsertResult::Exists => {
             table.get(key).ok_or(Reason::Internal)?.replace(flow);
             Ok(())
         }
-        Inserted::Full => Err(Reason::FlowTableFull),
+        InsertResult::Full => Err(Reason::FlowTableFull),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Semantic service addresses: an address that says how it wants to be reached.
+//! Semantic service addresses: an address encodes its load-balancing policy.
 //!
 //! ```text
 //! IPv6 | 48: mesh prefix | 4: kind | 4: policy | 8: zero | 32: node or service | 32: endpoint or instance |
@@ -14,7 +14,7 @@
 //! octet first. The invariant: `decode(encode(x)) == x`, and `encode(decode(a)) == a` for each address that
 //! decodes. What an address does not say (which service a number belongs to) is not known here.
 
-/// How a VIP picks a backend; the code stands in the address.
+/// A VIP's rule for picking a backend. Its code is part of the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Policy {
@@ -83,7 +83,7 @@ impl Policy {
     }
 }
 
-/// What an address of the mesh's IPv6 space names.
+/// A decoded IPv6 mesh address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Name6 {
     /// An attached interface on a node.
@@ -95,7 +95,6 @@ pub enum Name6 {
     },
     /// A semantic service IP.
     Vip {
-        /// How it picks a backend.
         policy: Policy,
         /// The service's number.
         service: u32,
@@ -163,7 +162,7 @@ impl Mesh6 {
         }
     }
 
-    /// What `address` names; `None` outside the mesh, and for kinds, policies and zero bits not in use.
+    /// `None` outside the mesh, for unused kinds and policies, and if a reserved bit is set.
     #[must_use]
     pub const fn decode(self, address: u128) -> Option<Name6> {
         if !self.contains(address) || (address >> 64) & 0xff != 0 {
@@ -201,7 +200,7 @@ impl Mesh6 {
     }
 }
 
-/// What an address of the mesh's IPv4 space names.
+/// A decoded IPv4 mesh address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Name4 {
     /// An endpoint: its offset in the endpoint half.
@@ -211,7 +210,6 @@ pub enum Name4 {
     },
     /// A semantic service IP.
     Vip {
-        /// How it picks a backend.
         policy: Policy,
         /// The number in that policy's space: a service's, or for [`Policy::Instance`] one of its own space.
         number: u32,
@@ -258,7 +256,7 @@ impl Mesh4 {
         28 - self.len
     }
 
-    /// How many /27 blocks the endpoint half holds.
+    /// The number of /27 blocks in the endpoint half.
     #[must_use]
     pub const fn blocks(self) -> u32 {
         1 << (BLOCK4_LEN - self.len - 1)
@@ -293,7 +291,7 @@ impl Mesh4 {
         }
     }
 
-    /// What `address` names; `None` outside the space and for reserved policy codes.
+    /// `None` outside the space and for reserved policy codes.
     #[must_use]
     pub const fn decode(self, address: u32) -> Option<Name4> {
         if !self.contains(address) {

@@ -44,18 +44,15 @@ pub const LAYOUT_VERSION: u32 = 2;
 pub const VIP_ITSELF_PORT: u16 = 0;
 /// IANA protocol numbers.
 pub const PROTO_ICMP: u8 = 1;
-/// TCP.
 pub const PROTO_TCP: u8 = 6;
-/// UDP.
 pub const PROTO_UDP: u8 = 17;
-/// ICMPv6.
 pub const PROTO_ICMP6: u8 = 58;
 
 /// `PROGRAMS` slot of the program for packets that come from an endpoint.
 pub const PROGRAM_POD: u32 = 0;
 /// `PROGRAMS` slot of the program for packets that come out of the tunnel.
 pub const PROGRAM_TUNNEL: u32 = 1;
-/// How many slots `PROGRAMS` has; the rest is for later stages of the two.
+/// The size of `PROGRAMS`. Spare slots are for later stages of the two programs.
 pub const PROGRAM_SLOTS: u32 = 16;
 
 /// An address in network byte order; IPv4 as IPv4-mapped (`::ffff:a.b.c.d`, RFC 4291 2.5.5.2).
@@ -98,7 +95,6 @@ impl Addr {
         }
     }
 
-    /// Whether this is IPv4.
     #[must_use]
     #[inline(always)]
     pub const fn is_v4(&self) -> bool {
@@ -112,7 +108,7 @@ impl Addr {
         self.words[3]
     }
 
-    /// The place in `LOCAL_DIRECT` of an endpoint address: by the last eleven bits, IPv4 in the upper half.
+    /// An endpoint address's index in `LOCAL_DIRECT`: its last eleven bits, with IPv4 in the upper half.
     #[must_use]
     #[inline(always)]
     pub const fn direct(&self) -> u32 {
@@ -152,7 +148,7 @@ pub const CONFIG_HOLD_NEW: u32 = 1 << 0;
 /// Packets that belong to no known flow wait, while the last flows are brought from older maps.
 pub const CONFIG_HOLD_UNKNOWN: u32 = 1 << 1;
 
-/// What the mesh and this node are. One element.
+/// Settings of the mesh and this node. One element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Config {
@@ -176,7 +172,7 @@ pub struct Config {
     pub tunnel_mtu: u32,
     /// `CONFIG_...` flags.
     pub flags: u32,
-    /// Nothing waits from this second of kernel monotonic time on.
+    /// Holding ends at this second of kernel monotonic time.
     pub hold_until_s: u32,
 }
 
@@ -185,7 +181,7 @@ pub const ENDPOINT_PLAIN_REDIRECT: u32 = 1;
 /// Its service asked that its connections within the node be spliced.
 pub const ENDPOINT_SPLICE: u32 = 2;
 
-/// One attached interface: what stands behind a host-side link.
+/// The attached interface behind a host-side link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Endpoint {
@@ -199,8 +195,7 @@ pub struct Endpoint {
     pub ifindex: u32,
     /// `ENDPOINT_...` flags.
     pub flags: u32,
-    /// How many TCP connections it may have, and half as many of each other kind: `FLOWS_LRU` has half of the
-    /// entries. 0 is no limit.
+    /// The limit on its TCP connections; 0 is unlimited. Other kinds get half, as `FLOWS_LRU` is half the size.
     pub quota: u32,
     /// The interface's own MAC address (inside the pod).
     pub mac: [u8; 6],
@@ -210,11 +205,11 @@ pub struct Endpoint {
     pub pad: u32,
 }
 
-/// How many places `ENDPOINTS_DIRECT` and `LOCAL_DIRECT` have. They answer what `ENDPOINTS` and `LOCAL` know without a
-/// hash: where a place is empty, or another's, the hash map is asked.
+/// The size of `ENDPOINTS_DIRECT` and `LOCAL_DIRECT`, the direct-mapped caches of `ENDPOINTS` and `LOCAL`. A miss falls
+/// back to the hash map.
 pub const DIRECT_PLACES: u32 = 4096;
 
-/// The place of a host-side link in `ENDPOINTS_DIRECT`.
+/// A host-side link's index in `ENDPOINTS_DIRECT`.
 #[must_use]
 #[inline(always)]
 pub const fn direct_link(ifindex: u32) -> u32 {
@@ -222,14 +217,14 @@ pub const fn direct_link(ifindex: u32) -> u32 {
 }
 
 impl Endpoint {
-    /// Whether this is what `ENDPOINTS` has of the link `ifindex`. An empty place is nobody's.
+    /// Whether this is the entry for `ifindex`. An empty one never matches.
     #[must_use]
     #[inline(always)]
     pub const fn is_at(&self, ifindex: u32) -> bool {
         self.ifindex == ifindex && ifindex != 0
     }
 
-    /// Whether this is what `LOCAL` has of `address`. An empty place, and one that is being written, is nobody's.
+    /// Whether this is the entry for `address`. An empty or half-written one never matches.
     #[must_use]
     #[inline(always)]
     pub fn has(&self, address: &Addr) -> bool {
@@ -246,7 +241,6 @@ impl Endpoint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(C)]
 pub struct VipKey {
-    /// The VIP.
     pub addr: Addr,
     /// The port; [`VIP_ITSELF_PORT`] for the VIP itself.
     pub port_be: u16,
@@ -271,7 +265,7 @@ pub struct CallerKey {
     pub service: u32,
 }
 
-/// Where the flows of a declared port go.
+/// The backend selection for a declared port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Vip {
@@ -308,7 +302,6 @@ pub struct TargetKey {
     pub service: u32,
     /// The VIP's port.
     pub port_be: u16,
-    /// The protocol.
     pub proto: u8,
     /// Zero.
     pub pad: u8,
@@ -318,7 +311,6 @@ pub struct TargetKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Backend {
-    /// Its IPv6 address.
     pub addr6: Addr,
     /// Its IPv4 address; all zero words where it has none.
     pub addr4: Addr,
@@ -340,8 +332,7 @@ pub const PATH_FLOOR: u32 = 1280;
 /// is known to carry: that is how it is measured.
 pub const PATH_PORT: u16 = 9339;
 
-/// What is known of the path to another node. The key in `PEERS` is what all its endpoint addresses have in common,
-/// see [`Addr::of_peer`].
+/// The path to another node. Its key in `PEERS` is the node's endpoint prefix, see [`Addr::of_peer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Peer {
@@ -370,7 +361,7 @@ pub struct FragmentKey {
     pub pad: [u8; 3],
 }
 
-/// What the first fragment of a datagram became; the later ones, which have no ports, become the same.
+/// The translation of a datagram's first fragment. Later fragments have no ports and reuse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Fragment {
@@ -382,7 +373,7 @@ pub struct Fragment {
     pub dst: Addr,
     /// Bytes of the datagram that the first fragment holds: no later one may begin before.
     pub length: u32,
-    /// For whom the datagram is counted: the VIP's counter and the backend's index; 0 for nobody.
+    /// The VIP's counter and the backend's index to account to; 0 for none.
     pub counter: u32,
     /// See `counter`.
     pub backend: u32,
@@ -401,9 +392,7 @@ pub const FLOW_INBOUND: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(C)]
 pub struct FlowKey {
-    /// Source address.
     pub src: Addr,
-    /// Destination address.
     pub dst: Addr,
     /// Source port; the identifier of an ICMP echo request, 0 for a reply.
     pub sport_be: u16,
@@ -412,7 +401,6 @@ pub struct FlowKey {
     /// The client's endpoint number on this node (for [`FLOW_INBOUND`]: the local endpoint's; for the reverse
     /// entry of a [`FLOW_HAIRPIN`] flow: the node endpoint's, because that is whom the backend answers).
     pub endpoint: u32,
-    /// Protocol.
     pub proto: u8,
     /// `FLOW_FORWARD`, `FLOW_REVERSE` or `FLOW_INBOUND`.
     pub direction: u8,
@@ -420,8 +408,7 @@ pub struct FlowKey {
     pub pad: u16,
 }
 
-/// What tells a connection from others that had or will have its tuple: a part of its client's initial sequence number,
-/// which is another each time. 0 stands for any.
+/// Distinguishes connections that reuse a tuple, by part of the client's initial sequence number. 0 matches any.
 #[must_use]
 #[inline(always)]
 pub const fn age_tag(isn_be: u32) -> u16 {
@@ -432,7 +419,7 @@ pub const fn age_tag(isn_be: u32) -> u16 {
 pub const FLOW_SYN: u32 = 1 << 0;
 /// The backend's SYN and ACK were seen.
 pub const FLOW_SYN_ACK: u32 = 1 << 1;
-/// The client has answered the backend's SYN and ACK; without it, a TCP flow gives way to others.
+/// The handshake is complete. A TCP flow without this bit may be evicted.
 pub const FLOW_ESTABLISHED: u32 = 1 << 2;
 /// The client's FIN was seen.
 pub const FLOW_FIN_CLIENT: u32 = 1 << 3;
@@ -448,7 +435,7 @@ pub const FLOW_QUEUED: u32 = 1 << 7;
 /// number.
 pub const FLOW_LAST_ACK: u32 = 1 << 8;
 
-/// What to write into a packet of a flow, and what is known of the flow. Its first 48 bytes are the whole of layout version 1.
+/// A flow's translation and state. Its first 48 bytes are the whole of layout version 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Flow {
@@ -477,12 +464,12 @@ pub struct Flow {
     pub counter: u32,
 }
 
-/// How many places `FLOWS_DIRECT` has.
+/// The number of cells in `FLOWS_DIRECT`.
 pub const DIRECT_FLOWS: u32 = 16_384;
 
-/// The place in `FLOWS_DIRECT` of the connection with this key, of either direction: by the client and its port on this side
-/// of the translation. Clients take every second port in turn (Linux: the even ones first), so that a client's
-/// connections come to lie side by side.
+/// The `FLOWS_DIRECT` index for a key of either direction, from the client and its port on this side of the
+/// translation. Clients use every second port in turn (Linux: even ones first), so a client's connections get adjacent
+/// cells.
 #[must_use]
 #[inline(always)]
 pub const fn direct_flow(key: &FlowKey) -> u32 {
@@ -497,30 +484,28 @@ pub const fn direct_flow(key: &FlowKey) -> u32 {
         & (DIRECT_FLOWS - 1)
 }
 
-/// [`Connection::state`]: nothing is here. The other bits are a number that is another each time the place is taken.
+/// [`Connection::state`]: the cell is empty. The other bits are a generation that changes with every claim.
 pub const PLACE_EMPTY: u64 = 0;
-/// Somebody writes a connection here.
+/// The cell is locked for writing.
 pub const PLACE_TAKEN: u64 = 1;
-/// There is a connection here.
+/// The cell holds a connection.
 pub const PLACE_LIVE: u64 = 2;
-/// The bits of [`Connection::state`] that say which of these.
+/// The mask for these states in [`Connection::state`].
 pub const PLACE_BITS: u64 = 3;
 
-/// A place of `FLOWS_DIRECT`: both entries of a connection whose client port is the same on both sides and that is no
-/// hairpin. They come and go together, by one word.
+/// A cell of `FLOWS_DIRECT`: both entries of a connection that keeps its client port and is no hairpin. One state word
+/// adds or removes both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Connection {
-    /// `PLACE_...`, and which connection it is of those that the place has had.
+    /// `PLACE_...` and the cell's generation.
     pub state: u64,
     /// The key of the forward entry.
     pub key: FlowKey,
-    /// Kernel monotonic time at which an entry whose place this is was last put into `FLOWS`, seconds, at least 1; 0: `FLOWS` has
-    /// none, and need not be asked.
+    /// Kernel monotonic second (at least 1) at which an entry of this cell last spilled into `FLOWS`. At 0, lookups
+    /// skip `FLOWS`.
     pub spilled_s: u32,
-    /// The forward entry.
     pub forward: Flow,
-    /// The reverse entry.
     pub reverse: Flow,
 }
 
@@ -563,8 +548,8 @@ impl Connection {
     }
 }
 
-/// What one CPU counted of a VIP or of a backend. The packets of an aggregate (GSO, GRO) count one by one, its
-/// bytes as it is: IP header and payload, one header per aggregate.
+/// One CPU's counters for a VIP or backend. An aggregate (GSO, GRO) counts each of its packets, but its bytes include
+/// only one IP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Count {
@@ -591,24 +576,24 @@ pub const EVENT_TUNNELLED: u32 = 5;
 /// of the acknowledgement number of what answers it), or the sequence number of an ICMP echo. Whoever sends it by
 /// chance or on purpose is in the log, within [`LOG_MARKED_PER_SECOND`].
 pub const LOG_MARK: u16 = 0x57ef;
-/// How many events of marked packets a CPU writes in a second.
+/// The rate limit on events of marked packets, per CPU.
 pub const LOG_MARKED_PER_SECOND: u32 = 100;
 
-/// What the flow log shall hold.
+/// Sampling and rate limit of the flow log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct LogConfig {
     /// One flow in so many; 0 is none.
     pub sample_every: u32,
-    /// How many events a CPU writes in a second.
+    /// The event limit per CPU.
     pub per_second: u32,
 }
 
-/// What one CPU knows of its log.
+/// The flow log's state on one CPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct LogState {
-    /// When the second began, kernel monotonic time, ns.
+    /// The start of the one-second window, kernel monotonic time.
     pub since_ns: u64,
     /// Events in it.
     pub used: u32,
@@ -616,7 +601,7 @@ pub struct LogState {
     pub used_marked: u32,
     /// Events written.
     pub written: u64,
-    /// Events not written because the second had its share.
+    /// Events dropped by the rate limit.
     pub limited: u64,
     /// Events not written because the ring was full.
     pub lost: u64,
@@ -628,21 +613,15 @@ pub struct LogState {
 pub struct Event {
     /// Kernel monotonic time, ns, of the timer tick's resolution.
     pub time_ns: u64,
-    /// The packet as it came: source.
+    /// Source before translation.
     pub src: Addr,
-    /// Destination.
     pub dst: Addr,
-    /// What it became: source; zero where it was not translated, as are the next three.
+    /// Source after translation. All `to_` fields are zero for an untranslated packet.
     pub to_src: Addr,
-    /// Destination.
     pub to_dst: Addr,
-    /// The packet as it came: source port.
     pub sport_be: u16,
-    /// Destination port.
     pub dport_be: u16,
-    /// What it became: source port.
     pub to_sport_be: u16,
-    /// Destination port.
     pub to_dport_be: u16,
     /// The VIP's element of `VIP_COUNTS`; 0 where it is not known.
     pub counter: u32,
@@ -650,11 +629,10 @@ pub struct Event {
     pub backend: u32,
     /// The number of the endpoint that sent it; 0 is the tunnel.
     pub sender: u32,
-    /// What the kind says.
+    /// Depends on `kind`.
     pub detail: u32,
     /// `EVENT_...`.
     pub kind: u8,
-    /// The protocol.
     pub proto: u8,
     /// Whether the packet carried [`LOG_MARK`]: 0 or 1.
     pub marked: u8,
@@ -664,7 +642,7 @@ pub struct Event {
     pub pad: u32,
 }
 
-/// Whose refused packets an element of `REFUSED` counts.
+/// The key of `REFUSED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(C)]
 pub struct RefusedKey {
@@ -680,11 +658,10 @@ pub const ACCOUNT_TCP: usize = 0;
 pub const ACCOUNT_DATAGRAM: usize = 1;
 /// Notes of datagrams that were delivered to an endpoint untranslated ([`FLOW_INBOUND`]).
 pub const ACCOUNT_INBOUND: usize = 2;
-/// How many kinds of flows are counted; one is spare.
+/// The number of flow kinds; one is spare.
 pub const ACCOUNT_KINDS: usize = 4;
 
-/// How many flows an endpoint opened and closed, by kind. Only the programs write it, so that nothing that they
-/// count is lost between two readers.
+/// An endpoint's opened and closed flows, by kind. Only the programs write it, so user space cannot overwrite a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Account {
@@ -694,8 +671,8 @@ pub struct Account {
     pub closed: [u64; ACCOUNT_KINDS],
 }
 
-/// How many flows of an endpoint ended without a program's doing, by kind: collected by user space, evicted from
-/// `FLOWS_LRU`. Only user space writes it. An endpoint has `opened - closed - gone` flows.
+/// An endpoint's flows that user space collected or `FLOWS_LRU` evicted, by kind. Only user space writes it. An
+/// endpoint has `opened - closed - gone` flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Settled {
@@ -704,7 +681,7 @@ pub struct Settled {
 }
 
 impl Endpoint {
-    /// How many flows of a kind it may have; 0 is no limit.
+    /// Its limit on flows of a kind; 0 is unlimited.
     #[must_use]
     #[inline(always)]
     pub const fn quota_of(&self, kind: usize) -> u32 {
@@ -716,8 +693,8 @@ impl Endpoint {
 }
 
 impl Account {
-    /// How many flows of a kind there are; `gone` is [`Settled`]'s word. Less than none counts as none: a
-    /// correction may be ahead for a moment.
+    /// The number of live flows; `gone` comes from [`Settled`]. Clamped at zero, because a correction may briefly run
+    /// ahead.
     #[must_use]
     #[inline(always)]
     pub const fn used(opened: u64, closed: u64, gone: u64) -> u64 {

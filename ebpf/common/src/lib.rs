@@ -1,4 +1,4 @@
-//! What the kernel programs and user space must agree on.
+//! Definitions shared by the kernel programs and user space.
 //!
 //! Everything here is `no_std`, allocates nothing and has no dependency, so that the same code runs in the
 //! kernel programs and in the host tests that prove it:

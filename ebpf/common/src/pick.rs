@@ -1,4 +1,4 @@
-//! How a flow becomes a number, and a number a slot.
+//! Flow hashing and slot selection.
 //!
 //! Deterministic: the same tuple, seed and slot array pick the same slot, in the kernel and in
 //! `weft trace`. The hash is one round of multiply-fold per 64 bits (the folded multiply of wyhash and
@@ -13,7 +13,7 @@ use crate::{
     reason::Reason,
 };
 
-/// How many slots in a row are tried while the one that was picked names a backend that has just died.
+/// The number of consecutive slots tried if the picked backend has just died.
 pub const SLOT_TRIES: u32 = 4;
 
 /// A flow's tuple as 64-bit words: source, destination (IPv4 in the low 32 bits of the second word), ports and protocol.
@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    /// What one client's connections in a row look like: Linux gives `connect` every other port.
+    /// Models one client's consecutive connections: Linux gives `connect` every other port.
     #[test]
     fn a_few_hundred_connections_in_a_row_share_the_slots_as_by_chance() {
         const CALLS: u64 = 400;

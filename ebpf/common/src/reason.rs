@@ -1,8 +1,8 @@
-//! Why a packet was not simply forwarded; the index into the `REASONS` per-CPU counter array.
+//! Drop reasons, which index the per-CPU counter array `REASONS`.
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $code:literal $name:literal;)*) => {
-        /// Why a packet was dropped, or answered instead of forwarded.
+        /// The reason why a packet was dropped, or answered instead of forwarded.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u32)]
         pub enum Reason { $($(#[$doc])* $variant = $code,)* }

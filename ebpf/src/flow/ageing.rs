@@ -1,11 +1,11 @@
-//! Who gives way: connections that open or are over, oldest first, in `AGEING`.
+//! Evicts half-open and closed connections, oldest first, through `AGEING`.
 
 use ebpf_common::layout::{Config, FLOW_QUEUED, FlowKey, age_tag};
 
 use super::{find, forget_connection, gives_way};
 use crate::maps::{self, Table};
 
-/// Puts a connection that opens, or is over, behind the others that give way; its client's first number is `isn_be`.
+/// Queues a half-open or closed connection for eviction. `isn_be` is its client's initial sequence number.
 #[inline(always)]
 pub(crate) fn age(config: &Config, key: &mut FlowKey, isn_be: u32) {
     // In place, because stack is scarce.
@@ -17,16 +17,15 @@ pub(crate) fn age(config: &Config, key: &mut FlowKey, isn_be: u32) {
     }
     key.pad = 0;
     if !is_queued && let Some(entry) = Table::Connections.get(key) {
-        // Another CPU has taken the room: it is put there when it ends, or user space collects it.
+        // Another CPU took the free entry. The key is queued on close, or user space collects the flow.
         entry.clear(FLOW_QUEUED);
     }
 }
 
-/// How many keys are taken out of `AGEING` at once for one connection that gives way: most may be of connections that
-/// are forgotten already.
+/// The limit on keys popped per eviction. Most may belong to connections that are already gone.
 const LOOKS: u32 = 8;
 
-/// Lets a connection give way; false when none is left.
+/// Evicts a connection; false if no candidate is left.
 #[inline(always)]
 pub(crate) fn make_room() -> bool {
     let Ok(config) = maps::config() else {
@@ -34,19 +33,19 @@ pub(crate) fn make_room() -> bool {
     };
     for _ in 0..LOOKS {
         match give_way(config) {
-            Turn::Gave => return true,
-            Turn::Stayed => {}
-            Turn::Nobody => return false,
+            Eviction::Gave => return true,
+            Eviction::Stayed => {}
+            Eviction::Nobody => return false,
         }
     }
     true
 }
 
-/// What became of the oldest key in `AGEING`.
+/// The result of popping the oldest key of `AGEING`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
-enum Turn {
-    /// Its connection was forgotten.
+enum Eviction {
+    /// Its connection was evicted.
     Gave,
     /// Its connection is established, or was forgotten before.
     Stayed,
@@ -54,30 +53,29 @@ enum Turn {
     Nobody,
 }
 
-/// Takes the oldest connection that gives way out of `AGEING`, and out of `FLOWS` where it has not become
-/// established.
+/// Pops the oldest key of `AGEING` and evicts its connection unless that is established.
 #[inline(never)]
-fn give_way(config: &Config) -> Turn {
+fn give_way(config: &Config) -> Eviction {
     let Some(mut key) = maps::oldest() else {
-        return Turn::Nobody;
+        return Eviction::Nobody;
     };
     let tag = key.pad;
     key.pad = 0;
     let Some(entry) = find(&key) else {
-        return Turn::Stayed;
+        return Eviction::Stayed;
     };
-    // Another connection has the tuple by now: it has a place of its own.
+    // A newer connection reuses the tuple, and is queued separately.
     if tag != 0 && tag != age_tag(entry.flow().isn_be) {
-        return Turn::Stayed;
+        return Eviction::Stayed;
     }
     let mut flags = entry.flags();
     if !gives_way(flags) {
-        // Who ends it now puts the key back, or has ended it before this and leaves it to us.
+        // A close after this requeues the key; a close before this leaves the eviction to us.
         flags = entry.clear(FLOW_QUEUED);
     }
     if !gives_way(flags) {
-        return Turn::Stayed;
+        return Eviction::Stayed;
     }
     forget_connection(config, &key, entry);
-    Turn::Gave
+    Eviction::Gave
 }

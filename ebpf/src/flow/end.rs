@@ -1,4 +1,4 @@
-//! How a connection ends, and when it is forgotten.
+//! TCP teardown and the removal of closed connections.
 
 use ebpf_common::layout::{
     ACCOUNT_TCP, Config, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_RST,
@@ -65,8 +65,8 @@ fn answers_to(forward: &Flow, reverse: &FlowKey) -> bool {
         && forward.client_port_be == reverse.dport_be
 }
 
-/// Whether a FIN is the second one, and acknowledges the first; of the first it notes what acknowledges it.
-/// `before` are the reverse entry's flags before this FIN's.
+/// Whether this is the second FIN and acknowledges the first. For a first FIN, records the expected ACK number.
+/// `before` holds the reverse entry's earlier flags.
 #[inline(always)]
 fn is_last_fin(packet: &Packet, fin: u32, before: u32, reverse: Entry) -> bool {
     if fin == FLOW_RST || before & (FLOW_RST | fin) != 0 || packet.part != Part::Whole {
@@ -107,7 +107,7 @@ pub(super) fn finish_reverse(packet: &Packet, reverse: Entry, sender: u32) {
     }
 }
 
-/// Notes an end on the forward entry, which decides when the connection is over: whether it is now.
+/// Records a FIN or RST on the forward entry, which is authoritative; true if the connection is now closed.
 #[inline(always)]
 fn end(config: &Config, key: &mut FlowKey, forward: Entry, bits: u32) -> bool {
     let before = forward.set(bits);

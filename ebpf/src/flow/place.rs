@@ -1,30 +1,30 @@
-//! Who may have a place of its own, and who gives it up.
+//! Admission and eviction for the cells of `FLOWS_DIRECT`.
 //!
-//! The owner of a place is judged twice: before the place is taken, so that nobody who keeps it is disturbed, and after, when
-//! nobody else can take or leave it and what is read is certainly of one connection.
+//! A cell's owner is checked twice: before locking, so that a connection that stays is not disturbed, and after, when
+//! the read is certainly consistent.
 
 use ebpf_common::layout::{ACCOUNT_TCP, Connection, FLOW_ESTABLISHED, FlowKey};
 
 use super::{is_over, tell_closed};
-use crate::maps::{Place, Taken, is_shared};
+use crate::maps::{DirectCell, LockedCell, is_shared};
 
-/// A connection that is over keeps its place for so long, so that what is said again is translated (a second, as coarse as its time).
+/// A closed connection keeps its cell this long, so that retransmissions are translated. Its timestamp is accurate to a
+/// second.
 const OVER_NS: u64 = 10_000_000_000;
-/// One whose client has not answered the backend's SYN keeps it for so long: beyond the fourth SYN of Linux, 15 s after
-/// the first.
+/// A half-open connection keeps its cell this long: beyond Linux's fourth SYN, 15 s after the first.
 const OPENING_NS: u64 = 20_000_000_000;
 
-/// The place of a new connection with these keys of its entries, which nobody else has now; `None` where it must go to `FLOWS`.
+/// Locks the cell for a new connection; `None` if it must go to `FLOWS`.
 #[inline(always)]
-pub(crate) fn place(key: &FlowKey, reverse: &FlowKey, now_ns: u64) -> Option<Taken> {
-    let place = Place::of(key)?;
+pub(crate) fn place(key: &FlowKey, reverse: &FlowKey, now_ns: u64) -> Option<LockedCell> {
+    let place = DirectCell::of(key)?;
     let (state, owner) = place.owner()?;
     if owner.is_some_and(|owner| !gives_way(owner, reverse, now_ns)) {
         return None;
     }
     let taken = place.take(state)?;
     let is_kept = owner.is_some_and(|owner| !gives_way(owner, reverse, now_ns));
-    // The backend's answers may be another's already, which lies there.
+    // A connection in `FLOWS` may already own the reverse key.
     if is_kept || (place.is_spilled() && is_shared(reverse)) {
         taken.give_back();
         return None;
@@ -37,9 +37,9 @@ pub(crate) fn place(key: &FlowKey, reverse: &FlowKey, now_ns: u64) -> Option<Tak
     Some(taken)
 }
 
-/// Whether a connection gives up its place now: to one that is answered under the same key at once, when it is over.
+/// Whether the cell's owner may be evicted. A closed one yields at once to a connection with the same reverse key.
 #[inline(always)]
-fn gives_way(owner: Place, reverse: &FlowKey, now_ns: u64) -> bool {
+fn gives_way(owner: DirectCell, reverse: &FlowKey, now_ns: u64) -> bool {
     let flags = owner.flags();
     // Another CPU's clock may be a tick ahead.
     let idle = now_ns.saturating_sub(owner.last_seen_ns());

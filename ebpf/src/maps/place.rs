@@ -1,8 +1,8 @@
-//! Connections that have a place of their own, found without a hash.
+//! `FLOWS_DIRECT`: a direct-mapped connection table in front of `FLOWS`.
 //!
-//! A place is taken, and left, by one word, which is another each time: of two CPUs that want it one gets it, and what was read
-//! of one connection never removes the next. Who finds it taken goes to `FLOWS` and leaves the time there, so that whoever
-//! finds no connection in a place knows whether `FLOWS` need be asked.
+//! A cell is claimed and released by compare-and-swap on a state word with a generation. Only one of two racing CPUs
+//! wins, and a stale read never removes the next connection. A connection that finds its cell occupied spills into
+//! `FLOWS` and leaves a timestamp in the cell, so a miss shows whether `FLOWS` must be searched.
 
 use core::ptr::NonNull;
 
@@ -21,59 +21,57 @@ const MMAPABLE: u32 = 1 << 10;
 #[map]
 static FLOWS_DIRECT: Array<Connection> = Array::with_max_entries(DIRECT_FLOWS, MMAPABLE);
 
-/// A place in map memory.
+/// A cell in map memory.
 #[derive(Clone, Copy)]
-pub(crate) struct Place(NonNull<Connection>);
+pub(crate) struct DirectCell(NonNull<Connection>);
 
-/// Where the entry of a key is.
-pub(super) enum Found {
+pub(super) enum CellLookup {
     Here(Entry),
     /// Only `FLOWS` can have it.
     Elsewhere,
     Nowhere,
 }
 
-/// Looks for the entry of `key` in its place.
+/// Looks up `key` in its cell.
 #[inline(always)]
-pub(super) fn find(key: &FlowKey) -> Found {
-    let Some(place) = Place::of(key) else {
-        return Found::Elsewhere;
+pub(super) fn find(key: &FlowKey) -> CellLookup {
+    let Some(place) = DirectCell::of(key) else {
+        return CellLookup::Elsewhere;
     };
     match place.entry(key) {
-        Some(entry) => Found::Here(entry),
-        None if place.is_spilled() => Found::Elsewhere,
-        None => Found::Nowhere,
+        Some(entry) => CellLookup::Here(entry),
+        None if place.is_spilled() => CellLookup::Elsewhere,
+        None => CellLookup::Nowhere,
     }
 }
 
 /// Notes that the entry of `key` goes to `FLOWS`.
 #[inline(always)]
 pub(super) fn spill(key: &FlowKey, now_ns: u64) {
-    if let Some(place) = Place::of(key) {
-        // SAFETY: as in `Place::connection`; an aligned word.
+    if let Some(place) = DirectCell::of(key) {
+        // SAFETY: as in `DirectCell::connection`; an aligned word.
         unsafe { (&raw mut (*place.0.as_ptr()).spilled_s).write_volatile(seconds(now_ns) | 1) }
     }
 }
 
-/// Whether the place of `key` has its entry, or is just being given to somebody who may.
+/// Whether the cell holds `key`, or is locked by a writer that may store it.
 #[inline(always)]
 pub(super) fn is_contended(key: &FlowKey) -> bool {
-    Place::of(key).is_some_and(|place| {
+    DirectCell::of(key).is_some_and(|place| {
         place.state() & PLACE_BITS == PLACE_TAKEN || place.entry(key).is_some()
     })
 }
 
-/// Removes the connection that has this key, of either direction; `None` where its place has another, or none.
+/// Removes the connection with this key, of either direction; `None` if its cell does not hold it.
 #[inline(always)]
 pub(super) fn remove(key: &FlowKey) -> Option<bool> {
-    let place = Place::of(key)?;
+    let place = DirectCell::of(key)?;
     let state = place.state();
     place.entry(key)?;
     Some(place.exchange(state, state & !PLACE_BITS | PLACE_EMPTY))
 }
 
-impl Place {
-    /// The place of a key.
+impl DirectCell {
     #[inline(always)]
     pub(crate) fn of(key: &FlowKey) -> Option<Self> {
         FLOWS_DIRECT
@@ -88,21 +86,20 @@ impl Place {
         unsafe { (&raw const (*self.0.as_ptr()).state).read_volatile() }
     }
 
-    /// Makes the state another, where it is as it was.
+    /// Compare-and-swap on the state word.
     #[inline(always)]
     fn exchange(self, old: u64, new: u64) -> bool {
         // SAFETY: as in `state`.
         unsafe { atomic::exchange(&raw mut (*self.0.as_ptr()).state, old, new) }
     }
 
-    /// What is here.
     #[inline(always)]
     pub(crate) fn connection(self) -> &'static Connection {
         // SAFETY: the lookup returned it, so it is map memory; torn reads as in the module's text.
         unsafe { self.0.as_ref() }
     }
 
-    /// Whether `FLOWS` may have an entry whose place this is.
+    /// Whether an entry of this cell may have spilled into `FLOWS`.
     #[inline(always)]
     pub(crate) fn is_spilled(self) -> bool {
         // SAFETY: as in `state`.
@@ -142,7 +139,7 @@ impl Place {
         unsafe { (&raw const (*self.0.as_ptr()).forward.flags).read_volatile() }
     }
 
-    /// When the connection that is here was used last, in either direction.
+    /// The connection's last use, in either direction.
     #[inline(always)]
     pub(crate) fn last_seen_ns(self) -> u64 {
         // SAFETY: as in `state`.
@@ -156,7 +153,7 @@ impl Place {
         if forward > reverse { forward } else { reverse }
     }
 
-    /// Who is here, if anybody, and the word by which the place may be taken; `None` while somebody writes.
+    /// The state word for claiming the cell, and its occupant if any; `None` while it is locked.
     #[inline(always)]
     pub(crate) fn owner(self) -> Option<(u64, Option<Self>)> {
         let state = self.state();
@@ -167,11 +164,11 @@ impl Place {
         }
     }
 
-    /// Takes the place that [`Place::owner`] told of; `None` where another was first.
+    /// Locks the cell, given the state from [`DirectCell::owner`]; `None` if another CPU was first.
     #[inline(always)]
-    pub(crate) fn take(self, state: u64) -> Option<Taken> {
+    pub(crate) fn take(self, state: u64) -> Option<LockedCell> {
         let taken = state & !PLACE_BITS | PLACE_TAKEN;
-        self.exchange(state, taken).then_some(Taken {
+        self.exchange(state, taken).then_some(LockedCell {
             place: self,
             before: state,
             taken,
@@ -179,16 +176,16 @@ impl Place {
     }
 }
 
-/// A place that nobody else takes, leaves or finds anything in.
+/// A locked cell: others cannot claim it, release it or find entries in it.
 #[derive(Clone, Copy)]
-pub(crate) struct Taken {
-    place: Place,
+pub(crate) struct LockedCell {
+    place: DirectCell,
     before: u64,
     taken: u64,
 }
 
-impl Taken {
-    /// Leaves it as it was.
+impl LockedCell {
+    /// Unlocks it unchanged.
     #[inline(always)]
     pub(crate) fn give_back(self) {
         self.place.exchange(self.taken, self.before);
@@ -205,7 +202,7 @@ impl Taken {
         // SAFETY: as in `connection`; nobody else writes it while it is taken.
         unsafe {
             let connection = self.place.0.as_ptr();
-            // Said not to overlap, or it becomes a loop over octets.
+            // A copy that may overlap would compile to a byte loop.
             (&raw mut (*connection).key).copy_from_nonoverlapping(key, 1);
             (&raw mut (*connection).reverse).write(*reverse);
             (&raw mut (*connection).forward).write(*reverse);

@@ -21,7 +21,7 @@ use crate::{
 
 /// The longest IPv4 header.
 const IPV4_MOST: usize = 60;
-/// How many IPv6 extension headers are walked, and how many bytes they may have together.
+/// Limits on the number and total bytes of IPv6 extension headers.
 const HEADERS: usize = 8;
 const CHAIN: usize = 256;
 /// Bytes that are looked at from an IP header on, at most.

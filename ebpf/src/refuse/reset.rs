@@ -7,7 +7,7 @@ use crate::{
     csum,
     header::{ETHERNET_LEN, Ipv4, Ipv6, TCP_ACK, TCP_FIN, TCP_LEN, TCP_RST, TCP_SYN, Tcp},
     parse::{Family, Packet},
-    skb::{Covers, Skb},
+    skb::{ChecksumScope, Skb},
 };
 
 /// Turns the segment at hand into the reset that answers it (RFC 9293, 3.10.7.1).
@@ -88,7 +88,7 @@ fn tcp_sum(tcp: &Tcp) -> u64 {
 #[inline(always)]
 fn is_offloaded(skb: &mut Skb, l4: usize) -> Option<bool> {
     const CHECK: usize = 16;
-    skb.add_to_checksum(l4 + CHECK, 1, Covers::Payload, 0)
+    skb.add_to_checksum(l4 + CHECK, 1, ChecksumScope::Payload, 0)
         .ok()?;
     Some(skb.header::<Tcp>(l4)?.check == 0)
 }

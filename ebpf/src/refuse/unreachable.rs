@@ -139,8 +139,8 @@ pub(super) fn quote(
     skb.store(icmp + ICMP_LEN, quote)
 }
 
-/// Whom an error comes from. The node endpoint itself hears it from where its packet went: a host takes nothing that
-/// says to come from its own address.
+/// The error's source address. An error for the node endpoint comes from the original destination, because a host drops
+/// packets from its own address.
 #[inline(always)]
 fn source(config: &Config, packet: &Packet) -> Addr {
     let node = flow::node_address(config, packet.family);
