@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use netmanager_api::observe::{DEFAULT_SOCKET, Request, Said};
+use netmanager_api::observe::{DEFAULT_SOCKET, ObserveReply, Request};
 
 /// Connection and output options.
 #[derive(Debug, Args)]
@@ -80,9 +80,9 @@ fn tell(lines: &mut impl BufRead, json: bool, out: &mut impl Write) -> anyhow::R
         if !line.ends_with('\n') {
             return Ok(());
         }
-        let said: Said = serde_json::from_str(&line)
+        let said: ObserveReply = serde_json::from_str(&line)
             .context("the NetManager's answer cannot be read: is it another version?")?;
-        if let Said::Refused { message } | Said::Cut { why: message } = &said {
+        if let ObserveReply::Refused { message } | ObserveReply::Cut { why: message } = &said {
             bail!("{message}");
         }
         let text = if json {

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use http::HeaderValue;
 use netmanager_api::identity::{
-    BACKDATED, Credentials, Role, Shown, check_secret_mode, client_without_certificate,
+    BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode, client_without_certificate,
     fingerprints_of_file,
 };
 use rustls::ClientConfig;
@@ -240,7 +240,7 @@ impl Leads {
                 let bad = || format!("the credentials in {} do not serve", dir.display());
                 let credentials = Credentials::load(dir).with_context(bad)?;
                 let tls = credentials.client(&[b"h2"], is_lead).with_context(bad)?;
-                let Shown {
+                let CertificateInfo {
                     issued_ms,
                     expires_ms,
                     ..

@@ -14,7 +14,7 @@ use control_api::http::{
     AuditEntry, Changed, Revocation, RevocationRequest, Token as Shown, TokenRequest,
 };
 use control_core::name::Name;
-use netmanager_api::identity::{Access, Shown as Certificate, fingerprint};
+use netmanager_api::identity::{Access, CertificateInfo as Certificate, fingerprint};
 use weft_lead::authority;
 
 use crate::{

@@ -71,7 +71,12 @@ fn write(skb: &mut Skb, l4: usize, at: usize, most: u16) -> Result<(), Reason> {
         u32::from(u16::from_ne_bytes(old)),
         u32::from(u16::from_ne_bytes(new)),
     );
-    skb.add_to_checksum(l4 + CHECK, csum::fold32(difference), ChecksumScope::Payload, 0)?;
+    skb.add_to_checksum(
+        l4 + CHECK,
+        csum::fold32(difference),
+        ChecksumScope::Payload,
+        0,
+    )?;
     let option = skb.header_mut::<[u8; 4]>(at).ok_or(Reason::Internal)?;
     [option[2], option[3]] = [new_high, new_low];
     Ok(())

@@ -41,7 +41,12 @@ pub(crate) fn translate(skb: &mut Skb, l2: usize, packet: &Packet) -> Result<(),
     };
     let pseudo = matches!(packet.kind, Kind::Tcp | Kind::Udp) || packet.family == Family::V6;
     if pseudo {
-        skb.add_to_checksum(l4 + check, csum::fold32(addresses), ChecksumScope::Pseudo, udp)?;
+        skb.add_to_checksum(
+            l4 + check,
+            csum::fold32(addresses),
+            ChecksumScope::Pseudo,
+            udp,
+        )?;
     }
     if ports != 0 {
         skb.add_to_checksum(l4 + check, csum::fold32(ports), ChecksumScope::Payload, udp)?;

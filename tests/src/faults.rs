@@ -11,8 +11,8 @@
 //! simulation (`cargo xtask sim`).
 
 mod client;
-pub mod pool;
 mod nemesis;
+pub mod pool;
 mod registers;
 
 use std::{
@@ -26,10 +26,10 @@ use tokio::{runtime::Builder, time::sleep};
 use weft_history::random::Random;
 
 use self::{
-    pool::{CLIENTS, ClientPool, Record, ClientStats},
     nemesis::{Machines, Nemesis},
+    pool::{CLIENTS, ClientPool, ClientStats, Record},
 };
-use crate::leads::{Leads, NAMES, LeadHosts, apart::LeadNetwork};
+use crate::leads::{LeadHosts, Leads, NAMES, apart::LeadNetwork};
 
 /// The lead whose file system is small.
 const SMALL: usize = 2;
@@ -88,7 +88,12 @@ impl Faults {
         })
     }
 
-    async fn live(&self, folder: &Path, machines: &LeadNetwork, disk: nemesis::Disk) -> Result<Summary> {
+    async fn live(
+        &self,
+        folder: &Path,
+        machines: &LeadNetwork,
+        disk: nemesis::Disk,
+    ) -> Result<Summary> {
         let mut random = Random::new(self.seed);
         let leads = Leads::start(&self.binaries, folder, &[], LeadHosts::apart(machines)).await?;
         let mut crowd = ClientPool::gather(&leads, &mut random);

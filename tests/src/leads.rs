@@ -87,7 +87,12 @@ impl LeadHosts {
 
 impl Leads {
     /// Creates a mesh, starts three leads and waits until each serves. `init` has extra arguments for `weft init`.
-    pub async fn start(binaries: &Path, data: &Path, init: &[&str], place: LeadHosts) -> Result<Self> {
+    pub async fn start(
+        binaries: &Path,
+        data: &Path,
+        init: &[&str],
+        place: LeadHosts,
+    ) -> Result<Self> {
         let program = program(binaries)?;
         let dir = data.join("weft");
         fs::create_dir_all(&dir)?;

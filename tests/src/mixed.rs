@@ -22,8 +22,8 @@ use tokio::{runtime::Builder, time::sleep};
 use weft_history::random::Random;
 
 use crate::{
-    faults::pool::{ClientPool, Record, ClientStats},
-    leads::{Leads, NAMES, LeadHosts},
+    faults::pool::{ClientPool, ClientStats, Record},
+    leads::{LeadHosts, Leads, NAMES},
 };
 
 /// Upgrade order. A leader hands over to the first of the others, so with this order both versions get to lead in both

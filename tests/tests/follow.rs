@@ -13,7 +13,7 @@ use std::{
 
 use netmanager_api::{
     conditions::{BackendLoad, Conditions},
-    identity::{Revoked, Shown},
+    identity::{CertificateInfo, Revoked},
     stream::{FromNode, Hello, ToNode},
     table::{Mesh, Node, Revision, Table},
 };
@@ -202,7 +202,9 @@ async fn the_agent_of_another_cluster_and_a_lead_are_not_followed() {
 async fn an_agent_whose_certificate_is_revoked_is_followed_no_more_and_one_with_a_new_one_is() {
     let authority = Authority::new();
     let stolen = authority.issue("agent/edge");
-    let print = Shown::of_file(&stolen.join("tls.crt")).unwrap().fingerprint;
+    let print = CertificateInfo::of_file(&stolen.join("tls.crt"))
+        .unwrap()
+        .fingerprint;
     let mut agent = Agent::open(&stolen, ANYWHERE.parse().unwrap()).await;
     let _follower = start(&authority, agent.address);
     assert!(matches!(heard(&mut agent).await, FromNode::Hello(hello) if hello.hears_revoked));

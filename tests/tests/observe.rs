@@ -22,8 +22,8 @@ use aya::{
 use ebpf_common::addr::Policy;
 use netmanager_api::{
     observe::{
-        Filter, FlowEvent, FlowsRequest, Outcome, Request, Said, Trace, TraceRequest, Verdict, Way,
-        beside,
+        BackendRoute, Filter, FlowEvent, FlowsRequest, ObserveReply, Outcome, Request, Trace,
+        TraceRequest, Verdict, beside,
     },
     table::BackendState::Ready,
 };
@@ -102,11 +102,11 @@ impl Observer {
     fn follow_by(node: &Node, request: FlowsRequest) -> Self {
         let mut observer = Self::ask(node, &Request::Flows(request));
         let said = observer.next();
-        assert!(matches!(said, Said::Following { .. }), "{said:?}");
+        assert!(matches!(said, ObserveReply::Following { .. }), "{said:?}");
         observer
     }
 
-    fn next(&mut self) -> Said {
+    fn next(&mut self) -> ObserveReply {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{line:?}: {error}"))
@@ -116,8 +116,8 @@ impl Observer {
     fn event(&mut self, verdict: Verdict) -> FlowEvent {
         loop {
             match self.next() {
-                Said::Flow(event) if event.verdict == verdict => return *event,
-                Said::Flow(_) | Said::Following { .. } => {}
+                ObserveReply::Flow(event) if event.verdict == verdict => return *event,
+                ObserveReply::Flow(_) | ObserveReply::Following { .. } => {}
                 said => panic!("{said}"),
             }
         }
@@ -125,7 +125,7 @@ impl Observer {
 
     fn trace(&mut self) -> Trace {
         match self.next() {
-            Said::Trace(trace) => *trace,
+            ObserveReply::Trace(trace) => *trace,
             said => panic!("{said}"),
         }
     }
@@ -307,8 +307,8 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
         scope.spawn(|| {
             while seen.load(Ordering::Relaxed) < 4_000 {
                 match quick.next() {
-                    Said::Flow(_) => _ = seen.fetch_add(1, Ordering::Relaxed),
-                    Said::Lost { limited, full } => {
+                    ObserveReply::Flow(_) => _ = seen.fetch_add(1, Ordering::Relaxed),
+                    ObserveReply::Lost { limited, full } => {
                         lost.fetch_add(limited + full, Ordering::Relaxed);
                     }
                     said => panic!("{said}"),
@@ -328,8 +328,8 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
     });
     let why = loop {
         match slow.next() {
-            Said::Cut { why } => break why,
-            Said::Flow(_) | Said::Lost { .. } | Said::Following { .. } => {}
+            ObserveReply::Cut { why } => break why,
+            ObserveReply::Flow(_) | ObserveReply::Lost { .. } | ObserveReply::Following { .. } => {}
             said => panic!("{said}"),
         }
     };
@@ -359,7 +359,10 @@ fn a_trace_says_where_a_probe_then_goes_also_on_another_node() {
             panic!("{trace}");
         };
         assert_eq!(backends[0].share, 1_000);
-        assert!(matches!(backends[0].way, Way::Tunnel { .. }), "{trace}");
+        assert!(
+            matches!(backends[0].way, BackendRoute::Tunnel { .. }),
+            "{trace}"
+        );
 
         let mut there = Observer::follow(
             far,
@@ -393,7 +396,7 @@ fn a_trace_says_where_a_probe_then_goes_also_on_another_node() {
                 (answer.from.address, answer.to.address),
                 (trace.to, trace.source)
             );
-            let Said::Probed { answered, note } = probe.next() else {
+            let ObserveReply::Probed { answered, note } = probe.next() else {
                 panic!("the end");
             };
             assert!(
@@ -409,7 +412,7 @@ fn a_trace_says_where_a_probe_then_goes_also_on_another_node() {
     }
     let nobody = traced("nobody", [10, 24, 0, 5].into(), false);
     let said = Observer::ask(near, &Request::Trace(nobody)).next();
-    let Said::Refused { message } = said else {
+    let ObserveReply::Refused { message } = said else {
         panic!("nobody is no pod");
     };
     assert!(

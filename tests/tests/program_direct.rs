@@ -39,7 +39,11 @@ fn talk(stage: &mut Stage, family: Family, service: u16, backend: &Endpoint, add
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_endpoint_is_found_by_its_place_alone_and_by_hash_alone() {
-    for known in [EndpointMaps::Both, EndpointMaps::ByHash, EndpointMaps::ByPlace] {
+    for known in [
+        EndpointMaps::Both,
+        EndpointMaps::ByHash,
+        EndpointMaps::ByPlace,
+    ] {
         let mut stage = Stage::default();
         stage.node.know(known);
         for number in [NODE_ENDPOINT, CLIENT, 3] {

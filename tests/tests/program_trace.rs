@@ -9,11 +9,11 @@ use ebpf_common::{
         FlowKey, PROTO_TCP, Vip, VipKey,
     },
 };
-use netmanager_api::observe::{Outcome, Trace, TraceRequest, Way};
+use netmanager_api::observe::{BackendRoute, Outcome, Trace, TraceRequest};
 use proptest::prelude::*;
 use weft_netmanager::observe::{
     Names,
-    trace::{self, Asker, Maps, Place, Word},
+    trace::{self, AddressInfo, Maps, TraceContext, Word},
 };
 use weft_tests::program::{
     REDIRECTED,
@@ -45,10 +45,10 @@ impl Maps for StageMaps<'_> {
         let mut stage = self.0.borrow_mut();
         stage.node.element::<48, _>("BACKENDS", index)
     }
-    fn place(&self, address: &Addr) -> Place {
+    fn place(&self, address: &Addr) -> AddressInfo {
         let node = &mut self.0.borrow_mut().node;
         let endpoint: Option<Endpoint> = node.entry::<16, 64, _>("LOCAL", address);
-        Place {
+        AddressInfo {
             endpoint: endpoint.map(|endpoint| endpoint.number),
             path_mtu: None,
         }
@@ -66,7 +66,7 @@ fn ask(stage: &mut Stage, request: &TraceRequest) -> Trace {
     let config: Config = stage.node.element::<96, _>("CONFIG", 0).expect("it is set");
     let names = Names::default();
     let endpoint = Stage::endpoint(CLIENT);
-    let asker = Asker {
+    let asker = TraceContext {
         config: &config,
         endpoint: &endpoint,
         names: &names,
@@ -96,14 +96,16 @@ fn shots() -> impl Strategy<Value = TraceCase> {
         prop::sample::select(vec![PORT, PORT, PORT, 81]),
         1..u16::MAX,
     )
-        .prop_map(|(is_v4, policy, service, protocol, port, sport)| TraceCase {
-            family: if is_v4 { Family::V4 } else { Family::V6 },
-            policy,
-            service,
-            protocol,
-            port,
-            sport,
-        })
+        .prop_map(
+            |(is_v4, policy, service, protocol, port, sport)| TraceCase {
+                family: if is_v4 { Family::V4 } else { Family::V6 },
+                policy,
+                service,
+                protocol,
+                port,
+                sport,
+            },
+        )
 }
 
 impl TraceCase {
@@ -159,9 +161,9 @@ fn says(trace: &Trace) -> Result<(u32, IpAddr, u16), String> {
         Outcome::Depends { .. } => panic!("the port was given: {trace}"),
     };
     let endpoint = match backend.way {
-        Way::Local { endpoint } => endpoint,
-        Way::Tunnel { .. } => 0,
-        Way::Nowhere => panic!("{trace}"),
+        BackendRoute::Local { endpoint } => endpoint,
+        BackendRoute::Tunnel { .. } => 0,
+        BackendRoute::Nowhere => panic!("{trace}"),
     };
     Ok((endpoint, backend.address.ip(), backend.address.port()))
 }

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use control_api::{
-    call::{CallDoorClient, Frame, Wish},
+    call::{CallDoorClient, CallOperation, Frame},
     http::Problem,
     stream::Call,
 };
@@ -77,8 +77,8 @@ async fn talk(
     };
     let done = async {
         match call.wish {
-            Wish::Logs(query) => inside.logs(&call.instance, query, ends).await,
-            Wish::Exec(query) => inside.exec(&call.instance, query, ends).await,
+            CallOperation::Logs(query) => inside.logs(&call.instance, query, ends).await,
+            CallOperation::Exec(query) => inside.exec(&call.instance, query, ends).await,
         }
     };
     let listen = async {

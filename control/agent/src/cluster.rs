@@ -21,7 +21,7 @@ use control_core::{
     report::{EndpointFact, InstanceId, Phase, Report},
 };
 use netmanager_api::{
-    conditions::{BackendLoad, Concern, Conditions, NodePlace, STALE},
+    conditions::{BackendLoad, Conditions, ConditionsFilter, NodeCoordinate, STALE},
     table::Table,
 };
 use serde::{Deserialize, Serialize};
@@ -81,7 +81,7 @@ pub struct Cluster {
     renewed: BTreeSet<InstanceId>,
     tables: BTreeMap<String, Arc<Table>>,
     /// The part of the mesh that each node's table refers to.
-    concerns: BTreeMap<String, Concern>,
+    concerns: BTreeMap<String, ConditionsFilter>,
     loads: Loads,
     admissions: Admissions,
     /// The latest mesh-wide conditions from a lead, and their time of arrival.
@@ -116,7 +116,7 @@ impl Cluster {
         }
         let concerns = kept.tables.iter();
         let concerns = concerns
-            .map(|(node, table)| (node.clone(), Concern::of(table)))
+            .map(|(node, table)| (node.clone(), ConditionsFilter::of(table)))
             .collect();
         let tables = kept.tables.into_iter();
         Self {
@@ -287,7 +287,8 @@ impl Cluster {
         for (node, table) in tables {
             let have = self.tables.get(&node);
             if have.is_none_or(|have| have.revision <= table.revision && **have != table) {
-                self.concerns.insert(node.clone(), Concern::of(&table));
+                self.concerns
+                    .insert(node.clone(), ConditionsFilter::of(&table));
                 self.tables.insert(node.clone(), Arc::new(table));
                 changed.push(node);
             }
@@ -332,7 +333,7 @@ impl Cluster {
             .filter(|(_, node)| node.standing(now) == NodeAvailability::Ready);
         let nodes = ready
             .filter_map(|(name, node)| {
-                Some(NodePlace {
+                Some(NodeCoordinate {
                     node: self.tables.get(name)?.node.number,
                     coordinate: node.measured.coordinate?,
                 })

@@ -6,8 +6,8 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use control_api::{
-    begun::Begun,
     join::{NodeRequest, RenewDoorClient},
+    preface::PrefaceTimeout,
 };
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::{Api, Client, api::PostParams};
@@ -71,7 +71,7 @@ impl Enrolment {
                     let _slot = slot;
                     match timeout(HANDSHAKE, tls.accept(tcp)).await {
                         Ok(Ok(stream)) => {
-                            let stream = Ok::<_, std::io::Error>(Begun::new(stream));
+                            let stream = Ok::<_, std::io::Error>(PrefaceTimeout::new(stream));
                             let _ = sender.send(stream).await;
                         }
                         _ => tracing::debug!(%peer, "refused at the TLS handshake"),

@@ -9,7 +9,7 @@ use std::{
 use control_api::stream::{Assignments, Welcome};
 use netmanager_api::{
     conditions::Conditions,
-    identity::Mark,
+    identity::RevocationKey,
     stream::{FromNode, Hello},
     table::Table,
 };
@@ -42,7 +42,7 @@ pub enum Event {
         stream: u64,
         hello: Hello,
         /// The identifiers under which the node's certificate can be revoked.
-        marks: Vec<Mark>,
+        marks: Vec<RevocationKey>,
         tables: TableSender,
         conditions: watch::Sender<Conditions>,
     },

@@ -14,14 +14,14 @@ use std::{
 };
 
 use control_api::stream::{
-    FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, Reached, ToAgent, Welcome,
+    FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, ToAgent, Welcome,
 };
 use control_core::report::{ClusterFacts, Report};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
-    identity::{Guarded, RevokedList, SERVER_NAME, Shown},
+    identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
 use rustls::ClientConfig;
 use tokio::{
@@ -96,8 +96,8 @@ impl LeadConnector for TlsLeadConnector {
                 .try_into()
                 .expect("the server name is a DNS name");
             let stream = tls.connect(name, tcp).await?;
-            let shown = Shown::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
-            let stream = Guarded::new(stream, Arc::new(shown), revoked);
+            let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
+            let stream = VerifiedStream::new(stream, Arc::new(shown), revoked);
             Ok(Box::new(stream) as Box<dyn LeadConnection>)
         })
     }
@@ -189,7 +189,7 @@ impl LeadClient {
     async fn follow(
         &mut self,
         lead: SocketAddr,
-        reached: &mut Option<Reached>,
+        reached: &mut Option<ResumePoint>,
         followed: &mut Option<LastLease>,
     ) -> DisconnectReason {
         match self.open(lead, reached.clone()).await {
@@ -226,7 +226,7 @@ impl LeadClient {
     async fn open(
         &mut self,
         lead: SocketAddr,
-        reached: Option<Reached>,
+        reached: Option<ResumePoint>,
     ) -> Result<Stream, DisconnectReason> {
         let channel = connect(lead, self.lines.clone())
             .await
@@ -281,7 +281,7 @@ impl LeadClient {
         &mut self,
         lead: SocketAddr,
         stream: &mut Stream,
-        reached: &mut Option<Reached>,
+        reached: &mut Option<ResumePoint>,
     ) -> Result<(), DisconnectReason> {
         let lease = stream.welcome.lease();
         let mut alive = interval((lease / 3).max(Duration::from_millis(10)));

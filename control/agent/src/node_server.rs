@@ -17,14 +17,14 @@ use std::{
 };
 
 use control_api::{
-    begun::Begun,
-    places::{Place, Places, host},
+    permits::{KeyedPermit, KeyedSemaphore, host},
+    preface::PrefaceTimeout,
     rates::Rates,
 };
 use futures::{Stream, StreamExt};
 use netmanager_api::{
     conditions::Conditions,
-    identity::{Guarded, Identity, Revoked, RevokedList, Role, Shown},
+    identity::{CertificateInfo, Identity, Revoked, RevokedList, Role, VerifiedStream},
     stream::{
         FromNode, Hello, Pods, ToNode,
         node_door_server::{NodeDoor, NodeDoorServer},
@@ -297,8 +297,8 @@ async fn accept(
     sender: mpsc::Sender<io::Result<Connection>>,
 ) -> std::convert::Infallible {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
-    let addresses = Places::new(HANDSHAKES_OF_ONE);
-    let connections = Places::new(CONNECTIONS);
+    let addresses = KeyedSemaphore::new(HANDSHAKES_OF_ONE);
+    let connections = KeyedSemaphore::new(CONNECTIONS);
     loop {
         let slot = slots.clone().acquire_owned().await;
         let (tcp, peer) = match listener.accept().await {
@@ -323,13 +323,17 @@ async fn accept(
                 tls.accept(tcp).await
             };
             match timeout(HANDSHAKE, handshake).await {
-                Ok(Ok(stream)) => match Shown::of_peer(stream.get_ref().1) {
+                Ok(Ok(stream)) => match CertificateInfo::of_peer(stream.get_ref().1) {
                     Ok(shown) => {
                         let Some(place) = connections.take(shown.identity.to_string()) else {
                             tracing::warn!(%peer, who = %shown.identity, "refused: it has too many connections");
                             return;
                         };
-                        let stream = Guarded::new(Begun::new(stream), Arc::new(shown), revoked);
+                        let stream = VerifiedStream::new(
+                            PrefaceTimeout::new(stream),
+                            Arc::new(shown),
+                            revoked,
+                        );
                         let connection = Connection {
                             stream,
                             _place: place,
@@ -351,13 +355,13 @@ async fn accept(
 
 /// The certificate of a connection's peer.
 #[derive(Clone, Debug)]
-struct Caller(Arc<Shown>);
+struct Caller(Arc<CertificateInfo>);
 
 /// A TLS connection with its peer's identity.
 #[derive(Debug)]
 struct Connection {
-    stream: Guarded<Begun<TlsStream<TcpStream>>>,
-    _place: Place<String>,
+    stream: VerifiedStream<PrefaceTimeout<TlsStream<TcpStream>>>,
+    _place: KeyedPermit<String>,
 }
 
 impl Connected for Connection {

@@ -20,7 +20,7 @@ use control_core::{
     report::{EndpointFact, InstanceId},
 };
 use netmanager_api::{
-    identity::Mark,
+    identity::RevocationKey,
     stream::{Endpoint, FromNode, Hello, InstanceRef, Measured},
     table::Revision,
 };
@@ -40,7 +40,7 @@ pub struct LastNodeState {
     pub hello: Option<Hello>,
     /// The identifiers under which the node's certificate can be revoked.
     #[serde(default)]
-    pub marks: Vec<Mark>,
+    pub marks: Vec<RevocationKey>,
     /// Its attached interfaces.
     pub endpoints: Vec<Endpoint>,
     /// The table that its kernel matches.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use control_api::join::{RenewDoorClient, RenewRequest};
-use netmanager_api::identity::{Credentials, IdentityError, KeyRequest, Shown};
+use netmanager_api::identity::{CertificateInfo, Credentials, IdentityError, KeyRequest};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -53,7 +53,7 @@ enum RenewalError {
 }
 
 /// Whether renewal is due. `is_of_who_signs` is true if the certificate chains to the current signing authority.
-fn is_due(shown: &Shown, is_of_who_signs: bool, now_ms: u64) -> bool {
+fn is_due(shown: &CertificateInfo, is_of_who_signs: bool, now_ms: u64) -> bool {
     let lasts = shown.expires_ms.saturating_sub(shown.issued_ms);
     let is_late = now_ms >= shown.expires_ms.saturating_sub(lasts / 3);
     shown.is_signed_by_a_lead() && (is_late || !is_of_who_signs)
@@ -135,7 +135,7 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     /// A chain of `count` certificates; each case sets the validity of the first.
-    fn shown(count: usize) -> Shown {
+    fn shown(count: usize) -> CertificateInfo {
         let certificate = || {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, "x");
@@ -145,7 +145,7 @@ mod tests {
             params.self_signed(&key).unwrap().der().clone()
         };
         let chain: Vec<CertificateDer<'_>> = (0..count).map(|_| certificate()).collect();
-        let mut shown = Shown::of_chain(&chain).unwrap();
+        let mut shown = CertificateInfo::of_chain(&chain).unwrap();
         (shown.issued_ms, shown.expires_ms) = (100 * DAY_MS, 130 * DAY_MS);
         shown
     }

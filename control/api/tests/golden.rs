@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use control_api::call::{ExecQuery, LogsQuery, CallOperation};
+use control_api::call::{CallOperation, ExecQuery, LogsQuery};
 use control_api::join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest};
 use control_api::stream::{Assignments, Call, FromAgent, Hello, ResumePoint, ToAgent, Welcome};
 use control_api::{
@@ -18,7 +18,7 @@ use control_core::{
     },
 };
 use netmanager_api::{
-    conditions::{BackendLoad, Conditions, Coordinate, NodePlace},
+    conditions::{BackendLoad, Conditions, Coordinate, NodeCoordinate},
     table::{Mesh, Node, Revision, Table},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -47,7 +47,7 @@ fn ip(text: &str) -> IpAddr {
 
 fn conditions() -> Conditions {
     Conditions {
-        nodes: vec![NodePlace {
+        nodes: vec![NodeCoordinate {
             node: 2,
             coordinate: Coordinate {
                 at_us: [12_000, -3_400, 0],

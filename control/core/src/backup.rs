@@ -48,10 +48,7 @@ pub enum BackupError {
     #[error(
         "it has version {version} and feature level {level}, this weft reads {VERSION} and {LEVEL}: upgrade the leads first"
     )]
-    Newer {
-        version: u32,
-        level: u32,
-    },
+    Newer { version: u32, level: u32 },
     #[error("it is damaged: its checksum is {found}, not {said}")]
     Damaged {
         /// The computed checksum.

@@ -432,10 +432,7 @@ pub enum Refusal {
     #[error("this Knowledge Base already holds mesh {0:?}")]
     OtherMesh(String),
     #[error("mesh {field}: {problem}")]
-    BadMesh {
-        field: String,
-        problem: String,
-    },
+    BadMesh { field: String, problem: String },
     /// The IPv6 prefix of the mesh overlaps a cluster's own.
     #[error("cluster {cluster}: its prefix {prefix} overlaps the mesh's {mesh}")]
     PrefixCollision {
@@ -456,10 +453,7 @@ pub enum Refusal {
     ClusterLost(Name),
     /// The cluster still runs something or is alive.
     #[error("cluster {cluster} cannot be forgotten: {problem}")]
-    ClusterInUse {
-        cluster: Name,
-        problem: String,
-    },
+    ClusterInUse { cluster: Name, problem: String },
     /// The cluster already has a connected agent.
     #[error(
         "cluster {0} cannot be joined: its agent is connected; stop that agent and wait until weft cluster list says lost, or take another name"
@@ -469,24 +463,16 @@ pub enum Refusal {
     #[error(
         "cluster {cluster} cannot be joined: {why}; an admin makes a new token with weft cluster join-string {cluster}"
     )]
-    NotInvited {
-        cluster: Name,
-        why: String,
-    },
+    NotInvited { cluster: Name, why: String },
     #[error("what {holder} was issued is revoked")]
-    Revoked {
-        holder: String,
-    },
+    Revoked { holder: String },
     #[error("no application {0}: see weft get applications")]
     UnknownApplication(AppName),
     #[error("no service {0}: see weft get services")]
     UnknownService(ServiceName),
     /// The service has fewer slots.
     #[error("no slot {slot}: the service has {replicas}")]
-    UnknownSlot {
-        slot: Slot,
-        replicas: u32,
-    },
+    UnknownSlot { slot: Slot, replicas: u32 },
     /// The application has another generation than the proposer saw.
     #[error("{application} is at generation {current}, not {named}")]
     StaleGeneration {
@@ -512,10 +498,7 @@ pub enum Refusal {
     NotMigrating(Slot),
     /// The event does not fit the migration's state, or has not happened.
     #[error("{slot}: {problem}")]
-    WrongEvent {
-        slot: Slot,
-        problem: String,
-    },
+    WrongEvent { slot: Slot, problem: String },
     /// The cluster does not meet the service's needs.
     #[error("{slot} cannot run in {cluster}: {}", reasons.join("; "))]
     Ineligible {
@@ -549,10 +532,7 @@ pub enum Refusal {
         problem: String,
     },
     #[error("no {what} left: all {size} are in use or resting")]
-    Exhausted {
-        what: String,
-        size: u64,
-    },
+    Exhausted { what: String, size: u64 },
     /// An application asks for more than its namespace may.
     #[error(
         "namespace {namespace} has a quota: {}; ask for less, delete what is not needed, or have an admin raise it: weft quota set {namespace}",
@@ -565,8 +545,5 @@ pub enum Refusal {
     },
     /// The specification breaks a rule that the goal file's parser checks.
     #[error("{path}: {problem}")]
-    Invalid {
-        path: String,
-        problem: String,
-    },
+    Invalid { path: String, problem: String },
 }

@@ -15,8 +15,8 @@ use std::{
 };
 
 use self::{links::Links, trail::Trail};
-pub use self::{query::DirtyTables, trail::ObjectKey};
 use self::{measured::ClusterRtts, promised::ReservedCapacity};
+pub use self::{query::DirtyTables, trail::ObjectKey};
 use crate::{
     base::{AppState, BindingState, KnowledgeBase, SlotBindings},
     name::{AppName, Atom, Name, ServiceName},
@@ -25,9 +25,9 @@ use crate::{
 };
 
 mod links;
-mod query;
 mod measured;
 mod promised;
+mod query;
 mod trail;
 
 /// Cluster and node name. The node name is empty for bindings that have no node yet.

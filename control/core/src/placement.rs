@@ -16,7 +16,7 @@ pub(crate) use self::view::PlacementState;
 pub use self::{
     filter::{Reservation, STALE_MS, Unfit},
     footprint::Footprint,
-    grounds::{Grounds, ReportAge, Load, Site},
+    grounds::{Grounds, Load, ReportAge, Site},
     search::{Answer, Task, place},
     view::View,
 };

@@ -11,21 +11,21 @@ use crate::{
     placement::{Reservation, View},
 };
 
+pub use self::{
+    cache::PlanCache,
+    part::{Draft, Part},
+};
 use self::{
     part::restless,
     wants::{drained_since, start_limit_ms},
 };
-pub use self::{
-    part::{Draft, Part},
-    cache::PlanCache,
-};
 
+mod cache;
 mod company;
 mod moves;
 mod part;
 #[cfg(test)]
 mod tests;
-mod cache;
 mod wants;
 
 /// The planner's settings.

@@ -12,17 +12,17 @@ use std::{
 
 use crate::{
     assignment::{self, Assignment, Want},
-    base::{Binding, BindingState, KnowledgeBase, SlotBindings, Mesh},
+    base::{Binding, BindingState, KnowledgeBase, Mesh, SlotBindings},
     command::{Applied, Batch, Command, Outcome, Refusal},
     goal,
-    index::{Changed, ObjectKey},
+    index::{DirtyTables, ObjectKey},
     name::{Atom, Name, ServiceName, Slot},
     placement::{Reservation, View},
     plan::{Draft, Inputs, PlanCache, follow_up, plan},
     report::{
         ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report, Tier,
     },
-    table::{self, BackendState, RemoteRefs, NodeTable, Revision},
+    table::{self, BackendState, NodeTable, RemoteRefs, Revision},
 };
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -180,7 +180,7 @@ impl Streams {
             } else {
                 assert_eq!(self.orders[name], orders, "orders of {name}");
             }
-            let changed = seen.map_or(Changed::All, |seen| kb.tables_changed(name, seen));
+            let changed = seen.map_or(DirtyTables::All, |seen| kb.tables_changed(name, seen));
             let named = RemoteRefs::of(kb, name);
             let own: BTreeSet<u32> = cluster.nodes.values().map(|it| it.number).collect();
             let mut endpoints = BTreeSet::new();
@@ -196,8 +196,8 @@ impl Streams {
                 endpoints.extend(away.map(|it| it.endpoint.addr6));
                 let key = (name.clone(), node.clone());
                 let may_differ = match &changed {
-                    Changed::All => true,
-                    Changed::Nodes(nodes) => nodes.contains(node),
+                    DirtyTables::All => true,
+                    DirtyTables::Nodes(nodes) => nodes.contains(node),
                 };
                 if may_differ {
                     self.tables.insert(key, table);

@@ -21,19 +21,19 @@ use std::{
 };
 
 use control_api::stream::{
-    FromAgent, Hello, Reached, ToAgent, Welcome, lead_door_server::LeadDoor,
+    FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor,
 };
 use control_core::{
     base::{ClusterState, KnowledgeBase},
     command::{Command, Outcome, Refusal},
-    index::Changed,
+    index::DirtyTables,
     name::Name,
     report::{Changes, ClusterFacts, Report},
-    table::Named,
+    table::RemoteRefs,
 };
 use netmanager_api::{
-    conditions::{Concern, Conditions},
-    identity::{Identity, Role, Shown},
+    conditions::{Conditions, ConditionsFilter},
+    identity::{CertificateInfo, Identity, Role},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -88,7 +88,7 @@ impl LeadDoor for AgentDoor {
         request: Request<Streaming<FromAgent>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
-        let shown = request.extensions().get::<Arc<Shown>>();
+        let shown = request.extensions().get::<Arc<CertificateInfo>>();
         let certificate_ends_ms = shown.map(|shown| shown.expires_ms);
         let limits = request.extensions().get::<Arc<Limits>>().cloned();
         let inbound = request.into_inner();
@@ -194,7 +194,7 @@ async fn session(
         lead,
         cluster,
         session,
-        concern: Concern::default(),
+        concern: ConditionsFilter::default(),
         seen: None,
     };
     tokio::select! {
@@ -411,7 +411,7 @@ async fn renew(
     (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<u64>>,
     outbound: &Sender,
-    told: &watch::Receiver<Option<Reached>>,
+    told: &watch::Receiver<Option<ResumePoint>>,
 ) -> Result<(), Status> {
     while newest.changed().await.is_ok() {
         let Some(sequence) = *newest.borrow_and_update() else {
@@ -441,7 +441,7 @@ struct Exchange<'a> {
     cluster: &'a Name,
     session: u64,
     /// What the cluster's tables name.
-    concern: Concern,
+    concern: ConditionsFilter,
     /// The entry up to which they were looked at.
     seen: Option<u64>,
 }
@@ -481,15 +481,15 @@ impl Exchange<'_> {
         let (cluster, seen) = (self.cluster, self.seen);
         let is_same = |base: &KnowledgeBase| {
             let changed = seen.map(|seen| base.tables_changed(cluster, seen));
-            changed.is_some_and(|changed| changed == Changed::Nodes(Vec::new()))
+            changed.is_some_and(|changed| changed == DirtyTables::Nodes(Vec::new()))
         };
         let (seen, named) = self.lead.replica.read(|base| {
-            let named = (!is_same(base)).then(|| Named::of(base, cluster));
+            let named = (!is_same(base)).then(|| RemoteRefs::of(base, cluster));
             (base.index, named)
         });
         self.seen = Some(seen);
         if let Some(named) = named {
-            self.concern = Concern {
+            self.concern = ConditionsFilter {
                 nodes: named.nodes,
                 backends: named.endpoints,
             };
@@ -503,7 +503,7 @@ async fn push(
     cluster: &Name,
     outbound: &Sender,
     mut sent: Sent,
-    reached: &watch::Sender<Option<Reached>>,
+    reached: &watch::Sender<Option<ResumePoint>>,
 ) -> Result<(), Status> {
     let mut applied = lead.replica.watch();
     loop {

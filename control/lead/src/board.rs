@@ -54,14 +54,14 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
 mod tests {
     use std::time::Duration;
 
-    use netmanager_api::conditions::{BackendLoad, Coordinate, NodePlace};
+    use netmanager_api::conditions::{BackendLoad, Coordinate, NodeCoordinate};
 
     use super::*;
     use crate::tables::tests::{base, edge, report};
 
     fn conditions(node: u32, percent: u16) -> Conditions {
         Conditions {
-            nodes: vec![NodePlace {
+            nodes: vec![NodeCoordinate {
                 node,
                 coordinate: Coordinate {
                     at_us: [0; 3],

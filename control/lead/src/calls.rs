@@ -19,7 +19,7 @@ use control_api::{
         Frame, Opening, RelayDoorClient, call_door_server::CallDoor, relay_door_server::RelayDoor,
     },
     http::Problem,
-    places::{Place, Places},
+    permits::{KeyedPermit, KeyedSemaphore},
     stream::{Call, ToAgent},
 };
 use control_core::name::Name;
@@ -51,7 +51,7 @@ pub(crate) struct Line {
     pub(crate) from: Streaming<Frame>,
     pub(crate) to: mpsc::Sender<Frame>,
     /// In the lead that has the agent's stream.
-    _place: Option<Place<Name>>,
+    _place: Option<KeyedPermit<Name>>,
 }
 
 /// The stream of an agent.
@@ -68,7 +68,7 @@ pub(crate) struct Calls {
     agents: Mutex<BTreeMap<Name, Agent>>,
     /// Calls that no agent has answered yet, by their numbers.
     waiting: Mutex<BTreeMap<String, (Name, oneshot::Sender<Answered>)>>,
-    places: Arc<Places<Name>>,
+    places: Arc<KeyedSemaphore<Name>>,
 }
 
 type Answered = (Streaming<Frame>, mpsc::Sender<Frame>);
@@ -78,7 +78,7 @@ impl Default for Calls {
         Self {
             agents: Mutex::default(),
             waiting: Mutex::default(),
-            places: Places::new(CALLS),
+            places: KeyedSemaphore::new(CALLS),
         }
     }
 }

@@ -15,7 +15,7 @@ use control_core::{
     base::Mesh,
     command::Command,
     name::AppName,
-    plan::{self, Draft, Failover, Inputs, Part, Tried},
+    plan::{self, Draft, Failover, Inputs, Part, PlanCache},
 };
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -69,7 +69,7 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut alarm = Failover::Run;
     let mut begun: Option<Pass> = None;
-    let mut tried = Arc::new(Tried::default());
+    let mut tried = Arc::new(PlanCache::default());
     loop {
         applied.mark_unchanged();
         let seen = lead.replica.applied();
@@ -118,7 +118,7 @@ async fn decide(
     lead: &Lead,
     mesh: Option<&Mesh>,
     alarm: &mut Failover,
-    (tried, from): (&Arc<Tried>, Option<AppName>),
+    (tried, from): (&Arc<PlanCache>, Option<AppName>),
 ) -> Option<Part> {
     let term = lead.group.see(|standing| standing.term());
     let known = lead.replica.read(|base| {
@@ -162,7 +162,7 @@ async fn decide(
 fn part(
     replica: &Replica,
     (inputs, now_ms): (&Inputs, u64),
-    tried: &Tried,
+    tried: &PlanCache,
     from: Option<AppName>,
 ) -> Part {
     // Who applies the log waits as long as it takes to look at everything, and not while it is placed.

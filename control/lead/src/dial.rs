@@ -18,7 +18,7 @@ use futures::StreamExt;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use netmanager_api::identity::{
-    Credentials, Guarded, IdentityError, RevokedList, Role, SERVER_NAME, Shown,
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
 };
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -46,7 +46,7 @@ const ANSWER_LIMIT: usize = 64 << 20;
 pub type DialError = Box<dyn std::error::Error + Send + Sync>;
 
 type Connecting =
-    Pin<Box<dyn Future<Output = io::Result<TokioIo<Guarded<TlsStream<TcpStream>>>>> + Send>>;
+    Pin<Box<dyn Future<Output = io::Result<TokioIo<VerifiedStream<TlsStream<TcpStream>>>>> + Send>>;
 
 /// A connection to `address`, made when it is first used, to whoever `accept` accepts there; it breaks when the
 /// certificate that was shown there is revoked or expires.
@@ -266,7 +266,11 @@ fn connect(tls: Arc<ClientConfig>, revoked: RevokedList, address: SocketAddr) ->
         line::tune(&tcp, SILENCE)?;
         let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
-        let shown = Shown::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
-        Ok(TokioIo::new(Guarded::new(stream, Arc::new(shown), revoked)))
+        let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
+        Ok(TokioIo::new(VerifiedStream::new(
+            stream,
+            Arc::new(shown),
+            revoked,
+        )))
     })
 }

@@ -34,11 +34,11 @@ use axum::{
     response::Response,
 };
 use control_api::{
-    begun::Begun,
     call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
     join::renew_door_server::RenewDoorServer,
     line,
-    places::{Place, Places, host},
+    permits::{KeyedPermit, KeyedSemaphore, host},
+    preface::PrefaceTimeout,
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
 };
 use hyper::body::Incoming;
@@ -47,7 +47,9 @@ use hyper_util::{
     server::conn::auto::Builder,
     service::TowerToHyperService,
 };
-use netmanager_api::identity::{Credentials, Guarded, Identity, IdentityError, RevokedList, Shown};
+use netmanager_api::identity::{
+    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, VerifiedStream,
+};
 use rustls::{ServerConfig, server::Acceptor};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -172,7 +174,7 @@ impl Door {
             revoked: self.revoked,
             routes: self.routes,
             joins: self.joins,
-            strangers: Places::new(self.strangers),
+            strangers: KeyedSemaphore::new(self.strangers),
             limits: self.limits,
         });
         let room = Arc::new(Semaphore::new(self.connections));
@@ -229,13 +231,13 @@ struct Behind {
     revoked: Option<RevokedList>,
     routes: Router,
     joins: Option<Joins>,
-    strangers: Arc<Places<IpAddr>>,
+    strangers: Arc<KeyedSemaphore<IpAddr>>,
     limits: Arc<Limits>,
 }
 
 impl Behind {
     /// `stranger` is the place of who has shown no certificate yet.
-    async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: Place<IpAddr>) {
+    async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: KeyedPermit<IpAddr>) {
         // It serves without, too.
         let _ = line::tune(&tcp, 2 * PROBE);
         let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp)).await {
@@ -262,7 +264,7 @@ impl Behind {
                 }
             };
         };
-        let shown = match Shown::of_peer(stream.get_ref().1) {
+        let shown = match CertificateInfo::of_peer(stream.get_ref().1) {
             Ok(shown) => Arc::new(shown),
             Err(error) => return tracing::warn!(%peer, %error, "refused"),
         };
@@ -274,7 +276,7 @@ impl Behind {
         let routes = Extension(self.limits.clone()).layer(self.routes.clone());
         let routes = Extension(shown.identity.clone()).layer(routes);
         let routes = Extension(shown.clone()).layer(routes);
-        speak(Guarded::new(stream, shown, revoked), peer, routes).await;
+        speak(VerifiedStream::new(stream, shown, revoked), peer, routes).await;
     }
 
     /// The handshake; with the door for joins, if that was asked for.
@@ -308,7 +310,7 @@ where
     builder.http1().timer(TokioTimer::new());
     let served = builder
         .serve_connection(
-            TokioIo::new(Begun::new(stream)),
+            TokioIo::new(PrefaceTimeout::new(stream)),
             TowerToHyperService::new(routes),
         )
         .await;

@@ -24,7 +24,7 @@ use control_core::{
     invitation::{Join, Renewal},
     name::Name,
 };
-use netmanager_api::identity::{Identity, Role, Shown, fingerprint, is_node_name};
+use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -142,7 +142,7 @@ impl Renewals {
 impl RenewDoor for Renewals {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Certificate>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
-        let shown = request.extensions().get::<Arc<Shown>>().cloned();
+        let shown = request.extensions().get::<Arc<CertificateInfo>>().cloned();
         let shown = shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
         if !self.may_ask(&cluster) {
             return Err(Status::resource_exhausted(format!(
@@ -193,7 +193,7 @@ impl RenewDoor for Renewals {
 async fn renew(
     lead: &Lead,
     cluster: &Name,
-    shown: &Shown,
+    shown: &CertificateInfo,
     said: &RenewRequest,
 ) -> Result<Certificate, Status> {
     check_level(lead)?;

@@ -18,7 +18,7 @@ use std::{
 
 use axum::http::StatusCode;
 use control_core::{
-    base::{ClusterState, KnowledgeBase, Lives},
+    base::{ClusterState, KnowledgeBase, SlotBindings},
     command::{Batch, Outcome},
     report::Phase,
 };
@@ -281,7 +281,7 @@ impl Census {
             };
             *census.clusters.entry(state).or_default() += 1;
         }
-        for binding in base.slots.values().flat_map(Lives::values) {
+        for binding in base.slots.values().flat_map(SlotBindings::values) {
             let phase = match binding.phase {
                 Phase::Starting => "starting",
                 Phase::Ready => "ready",

@@ -12,12 +12,12 @@ use std::{
     vec,
 };
 
-use control_api::stream::{Assignments, Reached, ToAgent};
+use control_api::stream::{Assignments, ResumePoint, ToAgent};
 use control_core::{
     assignment,
     base::KnowledgeBase,
     goal::{Port, Protocol},
-    index::Changed,
+    index::DirtyTables,
     migration,
     name::{Atom, Name},
     table::{self, NodeTable},
@@ -78,10 +78,14 @@ struct Told {
 
 impl Sent {
     /// What an agent has that was told everything up to `reached`.
-    pub(crate) fn up_to(base: &KnowledgeBase, cluster: &Name, reached: Option<Reached>) -> Self {
+    pub(crate) fn up_to(
+        base: &KnowledgeBase,
+        cluster: &Name,
+        reached: Option<ResumePoint>,
+    ) -> Self {
         let (incarnation, index) = state(base);
         let stands =
-            |it: &Reached| it.by == TOLD && it.state.0 == incarnation && it.state.1 <= index;
+            |it: &ResumePoint| it.by == TOLD && it.state.0 == incarnation && it.state.1 <= index;
         let mut sent = Self::default();
         let Some(reached) = reached.filter(stands) else {
             return sent;
@@ -101,8 +105,8 @@ impl Sent {
     }
 
     /// Up to where the agent was told everything.
-    pub(crate) fn reached(&self) -> Option<Reached> {
-        self.seen.map(|state| Reached {
+    pub(crate) fn reached(&self) -> Option<ResumePoint> {
+        self.seen.map(|state| ResumePoint {
             state,
             by: TOLD.to_owned(),
             revoked: self.told.clone(),
@@ -193,11 +197,11 @@ impl Sent {
 
     /// The nodes whose tables may show something else than what was seen.
     fn changed_nodes(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<Atom> {
-        let changed = self
-            .seen
-            .map_or(Changed::All, |(_, seen)| base.tables_changed(cluster, seen));
+        let changed = self.seen.map_or(DirtyTables::All, |(_, seen)| {
+            base.tables_changed(cluster, seen)
+        });
         match changed {
-            Changed::All => {
+            DirtyTables::All => {
                 let nodes = base.clusters.get(cluster).map(|it| &it.nodes);
                 let is_there = |node: &Atom| nodes.is_some_and(|nodes| nodes.contains_key(node));
                 self.tables.retain(|node, _| is_there(node));
@@ -207,7 +211,7 @@ impl Sent {
                     .cloned()
                     .collect()
             }
-            Changed::Nodes(nodes) => nodes,
+            DirtyTables::Nodes(nodes) => nodes,
         }
     }
 
@@ -368,7 +372,7 @@ pub(crate) mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use control_core::{
-        base::{Lives, Mesh},
+        base::{Mesh, SlotBindings},
         command::{Batch, Command},
         name::Slot,
         plan::Inputs,
@@ -483,7 +487,7 @@ spec:
     /// The cluster reports every instance at endpoint `endpoint` of a node of its own.
     fn say(base: &mut KnowledgeBase, nodes: &[&str], endpoint: u16) {
         let slots: Vec<_> = base.slots.iter().collect();
-        let instance = |(at, (slot, bindings)): (usize, &(&Slot, &Lives))| {
+        let instance = |(at, (slot, bindings)): (usize, &(&Slot, &SlotBindings))| {
             let node = nodes[at % nodes.len()];
             let number = base.clusters[&edge()].nodes[node].number;
             InstanceReport {
@@ -577,7 +581,7 @@ spec:
         let at = |state, by: &str| {
             let by = by.to_owned();
             let revoked = None;
-            Some(Reached { state, by, revoked })
+            Some(ResumePoint { state, by, revoked })
         };
         let index = base.index;
         for reached in [
@@ -615,7 +619,7 @@ spec:
         let mut there = Sent::up_to(&base, &edge(), Some(after.clone()));
         assert!(there.orders_stand());
         assert_eq!(news(&base, &edge(), &mut there), []);
-        let late = Reached {
+        let late = ResumePoint {
             revoked: before.revoked,
             ..after
         };
@@ -665,7 +669,8 @@ spec:
         assert_eq!(sent.begin(&base, &edge()), None);
         assert!(!sent.look(&base, &edge()).iter().any(is_orders));
         // It runs an earlier copy of what was bound since.
-        let newest = |(slot, lives): (&Slot, &Lives)| (*lives.keys().max().unwrap(), slot.clone());
+        let newest =
+            |(slot, lives): (&Slot, &SlotBindings)| (*lives.keys().max().unwrap(), slot.clone());
         let (epoch, slot) = base.slots.iter().map(newest).max().unwrap();
         let copy = InstanceReport {
             id: slot.at(epoch - 1),

@@ -3,7 +3,7 @@
 use control_core::{
     goal::{Bytes, Cpu, Latency},
     name::Name,
-    placement::{Decision, Grounds, Heard, Site},
+    placement::{Decision, Grounds, ReportAge, Site},
 };
 
 use super::eur;
@@ -34,9 +34,9 @@ pub(super) fn lines(decision: &Decision, grounds: &Grounds) -> Vec<String> {
 
 fn standing(site: &Site) -> String {
     let heard = match site.report {
-        Heard::Lately => None,
-        Heard::Never => Some("not heard yet".to_owned()),
-        Heard::Before(age_s) => Some(format!("last heard {age_s} s before")),
+        ReportAge::Lately => None,
+        ReportAge::Never => Some("not heard yet".to_owned()),
+        ReportAge::Before(age_s) => Some(format!("last heard {age_s} s before")),
     };
     let is = |is: bool, word: &str| is.then(|| word.to_owned());
     let words = [
@@ -82,7 +82,7 @@ mod tests {
         Site {
             is_lost: false,
             is_drained: false,
-            report: Heard::Lately,
+            report: ReportAge::Lately,
             tier: Tier::Edge,
             region: "de".to_owned(),
             labels: BTreeMap::new(),
@@ -110,7 +110,7 @@ mod tests {
         };
         let lost = Site {
             is_lost: true,
-            report: Heard::Before(45),
+            report: ReportAge::Before(45),
             ..site(20)
         };
         let clusters = [("edge", site(320)), ("cloud", lost), ("fog", site(1))];

@@ -8,9 +8,9 @@
 
 mod address;
 mod cni;
-mod requests;
 mod leads;
 mod programs;
+mod requests;
 mod stream;
 mod table;
 

@@ -7,7 +7,7 @@ use ebpf_common::layout::BACKEND_LIVE;
 use netmanager_api::table::Table;
 use weft_netmanager::{
     plan::{Capacity, Inputs, KernelState, NodeEndpoint, Planner, TunnelDevice},
-    policy::Sight,
+    policy::NetworkView,
 };
 
 const CAPACITY: Capacity = Capacity {
@@ -56,7 +56,7 @@ fn plan(table: Table, planner: &mut Planner, now: Duration) -> bool {
         table: &table,
         node: &node,
         pods: &[],
-        sight: &Sight::default(),
+        sight: &NetworkView::default(),
         tunnel: Some(TunnelDevice {
             ifindex: 3,
             mtu: 1420,

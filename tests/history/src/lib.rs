@@ -9,7 +9,7 @@ pub mod random;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub use self::linear::{RegisterOp, MOST, Operation, RegisterState, is_linearizable};
+pub use self::linear::{MOST, Operation, RegisterOp, RegisterState, is_linearizable};
 
 #[derive(Debug, Default)]
 struct Inner {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use weft_history::{RegisterOp, History, MOST, is_linearizable};
+use weft_history::{History, MOST, RegisterOp, is_linearizable};
 
 use super::pool::ClientStats;
 

@@ -6,7 +6,7 @@ use ebpf_common::layout::{
     PLACE_LIVE, PROTO_TCP, Settled, direct_flow,
 };
 
-use weft_netmanager::datapath::Places;
+use weft_netmanager::datapath::DirectFlows;
 
 use super::{Node, bytes::Bytes};
 
@@ -51,7 +51,7 @@ impl Node {
         let Some(Map::Array(map)) = self.ebpf.map("FLOWS_DIRECT") else {
             panic!("the object has no FLOWS_DIRECT");
         };
-        let places = Places::new(map).expect("the places are mapped");
+        let places = DirectFlows::new(map).expect("the places are mapped");
         places.used().collect()
     }
 

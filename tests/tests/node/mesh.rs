@@ -85,7 +85,11 @@ impl Mesh {
     }
 
     /// The same, with the way that `lay` makes from the first node's namespace.
-    pub(crate) fn start_by(label: &str, lay: impl FnOnce(&Netns) -> TunnelPath, carbon: [u32; 2]) -> Self {
+    pub(crate) fn start_by(
+        label: &str,
+        lay: impl FnOnce(&Netns) -> TunnelPath,
+        carbon: [u32; 2],
+    ) -> Self {
         let (netns_a, netns_b) = pair(label).unwrap();
         let way = lay(&netns_a);
         let mut nodes = [(netns_a, 1), (netns_b, 2)].map(|(netns, number)| {

@@ -122,7 +122,8 @@ fn install(programs: &[(&str, &str)]) -> Result<()> {
         packages.join(" ")
     );
     eprintln!("installing: {line}");
-    let quiet = services::ServiceStartBlocker::hold().context("failed to keep services from starting")?;
+    let quiet =
+        services::ServiceStartBlocker::hold().context("failed to keep services from starting")?;
     let installed = Command::new("sh")
         .args(["-c", &line])
         .env("DEBIAN_FRONTEND", "noninteractive")

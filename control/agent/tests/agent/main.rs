@@ -25,7 +25,7 @@ use control_core::{
     report::{InstanceId, Phase, Report},
 };
 use netmanager_api::{
-    conditions::{Conditions, Coordinate, NodePlace},
+    conditions::{Conditions, Coordinate, NodeCoordinate},
     identity::{Credentials, Revoked},
     stream::{Endpoint, FromNode, InstanceRef, Measured},
     table::{Mesh, Node, Peer, Revision, Table},
@@ -221,13 +221,13 @@ fn table_with_a_peer(index: u64) -> ToAgent {
     ToAgent::Tables(tables)
 }
 
-fn place(node: u32, far: i32) -> NodePlace {
+fn place(node: u32, far: i32) -> NodeCoordinate {
     let coordinate = Coordinate {
         at_us: [far, 0, 0],
         height_us: 50,
         error_permille: 100,
     };
-    NodePlace { node, coordinate }
+    NodeCoordinate { node, coordinate }
 }
 
 fn revision(index: u64) -> Revision {

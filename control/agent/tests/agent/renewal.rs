@@ -7,7 +7,7 @@ use std::{
 };
 
 use netmanager_api::{
-    identity::{BACKDATED, Credentials, Role, SERVER_NAME, Shown},
+    identity::{BACKDATED, CertificateInfo, Credentials, Role, SERVER_NAME},
     stream::{FromNode, Measured},
 };
 use rcgen::KeyPair;
@@ -27,7 +27,9 @@ async fn shown_at(door: SocketAddr, tls: Arc<ClientConfig>) -> String {
     let tcp = TcpStream::connect(door).await.unwrap();
     let name = SERVER_NAME.try_into().unwrap();
     let stream = TlsConnector::from(tls).connect(name, tcp).await.unwrap();
-    Shown::of_peer(stream.get_ref().1).unwrap().fingerprint
+    CertificateInfo::of_peer(stream.get_ref().1)
+        .unwrap()
+        .fingerprint
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
 use super::{
     AppState, BindingState, DRAIN_MS, KnowledgeBase, Mesh, Numbers, REST_MS, Service, Template,
     Vip,
-    numbers::{Owner, Pool, Quarantine, NumberStatus},
+    numbers::{NumberStatus, Owner, Pool, Quarantine},
 };
 use crate::{
     command::{Applied, Outcome, Refusal},

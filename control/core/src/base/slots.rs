@@ -6,16 +6,16 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
-    BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, SlotBindings,
-    Node, RefusedBy, STOP_GRACE_MS, Service, TOGETHER, TRIED_AGAIN,
+    BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Node,
+    RefusedBy, STOP_GRACE_MS, Service, SlotBindings, TOGETHER, TRIED_AGAIN,
 };
 use crate::{
     command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
     goal::Writers,
     index::{ObjectKey, Touch},
-    migration::{self, Action, EventTime, Event, Migration, State},
+    migration::{self, Action, Event, EventTime, Migration, State},
     name::{Atom, Name, Slot},
-    placement::{Reservation, Load, View},
+    placement::{Load, Reservation, View},
     report::{InstanceId, Phase},
 };
 

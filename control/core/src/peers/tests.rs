@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    index::Changed,
+    index::DirtyTables,
     report::Tier,
     world::{SHOP, World, facts, name},
 };
@@ -64,8 +64,8 @@ fn a_node_with_another_key_concerns_its_peers_alone() {
         let clusters =
             CLUSTERS.iter().map(
                 |cluster| match world.kb.tables_changed(&name(cluster), seen) {
-                    Changed::All => usize::MAX,
-                    Changed::Nodes(nodes) => nodes.len(),
+                    DirtyTables::All => usize::MAX,
+                    DirtyTables::Nodes(nodes) => nodes.len(),
                 },
             );
         clusters.collect::<Vec<_>>()

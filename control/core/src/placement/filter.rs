@@ -34,23 +34,15 @@ pub enum Unfit {
     Unreported,
     /// Its last report is too old.
     #[error("stale report: {age_s} s old, at most {} s", STALE_MS / 1000)]
-    Stale {
-        age_s: u64,
-    },
+    Stale { age_s: u64 },
     /// It refused to run the service, or the service did not become ready there.
     #[error("refused here: {0}")]
     Refused(String),
     /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
-    Secret {
-        namespace: Name,
-        name: Name,
-    },
+    Secret { namespace: Name, name: Name },
     #[error("tier: needs {need}, is {is}")]
-    Tier {
-        need: String,
-        is: &'static str,
-    },
+    Tier { need: String, is: &'static str },
     #[error("label: needs {key}={need}, has {}", has.as_deref().map_or_else(|| "none".to_owned(), |v| format!("{key}={v}")))]
     Label {
         key: String,
@@ -58,10 +50,7 @@ pub enum Unfit {
         has: Option<String>,
     },
     #[error("residency: needs {need}, is in {is}")]
-    Residency {
-        need: String,
-        is: String,
-    },
+    Residency { need: String, is: String },
     /// Too little is free.
     #[error("{what}: needs {needs}, {free} free of {of}")]
     Room {

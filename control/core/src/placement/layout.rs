@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Reservation, Lost, NEAREST, Parts, Verdict, View,
+    Lost, NEAREST, Parts, Reservation, Verdict, View,
     grounds::Load,
     objective::{PathTotals, crowded},
     problem::{Distances, Fit, Link, Problem, SlotNumber},

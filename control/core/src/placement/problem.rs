@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{
-    Reservation, Parts, View,
+    Parts, Reservation, View,
     grounds::{Grounds, Load, Site},
     layout::Layout,
     objective::{Rates, Traffic, alone},

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Decision, FEW, Reservation, Lost, Verdict, View,
+    Decision, FEW, Lost, Reservation, Verdict, View,
     layout::{Layout, UnplacedSlot},
     problem::{Fit, Problem, SlotNumber},
 };
@@ -344,7 +344,12 @@ fn finish<'p>(
     }
 }
 
-fn answer(problem: &Problem<'_>, task: &Task, numbered: &NumberedTask, chosen: &TrialLayout<'_>) -> Answer {
+fn answer(
+    problem: &Problem<'_>,
+    task: &Task,
+    numbered: &NumberedTask,
+    chosen: &TrialLayout<'_>,
+) -> Answer {
     let now = problem.view;
     let layout = &chosen.layout;
     let lower_bound = layout.lower_bound();

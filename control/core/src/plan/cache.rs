@@ -97,11 +97,17 @@ impl PlanCache {
     /// Records that an application needs nothing before `until_ms`, barring changes.
     pub(super) fn rests(&mut self, app: &AppName, when: InputVersions, until_ms: u64) {
         let found = PlanResult::Rest(until_ms);
-        self.looks.insert(app.clone(), PlanCacheEntry { when, found });
+        self.looks
+            .insert(app.clone(), PlanCacheEntry { when, found });
     }
 
     /// Records a fruitless search. The needs hold until `until_ms`, barring changes.
-    pub(super) fn note(&mut self, app: AppName, when: InputVersions, (wants, until_ms): (PlacementNeeds, u64)) {
+    pub(super) fn note(
+        &mut self,
+        app: AppName,
+        when: InputVersions,
+        (wants, until_ms): (PlacementNeeds, u64),
+    ) {
         let until_ms = until_ms.max(when.now_ms.saturating_add(self.lasts_ms));
         let found = match wants.is_choice() {
             true => PlanResult::Best(until_ms),
@@ -111,7 +117,12 @@ impl PlanCache {
     }
 
     /// Whether placing the application would repeat the last attempt.
-    pub(super) fn holds(&self, app: &AppName, when: &InputVersions, wants: &PlacementNeeds) -> bool {
+    pub(super) fn holds(
+        &self,
+        app: &AppName,
+        when: &InputVersions,
+        wants: &PlacementNeeds,
+    ) -> bool {
         let last = self.last(app, when);
         last.is_some_and(|it| matches!(&it.found, PlanResult::Nothing(last) if last == wants))
     }

@@ -293,7 +293,12 @@ impl CommandBuilder<'_, '_> {
     }
 
     /// The reasons why a slot cannot go to a cluster now. If there are none, the view places it there.
-    fn obstacles(&mut self, (slot, to): (&Slot, &Name), held: Reservation, is_planned: bool) -> String {
+    fn obstacles(
+        &mut self,
+        (slot, to): (&Slot, &Name),
+        held: Reservation,
+        is_planned: bool,
+    ) -> String {
         let obstacles = match is_planned {
             true => self.view.obstacles(slot, held),
             false => self.view.refusals(slot, to, held),

@@ -4,8 +4,8 @@ use std::{ops::Bound, sync::Arc};
 
 use super::{
     Inputs,
+    cache::{InputVersions, PlanCache},
     moves::place_application,
-    cache::{PlanCache, InputVersions},
     wants::{PlacementNeeds, wants},
 };
 use crate::{

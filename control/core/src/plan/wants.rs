@@ -181,7 +181,8 @@ fn broken(
     binding: &Binding,
 ) -> Option<RebindScope> {
     if kb.is_lost(&binding.cluster) {
-        return is_given_up(kb, inputs.failover, &binding.cluster).then_some(RebindScope::Elsewhere);
+        return is_given_up(kb, inputs.failover, &binding.cluster)
+            .then_some(RebindScope::Elsewhere);
     }
     let since_ms = now_ms.saturating_sub(binding.phase_since_ms);
     match binding.phase {

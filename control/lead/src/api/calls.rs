@@ -10,9 +10,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_api::{
-    call::{ExecQuery, Frame, Frames, LogsQuery, Opening, Wish},
+    call::{CallOperation, ExecQuery, Frame, Frames, LogsQuery, Opening},
     http::{Binding, List, Problem, ReadQuery},
-    places::Place,
+    permits::KeyedPermit,
 };
 use control_core::{
     base::KnowledgeBase,
@@ -93,7 +93,7 @@ pub(super) async fn logs(
     let slot = service_name(&namespace, &application, &service)?.slot(instance);
     let place = take_place(limits, &asking)?;
     lead.catch_up().await?;
-    let opening = open(&lead, &slot, Wish::Logs(query))?;
+    let opening = open(&lead, &slot, CallOperation::Logs(query))?;
     let line = lead.call(opening).await?;
     let call = Call::new(lead, standing, line, place);
     let text = stream::unfold(call, |mut call| async {
@@ -154,7 +154,7 @@ pub(super) async fn exec(
     }
     lead.catch_up().await?;
     let command = query.command.join(" ");
-    let opening = open(&lead, &slot, Wish::Exec(query))?;
+    let opening = open(&lead, &slot, CallOperation::Exec(query))?;
     let epoch = opening.instance.epoch;
     let what = format!("run in {slot}@{epoch}: {command}");
     note(&lead, &asking.caller.name, what).await?;
@@ -189,20 +189,20 @@ pub(super) async fn exec(
 fn take_place(
     limits: Option<Extension<Arc<Limits>>>,
     asking: &Asking,
-) -> Result<Option<Place<String>>, Refusal> {
+) -> Result<Option<KeyedPermit<String>>, Refusal> {
     let place = limits.map(|Extension(limits)| limits.call(&asking.caller.name));
     place.transpose()
 }
 
 /// Finds the instance that is meant; says why there is none to be called.
-fn open(lead: &Lead, slot: &Slot, wish: Wish) -> Result<Opening, Refusal> {
+fn open(lead: &Lead, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
     lead.replica.read(|base| opening(base, slot, wish))
 }
 
-fn opening(base: &KnowledgeBase, slot: &Slot, wish: Wish) -> Result<Opening, Refusal> {
+fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
     let epoch = match &wish {
-        Wish::Logs(query) => query.epoch,
-        Wish::Exec(query) => query.epoch,
+        CallOperation::Logs(query) => query.epoch,
+        CallOperation::Exec(query) => query.epoch,
     };
     let lives = base.slots.get(slot);
     let found = match epoch {
@@ -240,7 +240,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: Wish) -> Result<Opening, Ref
         ));
     }
     let has_ended = matches!(binding.phase, Phase::Stopped | Phase::Refused);
-    if has_ended && matches!(wish, Wish::Exec(_)) {
+    if has_ended && matches!(wish, CallOperation::Exec(_)) {
         let reason = &binding.reason;
         return Err(Refusal::no_instance(
             format!("{slot} does not run in {cluster}: {reason}"),
@@ -263,7 +263,7 @@ struct Call {
     is_over: bool,
     /// Passes on what the caller says.
     listening: Option<tokio::task::JoinHandle<()>>,
-    _place: Option<Place<String>>,
+    _place: Option<KeyedPermit<String>>,
 }
 
 impl Drop for Call {
@@ -279,7 +279,7 @@ impl Call {
         lead: Arc<Lead>,
         standing: Option<Extension<Standing>>,
         line: Line,
-        place: Option<Place<String>>,
+        place: Option<KeyedPermit<String>>,
     ) -> Self {
         Self {
             lead,

@@ -13,7 +13,7 @@ use control_core::{
     base::{self, AppState, BindingState, ClusterState, KnowledgeBase},
     command::Reason,
     goal::{Application as Goal, Protocol},
-    index::Thing,
+    index::ObjectKey,
     migration::{self, State},
     name::{AppName, Atom, Name, ServiceName, Slot},
     placement::{self, Verdict},
@@ -34,13 +34,13 @@ fn word<T: Serialize>(value: T) -> String {
 }
 
 /// What there is of a kind.
-pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<Thing> {
+pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
     let nodes = |(cluster, it): (&Name, &base::Cluster)| {
-        let node = |node: &Atom| Thing::Node(cluster.clone(), node.clone());
+        let node = |node: &Atom| ObjectKey::Node(cluster.clone(), node.clone());
         it.nodes.keys().map(node).collect::<Vec<_>>()
     };
-    let bindings = |(slot, lives): (&Slot, &base::Lives)| {
-        let binding = |epoch: &u64| Thing::Binding(slot.clone(), *epoch);
+    let bindings = |(slot, lives): (&Slot, &base::SlotBindings)| {
+        let binding = |epoch: &u64| ObjectKey::Binding(slot.clone(), *epoch);
         lives.keys().map(binding).collect::<Vec<_>>()
     };
     match kind {
@@ -48,34 +48,44 @@ pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<Thing> {
             .applications
             .keys()
             .cloned()
-            .map(Thing::Application)
+            .map(ObjectKey::Application)
             .collect(),
-        Kind::Services => base.services.keys().cloned().map(Thing::Service).collect(),
+        Kind::Services => base
+            .services
+            .keys()
+            .cloned()
+            .map(ObjectKey::Service)
+            .collect(),
         Kind::Bindings => base.slots.iter().flat_map(bindings).collect(),
-        Kind::Clusters => base.clusters.keys().cloned().map(Thing::Cluster).collect(),
+        Kind::Clusters => base
+            .clusters
+            .keys()
+            .cloned()
+            .map(ObjectKey::Cluster)
+            .collect(),
         Kind::Nodes => base.clusters.iter().flat_map(nodes).collect(),
         Kind::Migrations => base
             .migrations
             .keys()
             .cloned()
-            .map(Thing::Migration)
+            .map(ObjectKey::Migration)
             .collect(),
     }
 }
 
 /// A thing as it is now; `None` where it is no more.
-pub(crate) fn item(base: &KnowledgeBase, thing: &Thing) -> Option<Item> {
+pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
     Some(match thing {
-        Thing::Application(name) => {
+        ObjectKey::Application(name) => {
             Item::Application(application(base, name, base.applications.get(name)?))
         }
-        Thing::Service(name) => Item::Service(service(base, name, base.services.get(name)?)),
-        Thing::Binding(slot, epoch) => {
+        ObjectKey::Service(name) => Item::Service(service(base, name, base.services.get(name)?)),
+        ObjectKey::Binding(slot, epoch) => {
             Item::Binding(binding(slot, *epoch, base.slots.get(slot)?.get(epoch)?))
         }
-        Thing::Migration(slot) => Item::Migration(migration(slot, base.migrations.get(slot)?)),
-        Thing::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
-        Thing::Node(cluster, name) => {
+        ObjectKey::Migration(slot) => Item::Migration(migration(slot, base.migrations.get(slot)?)),
+        ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
+        ObjectKey::Node(cluster, name) => {
             let known = base.clusters.get(cluster)?;
             Item::Node(node(cluster, name, known.nodes.get(name)?))
         }

@@ -16,7 +16,7 @@ use axum::{
 };
 use control_api::{
     http::Problem,
-    places::Place,
+    permits::KeyedPermit,
     watch::{Item, Kind, Revision, WatchEvent, WatchQuery},
 };
 use futures::stream;
@@ -119,7 +119,7 @@ struct Telling {
     /// Where the watcher can go on.
     told: Option<Revision>,
     is_over: bool,
-    _place: Option<Place<String>>,
+    _place: Option<KeyedPermit<String>>,
 }
 
 impl Telling {

@@ -14,8 +14,8 @@ use std::{
 };
 
 use netmanager_api::identity::{
-    Identity, IdentityError, RevokedList, Role, Shown,
-    files::{self, Fresh},
+    CertificateInfo, Identity, IdentityError, RevokedList, Role,
+    files::{self, StagedFile},
     fingerprint,
 };
 use rcgen::{
@@ -75,7 +75,7 @@ pub(super) fn renewed(
     ca: &Path,
     identity: &Identity,
     dir: &Path,
-) -> Result<Vec<Fresh>, AuthorityError> {
+) -> Result<Vec<StagedFile>, AuthorityError> {
     let (certificate_path, key_path) = (dir.join(CERTIFICATE), dir.join(KEY));
     if !certificate_path.exists() || !matches!(identity.role, Role::Lead { .. }) {
         return Ok(Vec::new());
@@ -130,7 +130,7 @@ pub(crate) struct Issued {
     /// With the issuer's, PEM.
     pub(crate) chain: String,
     /// What it says.
-    pub(crate) shown: Shown,
+    pub(crate) shown: CertificateInfo,
 }
 
 /// Which request this is: its SHA-256.
@@ -152,7 +152,7 @@ pub(crate) struct Issuer {
 impl Issuer {
     /// When it ends, milliseconds since the Unix epoch; `None` where the lead may not sign.
     pub(crate) fn ends_ms(&self) -> Option<u64> {
-        let shown = Shown::of_file(&self.dir.join(CERTIFICATE)).ok();
+        let shown = CertificateInfo::of_file(&self.dir.join(CERTIFICATE)).ok();
         shown.map(|shown| shown.expires_ms)
     }
 
@@ -199,7 +199,7 @@ impl Issuer {
         Ok(Issued { chain, shown })
     }
 
-    fn signer(&self) -> Result<(Shown, Signer<'static, KeyPair>), IssueError> {
+    fn signer(&self) -> Result<(CertificateInfo, Signer<'static, KeyPair>), IssueError> {
         if !self.dir.join(CERTIFICATE).exists() {
             return Err(IssueError::None(self.name.clone()));
         }
@@ -208,7 +208,8 @@ impl Issuer {
         let key = KeyPair::from_pem(&self.read(KEY)?).map_err(|error| self.bad(&error))?;
         let text = self.read(CERTIFICATE)?;
         let signer = Signer::from_ca_cert_pem(&text, key).map_err(|error| self.bad(&error))?;
-        let own = Shown::of_file(&self.dir.join(CERTIFICATE)).map_err(|error| self.bad(&error))?;
+        let own = CertificateInfo::of_file(&self.dir.join(CERTIFICATE))
+            .map_err(|error| self.bad(&error))?;
         Ok((own, signer))
     }
 

@@ -15,7 +15,7 @@
 
 use std::{fs, io, path::Path};
 
-use netmanager_api::identity::{Identity, Shown, files};
+use netmanager_api::identity::{CertificateInfo, Identity, files};
 use rcgen::KeyPair;
 use rustls::{crypto::ring, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -142,7 +142,7 @@ pub fn renew(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
 /// Whom the certificate in `dir` names, of this authority's mesh.
 pub(super) fn holder(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
     let path = dir.join("tls.crt");
-    let shown = Shown::of_file(&path).map_err(|source| AuthorityError::Holder {
+    let shown = CertificateInfo::of_file(&path).map_err(|source| AuthorityError::Holder {
         path: path.clone(),
         source,
     })?;
@@ -209,7 +209,7 @@ fn order(ca: &Path, problem: &'static str, first: &'static str) -> AuthorityErro
 /// Writes a file in the place of another: whoever reads sees the one or the other.
 fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
     files::write_beside(path.to_owned(), content.as_bytes(), mode)
-        .and_then(files::Fresh::put)
+        .and_then(files::StagedFile::put)
         .map_err(|source| not_replaced(path, source))
 }
 

@@ -16,7 +16,7 @@ use std::{
 use axum::{Extension, Router, extract::DefaultBodyLimit};
 use control_api::{
     join::{ALPN, MESSAGE_LIMIT, join_door_server::JoinDoorServer},
-    places::{Places, host},
+    permits::{KeyedSemaphore, host},
 };
 use netmanager_api::identity::{Credentials, IdentityError};
 use rustls::{ServerConfig, server::ClientHello};
@@ -39,7 +39,7 @@ pub(crate) struct Joins {
     pub(super) tls: Arc<ServerConfig>,
     routes: Router,
     room: Arc<Semaphore>,
-    addresses: Arc<Places<IpAddr>>,
+    addresses: Arc<KeyedSemaphore<IpAddr>>,
 }
 
 /// TLS for who joins.
@@ -71,7 +71,7 @@ impl Joins {
             tls,
             routes,
             room: Arc::new(Semaphore::new(CONNECTIONS)),
-            addresses: Places::new(CONNECTIONS_OF_ONE),
+            addresses: KeyedSemaphore::new(CONNECTIONS_OF_ONE),
         }
     }
 

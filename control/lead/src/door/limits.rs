@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU32, sync::Arc, time::
 use axum::response::{IntoResponse, Response};
 use control_api::{
     line::change_time,
-    places::{Place, Places, host},
+    permits::{KeyedPermit, KeyedSemaphore, host},
     rates::Rates,
 };
 use control_core::name::Name;
@@ -58,9 +58,9 @@ const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
 pub(crate) struct Limits {
     requests: Rates<String>,
     mistakes: Rates<IpAddr>,
-    connections: Arc<Places<String>>,
-    watches: Arc<Places<String>>,
-    calls: Arc<Places<String>>,
+    connections: Arc<KeyedSemaphore<String>>,
+    watches: Arc<KeyedSemaphore<String>>,
+    calls: Arc<KeyedSemaphore<String>>,
     messages: Rates<Name>,
     reports: Rates<Name>,
     shares: Vec<Share>,
@@ -72,9 +72,9 @@ impl Limits {
         Self {
             requests: Rates::new(requests, TWICE),
             mistakes: Rates::new(MISTAKES, TWICE),
-            connections: Places::new(CONNECTIONS),
-            watches: Places::new(WATCHES),
-            calls: Places::new(CALLS),
+            connections: KeyedSemaphore::new(CONNECTIONS),
+            watches: KeyedSemaphore::new(WATCHES),
+            calls: KeyedSemaphore::new(CALLS),
             messages: Rates::new(MESSAGES, FOUR_TIMES),
             reports: Rates::new(REPORTS, FOUR_TIMES),
             shares: Vec::new(),
@@ -117,18 +117,18 @@ impl Limits {
     }
 
     /// A place for one more connection of `identity`; `None` where it has all that it may.
-    pub(crate) fn connect(&self, identity: &Identity) -> Option<Place<String>> {
+    pub(crate) fn connect(&self, identity: &Identity) -> Option<KeyedPermit<String>> {
         self.connections.take(identity.to_string())
     }
 
     /// A place for one more watch of `caller`; refused where it has all that it may.
-    pub(crate) fn watch(&self, caller: &str) -> Result<Place<String>, Refusal> {
+    pub(crate) fn watch(&self, caller: &str) -> Result<KeyedPermit<String>, Refusal> {
         let place = self.watches.take(caller.to_owned());
         place.ok_or_else(|| Refusal::too_many_watches(caller, WATCHES))
     }
 
     /// A place for one more call of `caller`; refused where it has all that it may.
-    pub(crate) fn call(&self, caller: &str) -> Result<Place<String>, Refusal> {
+    pub(crate) fn call(&self, caller: &str) -> Result<KeyedPermit<String>, Refusal> {
         let place = self.calls.take(caller.to_owned());
         place.ok_or_else(|| Refusal::too_many_calls(caller, CALLS))
     }

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use control_api::watch::{Item, Kind, Revision, WatchEvent};
-use control_core::{base::KnowledgeBase, index::Thing};
+use control_core::{base::KnowledgeBase, index::ObjectKey};
 use serde::Serialize;
 
 use super::revision;
@@ -64,7 +64,7 @@ pub(super) struct Feed {
     kind: Kind,
     /// As far as it looked.
     now: Revision,
-    items: BTreeMap<Thing, Arc<Shown>>,
+    items: BTreeMap<ObjectKey, Arc<Shown>>,
     /// The last steps, and the entry after which they are all there.
     steps: VecDeque<Step>,
     since: u64,
@@ -76,7 +76,7 @@ pub(super) struct Feed {
 impl Feed {
     /// What there is now; it will keep `most` bytes of steps.
     pub(super) fn new(kind: Kind, base: &KnowledgeBase, most: usize) -> Self {
-        let shown = |thing: Thing| Some((thing.clone(), show(base, &thing)?));
+        let shown = |thing: ObjectKey| Some((thing.clone(), show(base, &thing)?));
         Self {
             kind,
             now: revision(base),
@@ -164,7 +164,7 @@ impl Feed {
     /// How everything is now that may have changed after entry `seen`; the steps to there are not known.
     pub(super) fn changed_since(&self, base: &KnowledgeBase, seen: u64) -> Vec<Line> {
         let concerned = concerned(base, self.kind, seen).unwrap_or_default();
-        let line = |thing: Thing| match self.items.get(&thing) {
+        let line = |thing: ObjectKey| match self.items.get(&thing) {
             Some(now) => Line::Put(now.clone()),
             None => Line::Delete(thing.to_string()),
         };
@@ -172,40 +172,40 @@ impl Feed {
     }
 }
 
-fn show(base: &KnowledgeBase, thing: &Thing) -> Option<Arc<Shown>> {
+fn show(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Arc<Shown>> {
     let item = show::item(base, thing)?;
     let key = thing.to_string();
     Some(Arc::new(Shown { key, item }))
 }
 
 /// What of `kind` may have changed after entry `seen`; `None` where that is not known.
-fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<Thing>> {
+fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<ObjectKey>> {
     let mut concerned = BTreeSet::new();
     for thing in base.changed_since(seen)? {
         match (kind, thing) {
-            (Kind::Applications, Thing::Application(_))
-            | (Kind::Services, Thing::Service(_))
-            | (Kind::Bindings, Thing::Binding(..))
-            | (Kind::Clusters, Thing::Cluster(_))
-            | (Kind::Nodes, Thing::Node(..))
-            | (Kind::Migrations, Thing::Migration(_)) => {
+            (Kind::Applications, ObjectKey::Application(_))
+            | (Kind::Services, ObjectKey::Service(_))
+            | (Kind::Bindings, ObjectKey::Binding(..))
+            | (Kind::Clusters, ObjectKey::Cluster(_))
+            | (Kind::Nodes, ObjectKey::Node(..))
+            | (Kind::Migrations, ObjectKey::Migration(_)) => {
                 concerned.insert(thing.clone());
             }
-            (Kind::Applications, Thing::Binding(slot, _)) => {
-                concerned.insert(Thing::Application(slot.service.app()));
+            (Kind::Applications, ObjectKey::Binding(slot, _)) => {
+                concerned.insert(ObjectKey::Application(slot.service.app()));
             }
-            (Kind::Services, Thing::Binding(slot, _)) => {
-                concerned.insert(Thing::Service(slot.service.clone()));
+            (Kind::Services, ObjectKey::Binding(slot, _)) => {
+                concerned.insert(ObjectKey::Service(slot.service.clone()));
             }
-            (Kind::Services, Thing::Application(name)) => {
+            (Kind::Services, ObjectKey::Application(name)) => {
                 let state = base.applications.get(name);
                 let services = state.into_iter().flat_map(|it| it.spec.services.keys());
-                concerned.extend(services.map(|service| Thing::Service(name.service(service))));
+                concerned.extend(services.map(|service| ObjectKey::Service(name.service(service))));
             }
-            (Kind::Nodes, Thing::Cluster(name)) => {
+            (Kind::Nodes, ObjectKey::Cluster(name)) => {
                 let nodes = base.clusters.get(name).map(|it| it.nodes.keys());
                 let nodes = nodes.into_iter().flatten().cloned();
-                concerned.extend(nodes.map(|node| Thing::Node(name.clone(), node)));
+                concerned.extend(nodes.map(|node| ObjectKey::Node(name.clone(), node)));
             }
             _ => {}
         }

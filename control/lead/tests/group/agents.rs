@@ -13,7 +13,7 @@ use std::{
 use control_api::{
     declared::{Addresses, GoalStates},
     http::{Binding, Cluster, List},
-    stream::{Assignments, Call, FromAgent, Hello, LeadDoorClient, Reached, ToAgent, Welcome},
+    stream::{Assignments, Call, FromAgent, Hello, LeadDoorClient, ResumePoint, ToAgent, Welcome},
 };
 use control_core::{
     assignment::Want,
@@ -24,7 +24,7 @@ use control_core::{
 };
 use http::StatusCode;
 use netmanager_api::{
-    conditions::{BackendLoad, Conditions, Coordinate, NodePlace},
+    conditions::{BackendLoad, Conditions, Coordinate, NodeCoordinate},
     table::Table,
 };
 use tokio::{
@@ -106,7 +106,7 @@ pub(crate) struct TestAgent {
     asked: Arc<AtomicU64>,
     renewed: u64,
     /// Up to where everything was said.
-    pub(crate) reached: Option<Reached>,
+    pub(crate) reached: Option<ResumePoint>,
     conditions: Conditions,
     /// Those that it was told of.
     pub(crate) calls: Vec<Call>,
@@ -130,7 +130,7 @@ impl TestAgent {
         mesh: &TestMesh,
         lead: &str,
         cluster: &str,
-        known: (Option<u64>, Option<Reached>),
+        known: (Option<u64>, Option<ResumePoint>),
     ) -> Result<(Self, Welcome), Status> {
         let watch = Stopwatch::start();
         loop {
@@ -148,7 +148,7 @@ impl TestAgent {
         mesh: &TestMesh,
         lead: &str,
         cluster: &str,
-        (session, reached): (Option<u64>, Option<Reached>),
+        (session, reached): (Option<u64>, Option<ResumePoint>),
     ) -> Result<(Self, Welcome), Status> {
         let (outbound, messages) = mpsc::channel(16);
         let hello = Hello {
@@ -437,7 +437,7 @@ async fn standing(agent: &mut TestAgent) -> Result<(u32, Conditions), String> {
     let mut words = table.mesh.prefix6.network().segments();
     (words[5], words[7]) = (number as u16, 2);
     let conditions = Conditions {
-        nodes: vec![NodePlace {
+        nodes: vec![NodeCoordinate {
             node: number,
             coordinate: Coordinate {
                 at_us: [1_000 * number as i32, 0, 0],
@@ -475,7 +475,7 @@ async fn what_one_cluster_says_of_itself_reaches_another_on_another_lead_and_no_
         let index = fog.tables["n1"].revision.index;
         // What it says of the other's node is nobody's news.
         let lies = Conditions {
-            nodes: vec![NodePlace {
+            nodes: vec![NodeCoordinate {
                 node: other,
                 ..of_edge.nodes[0]
             }],

@@ -1,7 +1,7 @@
 //! Calls to instances, asked of any lead, answered by an agent at one of them.
 
 use control_api::{
-    call::{CallDoorClient, ExecQuery, Frame, Frames, LogsQuery, Wish},
+    call::{CallDoorClient, CallOperation, ExecQuery, Frame, Frames, LogsQuery},
     http::{AuditEntry, List, Problem},
 };
 use http::StatusCode;
@@ -46,7 +46,7 @@ async fn answer(
     lead: &str,
     agent: &mut TestAgent,
     frames: Vec<Frame>,
-) -> Result<Wish, String> {
+) -> Result<CallOperation, String> {
     agent.hear("a call", |it| !it.calls.is_empty()).await?;
     let call = agent.calls.remove(0);
     assert_eq!(call.instance, agent.to_run()[0]);
@@ -86,7 +86,7 @@ async fn any_lead_shows_the_output_of_an_instance_whose_agent_is_at_one_of_them(
             let answered = answer(&mesh, "b", &mut agent, frames);
             let ((status, text), wish) = tokio::join!(asked, answered);
             assert_eq!((status, &*text), (StatusCode::OK, "one\ntwo\n"), "{lead}");
-            let Wish::Logs(LogsQuery { tail: Some(2), .. }) = wish? else {
+            let CallOperation::Logs(LogsQuery { tail: Some(2), .. }) = wish? else {
                 panic!("another wish");
             };
         }
@@ -127,7 +127,7 @@ async fn a_command_runs_inside_for_who_may_deploy_and_it_is_noted() {
         let answered = answer(&mesh, "b", &mut agent, frames);
         let ((status, text), wish) = tokio::join!(asked, answered);
         assert_eq!(status, StatusCode::OK, "{text}");
-        let Wish::Exec(ExecQuery { command, .. }) = wish? else {
+        let CallOperation::Exec(ExecQuery { command, .. }) = wish? else {
             panic!("another wish");
         };
         assert_eq!(command, query.command);

@@ -365,7 +365,8 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     let tls = tls_of_chain(&mesh, &chain, &key);
     let (status, _) = knock(at, tls.clone(), "GET /v1/status").await.unwrap();
     assert_eq!(status, 403);
-    let shown = netmanager_api::identity::Shown::of_file(&stolen.join("issuer.crt")).unwrap();
+    let shown =
+        netmanager_api::identity::CertificateInfo::of_file(&stolen.join("issuer.crt")).unwrap();
     let body = format!(
         r#"{{"holder":"{}","certificate":"{}"}}"#,
         shown.identity, shown.fingerprint

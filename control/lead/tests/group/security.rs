@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use control_api::http::{AuditEntry, Changed, List, Revocation, Status, Token};
 use http::StatusCode;
 use netmanager_api::identity::{
-    Access, Credentials, Revoked, Role, Shown, client_without_certificate, fingerprint,
+    Access, CertificateInfo, Credentials, Revoked, Role, client_without_certificate, fingerprint,
 };
 use weft_lead::{
     LeadError, authority,
@@ -89,7 +89,7 @@ async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does(
     )
     .await;
     // One certificate by its fingerprint.
-    let shown = Shown::of_file(&mesh.path().join("deployer/tls.crt")).unwrap();
+    let shown = CertificateInfo::of_file(&mesh.path().join("deployer/tls.crt")).unwrap();
     let body = format!(
         r#"{{"holder":"{}","certificate":"{}"}}"#,
         shown.identity, shown.fingerprint

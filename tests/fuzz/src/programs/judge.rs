@@ -150,7 +150,9 @@ impl PacketOracle {
             TUNNEL_MTU as usize
         };
         match to {
-            PacketPort::Tunnel if from == PacketPort::Tunnel => return Err("out of a tunnel into a tunnel"),
+            PacketPort::Tunnel if from == PacketPort::Tunnel => {
+                return Err("out of a tunnel into a tunnel");
+            }
             PacketPort::Tunnel if !is_remote(is.dst) => return Err("to nobody behind the tunnel"),
             PacketPort::Tunnel if is.l4.end > largest => {
                 return Err("too big for the tunnel");
@@ -184,7 +186,11 @@ impl PacketOracle {
     }
 
     /// A client's packet to a VIP, at a backend.
-    fn allows_to_vip(&mut self, moved: &ForwardedPacket<'_>, service: &Service) -> Result<(), &'static str> {
+    fn allows_to_vip(
+        &mut self,
+        moved: &ForwardedPacket<'_>,
+        service: &Service,
+    ) -> Result<(), &'static str> {
         let PacketPort::Pod(client) = moved.from else {
             return Err("the tunnel brought a packet to a VIP");
         };

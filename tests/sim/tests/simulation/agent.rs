@@ -19,8 +19,8 @@ use weft_agent::{
     cluster::Cluster,
     engine::Engine,
     event::Event,
-    lead::{LeadClient, Line, Outbox},
-    store::{Shelf, Store},
+    lead::{LeadClient, LeadConnection, Outbox},
+    store::{StateStorage, Store},
 };
 
 use crate::{
@@ -68,10 +68,13 @@ pub(crate) struct AgentHost {
 #[derive(Clone, Debug)]
 struct ToLeads(Lines);
 
-impl weft_agent::lead::Lines for ToLeads {
-    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Line>>> {
+impl weft_agent::lead::LeadConnector for ToLeads {
+    fn dial(
+        &self,
+        lead: SocketAddr,
+    ) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
         let dialling = self.0.clone().dial(host_at(lead));
-        Box::pin(async { Ok(Box::new(dialling.await?) as Box<dyn Line>) })
+        Box::pin(async { Ok(Box::new(dialling.await?) as Box<dyn LeadConnection>) })
     }
 }
 
@@ -109,7 +112,12 @@ pub(crate) struct AgentPosition {
 }
 
 impl AgentHost {
-    pub(crate) fn new(seat: AgentPosition, network: Network, mut random: Random, trace: Trace) -> Self {
+    pub(crate) fn new(
+        seat: AgentPosition,
+        network: Network,
+        mut random: Random,
+        trace: Trace,
+    ) -> Self {
         let AgentPosition {
             host,
             cluster,
@@ -175,7 +183,7 @@ impl AgentHost {
         heard: mpsc::Receiver<Event>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let now = Instant::now().into_std();
-        let shelf: Arc<dyn Shelf> = Arc::new(self.shelf.clone());
+        let shelf: Arc<dyn StateStorage> = Arc::new(self.shelf.clone());
         let name = cluster_name(self.cluster);
         let opened = Store::open(Some(shelf), &name, now);
         let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");

@@ -10,7 +10,7 @@ use control_api::http::{Application, Changed, Lead, List};
 use http::{Method, Request, StatusCode};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use weft_history::{RegisterOp, History, RegisterState};
+use weft_history::{History, RegisterOp, RegisterState};
 
 use crate::{
     host,
@@ -120,7 +120,8 @@ impl Client {
             };
             Some(RegisterOp::Read(shown(&list, register)))
         };
-        self.act((register, lead), RegisterOp::Look, request, read).await
+        self.act((register, lead), RegisterOp::Look, request, read)
+            .await
     }
 }
 

@@ -231,7 +231,9 @@ impl StorageBackend for Disk {
         let offset = position(offset);
         put(&mut platter.now, offset, data);
         let data = data.to_vec();
-        platter.unsynced.push(UnsyncedChange::Write { offset, data });
+        platter
+            .unsynced
+            .push(UnsyncedChange::Write { offset, data });
         Ok(())
     }
 }

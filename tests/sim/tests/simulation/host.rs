@@ -29,7 +29,7 @@ use weft_lead::{Aside, Clock, Join, Running, Settings, World};
 use crate::{
     disk::Disk,
     line::{Lines, SimSegment},
-    network::{Answer, HOP, HostId, HostWire, Network, SimMessage, ReplySlot, address},
+    network::{Answer, HOP, HostId, HostWire, Network, ReplySlot, SimMessage, address},
     random::Random,
     time::HostClock,
 };

@@ -225,7 +225,8 @@ impl ClusterChecker {
             bound.collect::<Vec<_>>()
         });
         let slots = slots.collect();
-        self.gone.insert(cluster, ClusterOutage { since: now, slots });
+        self.gone
+            .insert(cluster, ClusterOutage { since: now, slots });
     }
 
     /// Records a cluster's return.

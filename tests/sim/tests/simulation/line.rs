@@ -182,7 +182,9 @@ impl Lines {
                     let _ = opened.send(true);
                 }
             }
-            (SimSegment::Bytes(number, bytes), Some(heard)) => lock(&heard).take(number, Some(bytes)),
+            (SimSegment::Bytes(number, bytes), Some(heard)) => {
+                lock(&heard).take(number, Some(bytes))
+            }
             (SimSegment::End(number), Some(heard)) => lock(&heard).take(number, None),
             (SimSegment::Reset, Some(heard)) => {
                 let opening = lock(&self.ends).opening.remove(&line);
@@ -214,7 +216,8 @@ pub(crate) struct End {
 impl End {
     fn close(&mut self) {
         if !std::mem::replace(&mut self.closed, true) {
-            self.lines.send(self.to, self.line, SimSegment::End(self.sent));
+            self.lines
+                .send(self.to, self.line, SimSegment::End(self.sent));
         }
     }
 }

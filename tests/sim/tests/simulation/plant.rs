@@ -1,7 +1,7 @@
 //! The machine of a cluster beneath its agent: what the driver runs, and the nodes.
 //!
 //! ```text
-//!  agent --run, stop, forget--> instances (the product's Life) --> statuses
+//!  agent --run, stop, forget--> instances (the product's Lifecycle) --> statuses
 //!    '--tables--> nodes (attach, apply, measure) --events--> agent
 //! ```
 //!
@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use weft_agent::{
     driver::{
         Driver, Families, State, Status, Statuses,
-        life::{Event, Life, Todo},
+        life::{Event, Lifecycle, LifecycleAction},
     },
     event,
 };
@@ -56,7 +56,7 @@ enum Doing {
 struct Instance {
     node: String,
     run: Run,
-    life: Life,
+    life: Lifecycle,
     /// How often its process was started.
     lives: u64,
     process: Option<Process>,
@@ -161,8 +161,8 @@ impl Plant {
             }
             let served = instance.life.state() == State::Serving;
             instance.life = match instance.process {
-                Some(_) => Life::adopted(served, at),
-                None => Life::remains(at),
+                Some(_) => Lifecycle::adopted(served, at),
+                None => Lifecycle::remains(at),
             };
             (instance.doing, instance.stopping) = (None, false);
             instance.stops.clear();
@@ -385,10 +385,10 @@ impl Inner {
         // One thing at a time; a few may take no time at all.
         for _ in 0..4 {
             let (most, doing) = match instance.life.todo(at) {
-                Todo::Attach => (60, Doing::Attach),
-                Todo::Start => (60, Doing::Start),
-                Todo::Detach { .. } => (120, Doing::Detach),
-                Todo::Probe(check) => {
+                LifecycleAction::Attach => (60, Doing::Attach),
+                LifecycleAction::Start => (60, Doing::Start),
+                LifecycleAction::Detach { .. } => (120, Doing::Detach),
+                LifecycleAction::Probe(check) => {
                     let process = instance.process;
                     let answers = process.is_some_and(|it| it.answers_at <= self.now);
                     let result = match answers {
@@ -399,7 +399,7 @@ impl Inner {
                     is_moved = true;
                     continue;
                 }
-                Todo::Terminate => {
+                LifecycleAction::Terminate => {
                     // Some end at once, some take their time, some never listen.
                     let takes = *self.random.pick(&[0, 200, 1_000, 3_000, 60_000]);
                     if let Some(process) = &mut instance.process {
@@ -410,7 +410,7 @@ impl Inner {
                     is_moved = true;
                     continue;
                 }
-                Todo::Kill => {
+                LifecycleAction::Kill => {
                     instance.process = None;
                     self.has_changed = true;
                     is_moved = true;
@@ -418,7 +418,7 @@ impl Inner {
                     instance.life.on(Event::Cleared, at);
                     continue;
                 }
-                Todo::Wait(_) | Todo::End => return is_moved,
+                LifecycleAction::Wait(_) | LifecycleAction::End => return is_moved,
             };
             instance.doing = Some((self.now + self.random.within(1, most), doing));
             return true;
@@ -514,7 +514,7 @@ impl Driver for Plant {
         let instance = Instance {
             node: node.to_owned(),
             run: run.clone(),
-            life: Life::new(inner.at()),
+            life: Lifecycle::new(inner.at()),
             lives,
             process: None,
             doing: None,

@@ -15,7 +15,7 @@ use crate::{
     clients::{Admin, Caller, Client, Owner, REGISTERS},
     faults::{self, AgentEvent, CALM, Event, Plan, Span},
     host::{CLUSTERS, ClientHost, LeadHost, MESH, agent_host, name, peers},
-    judge::{LeadStability, ClusterChecker},
+    judge::{ClusterChecker, LeadStability},
     network::{HOP, Network},
     random::Random,
     trace::Trace,

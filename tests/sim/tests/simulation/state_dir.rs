@@ -9,7 +9,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use tokio::time::sleep;
-use weft_agent::store::{Shelf, Work};
+use weft_agent::store::{StateStorage, Work};
 
 use crate::{random::Random, time::HostClock};
 
@@ -96,7 +96,7 @@ impl fmt::Display for SimStateDir {
     }
 }
 
-impl Shelf for SimStateDir {
+impl StateStorage for SimStateDir {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         Ok(self.inner().files.get(name).map(|file| file.bytes.clone()))
     }

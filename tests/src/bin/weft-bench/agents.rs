@@ -31,7 +31,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_tests::leads::{
-    Leads, LeadHosts, check,
+    LeadHosts, Leads, check,
     client::{Connection, MemberEndpoint, request},
 };
 
@@ -41,7 +41,7 @@ use self::{
     shape::{Shape, cluster_name},
 };
 use crate::{
-    control::{WEFT, ms, disk, push},
+    control::{WEFT, disk, ms, push},
     figures::Figures,
     memory::memory,
 };

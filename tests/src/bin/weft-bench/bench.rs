@@ -16,7 +16,7 @@ use crate::{
     load::{Family, Metric},
     loss::Loss,
     report::{Report, load_average},
-    rounds::{Rounds, ProfiledCase},
+    rounds::{ProfiledCase, Rounds},
     soak::Soak,
     statistics::{self, BpfStatsGuard, PROGRAMS},
     table, tunnel,

@@ -12,9 +12,9 @@
 //!
 //! With `--rtt` each lead has its own network namespace, and only failover is measured.
 
+pub(crate) mod disk;
 mod etcd;
 mod failover;
-pub(crate) mod disk;
 mod writers;
 
 use std::{path::Path, path::PathBuf, time::Duration};
@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tokio::runtime::{Builder, Runtime};
 
-use weft_tests::leads::{Leads, LeadHosts, apart::LeadNetwork, member::CpuTime};
+use weft_tests::leads::{LeadHosts, Leads, apart::LeadNetwork, member::CpuTime};
 
 use self::{etcd::Etcd, writers::Writers};
 use crate::{

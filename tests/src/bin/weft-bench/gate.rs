@@ -166,7 +166,11 @@ const fn at_most(metric: &'static str, most: f64) -> Gate {
 
 /// `bench control`, where the leads are near each other.
 pub(crate) const CONTROL: &[Gate] = &[
-    weft(control::WRITES, GateBaseline::Nothing, Bound::AtLeast(2_500.0)),
+    weft(
+        control::WRITES,
+        GateBaseline::Nothing,
+        Bound::AtLeast(2_500.0),
+    ),
     weft(
         control::WRITES,
         GateBaseline::Case(control::ETCD),
@@ -201,19 +205,35 @@ const DRAINED: Gate = weft(
 
 /// `bench agents`, at its default size.
 pub(crate) const AGENTS: &[Gate] = &[
-    weft(agents::TOLD_P99, GateBaseline::Nothing, Bound::AtMost(300.0)),
-    weft(agents::UNCONCERNED, GateBaseline::Nothing, Bound::NeverMore(0.0)),
+    weft(
+        agents::TOLD_P99,
+        GateBaseline::Nothing,
+        Bound::AtMost(300.0),
+    ),
+    weft(
+        agents::UNCONCERNED,
+        GateBaseline::Nothing,
+        Bound::NeverMore(0.0),
+    ),
     weft(
         agents::LEADER_RSS,
         GateBaseline::Nothing,
         Bound::NeverMore(1_024.0),
     ),
-    weft(agents::SERVES, GateBaseline::Nothing, Bound::NeverMore(10_000.0)),
+    weft(
+        agents::SERVES,
+        GateBaseline::Nothing,
+        Bound::NeverMore(10_000.0),
+    ),
 ];
 
 /// `bench loss`, at the default lease.
 pub(crate) const LOSS: &[Gate] = &[
-    weft(loss::BOUND, GateBaseline::Nothing, Bound::NeverMore(12_000.0)),
+    weft(
+        loss::BOUND,
+        GateBaseline::Nothing,
+        Bound::NeverMore(12_000.0),
+    ),
     weft(
         loss::WRITER_BOUND,
         GateBaseline::Nothing,
@@ -223,7 +243,11 @@ pub(crate) const LOSS: &[Gate] = &[
 
 /// `bench soak`: flat, but for what the allocator and the page cache of the database do.
 pub(crate) const SOAK: &[Gate] = &[
-    weft(soak::RSS_GROWTH, GateBaseline::Nothing, Bound::NeverMore(5.0)),
+    weft(
+        soak::RSS_GROWTH,
+        GateBaseline::Nothing,
+        Bound::NeverMore(5.0),
+    ),
     weft(
         soak::DESCRIPTORS_GROWTH,
         GateBaseline::Nothing,

@@ -20,14 +20,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use weft_tests::leads::{Leads, NAMESPACE, LeadHosts, check, client::request};
+use weft_tests::leads::{LeadHosts, Leads, NAMESPACE, check, client::request};
 
 use crate::{
     agents::{
         agent::{Agent, Common},
         shape::cluster_name,
     },
-    control::{WEFT, ms, disk, push},
+    control::{WEFT, disk, ms, push},
     figures::Figures,
 };
 

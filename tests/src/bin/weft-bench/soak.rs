@@ -23,12 +23,12 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep_until},
 };
 use weft_tests::leads::{
-    self as weft, Leads, NAMES, NAMESPACE, LeadHosts,
+    self as weft, LeadHosts, Leads, NAMES, NAMESPACE,
     client::{MemberEndpoint, request},
 };
 
 use crate::{
-    control::{P99, WEFT, WRITES, ms, disk, push},
+    control::{P99, WEFT, WRITES, disk, ms, push},
     figures::Figures,
     memory::{descriptors, memory},
 };
@@ -116,7 +116,8 @@ impl Soak {
             push(figures, (WEFT, DATABASE), "MiB", held.database);
             seen.push(held);
         }
-        let quarters = |of: fn(&ResourceSample) -> f64| quarters(&seen.iter().map(of).collect::<Vec<_>>());
+        let quarters =
+            |of: fn(&ResourceSample) -> f64| quarters(&seen.iter().map(of).collect::<Vec<_>>());
         let [second, last] = quarters(|it| it.rss);
         let growth = 100.0 * (last / second - 1.0);
         push(figures, (WEFT, RSS_GROWTH), "%", growth);

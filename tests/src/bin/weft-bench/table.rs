@@ -28,7 +28,7 @@ use nix::mount::{MntFlags, umount2};
 use weft_netmanager::{
     datapath::{BpfDatapath, Datapath, HookMode, Options, Sizes},
     plan::{Inputs, NodeEndpoint, Planner, PodEndpoint, TunnelDevice},
-    policy::Sight,
+    policy::NetworkView,
 };
 use weft_tests::{Netns, program::packet::Packet};
 
@@ -244,7 +244,7 @@ impl TableFixture {
 
     /// Makes the maps match; gives the number of writes.
     fn load(&mut self, table: &Arc<Table>) -> Result<usize> {
-        let sight = Sight::default();
+        let sight = NetworkView::default();
         let inputs = Inputs {
             table,
             node: &self.endpoint,

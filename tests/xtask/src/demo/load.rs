@@ -124,7 +124,9 @@ impl Load {
     pub(crate) fn last(&self, count: usize) -> LoadStats {
         let seconds = self.seconds();
         let first = seconds.len().saturating_sub(count);
-        seconds[first..].iter().fold(LoadStats::default(), LoadStats::plus)
+        seconds[first..]
+            .iter()
+            .fold(LoadStats::default(), LoadStats::plus)
     }
 
     /// Stops the load and returns its totals.

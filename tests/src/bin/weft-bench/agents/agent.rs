@@ -20,7 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
     event::Event,
-    lead::{LeadClient, Outbox, TlsLines},
+    lead::{LeadClient, Outbox, TlsLeadConnector},
 };
 use weft_tests::leads::Leads;
 
@@ -106,7 +106,7 @@ impl Agent {
         let client = LeadClient {
             declared: None,
             leads: common.leads.clone(),
-            lines: Arc::new(TlsLines {
+            lines: Arc::new(TlsLeadConnector {
                 tls,
                 revoked: RevokedList::default(),
             }),
