@@ -10,8 +10,8 @@ const STATE: &[&str] = &[
     "../core/src",
     "../../ebpf/common/src",
     "../../Cargo.lock",
-    "src/raft/checkpoint.rs",
-    "src/raft/codec.rs",
+    "../raft/src/snapshot/checkpoint.rs",
+    "../raft/src/codec.rs",
 ];
 /// Beside the state.
 const TOLD: &[&str] = &[

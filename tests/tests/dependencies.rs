@@ -1,10 +1,6 @@
 //! The dependency rule: allowed dependencies between workspace crates, and crates forbidden to the pure core.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
@@ -13,12 +9,18 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("ebpf-common", &[]),
     ("netmanager-api", &["ebpf-common"]),
     ("control-core", &["ebpf-common"]),
+    ("control-raft", &["control-core"]),
     ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
     (
         "weft-lead",
-        &["control-api", "control-core", "netmanager-api"],
+        &[
+            "control-api",
+            "control-core",
+            "control-raft",
+            "netmanager-api",
+        ],
     ),
     (
         "weft-agent",
@@ -83,6 +85,9 @@ fn violations(graph: &Graph, members: &BTreeSet<String>) -> Vec<String> {
     }
     for outside in graph.get("ebpf-common").into_iter().flatten() {
         found.push(format!("ebpf-common must not depend on {outside}"));
+    }
+    if closure(graph, "control-raft").contains("axum") {
+        found.push("control-raft must not reach axum".to_owned());
     }
     let reached = closure(graph, "control-core");
     for impure in IMPURE.iter().filter(|name| reached.contains(**name)) {
@@ -194,24 +199,8 @@ fn the_kernel_programs_know_only_their_common_crate() {
     }
 }
 
-/// The files below `dir` that name `word`, without tests.
-fn naming(word: &str, dir: &Path) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let is_test = path.file_stem().is_some_and(|name| name == "tests");
-        if path.is_dir() && !is_test {
-            found.extend(naming(word, &path)?);
-        } else if path.is_file() && !is_test && fs::read_to_string(&path)?.contains(word) {
-            found.push(path.display().to_string());
-        }
-    }
-    Ok(found)
-}
-
-/// An openraft upgrade touches only these files.
 #[test]
-fn one_module_of_the_leads_knows_openraft() {
+fn one_crate_knows_openraft() {
     let (metadata, _) = workspace();
     let names = |package: &&cargo_metadata::Package| {
         let mut known = package.dependencies.iter();
@@ -220,14 +209,7 @@ fn one_module_of_the_leads_knows_openraft() {
     let packages = metadata.workspace_packages();
     let packages = packages.iter().copied().filter(names);
     let packages: Vec<_> = packages.map(|it| it.name.as_str()).collect();
-    assert_eq!(packages, ["weft-lead"]);
-    let leads = concat!(env!("CARGO_MANIFEST_DIR"), "/../control/lead/src");
-    let files = naming("openraft", Path::new(leads)).unwrap();
-    let (inside, outside): (Vec<_>, Vec<_>) = files
-        .into_iter()
-        .partition(|it| it.contains("/src/raft/") || it.ends_with("/src/raft.rs"));
-    assert!(inside.len() > 10, "{inside:?}");
-    assert_eq!(outside, Vec::<String>::new());
+    assert_eq!(packages, ["control-raft"]);
 }
 
 #[test]
@@ -246,6 +228,7 @@ fn a_planted_violation_is_found() {
         ),
         ("weft", "xtask", "weft must not depend on xtask"),
         ("ebpf-common", "libc", "ebpf-common must not depend on libc"),
+        ("redb", "axum", "control-raft must not reach axum"),
         ("serde_json", "tokio", "control-core must not reach tokio"),
     ];
     for (from, to, sentence) in planted {

@@ -5,22 +5,15 @@
 
 use std::{io, time::Duration};
 
+pub use control_core::line::transfer_time;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-/// The slowest supported link, bytes per second.
-const SLOWEST: u64 = 16 << 10;
 /// Unsent bytes that the kernel holds: a ping or a heartbeat cannot overtake them.
 const UNSENT: u32 = 32 << 10;
 
 /// The ping timeout on a connection that may be saturated.
 pub const BUSY_PING: Duration = Duration::from_secs(30);
-
-/// The time that so many bytes may take.
-#[must_use]
-pub fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis((bytes as u64).saturating_mul(1_000) / SLOWEST)
-}
 
 /// The time that a change of so many bytes may take: to a lead, from there to the leader, and on to a majority.
 #[must_use]

@@ -18,6 +18,7 @@ pub mod declared;
 pub mod goal;
 pub mod index;
 pub mod invitation;
+pub mod line;
 pub mod migration;
 pub mod name;
 pub mod once;

@@ -31,6 +31,7 @@ use control_core::{
     report::{Changes, ClusterFacts, Report},
     table::RemoteRefs,
 };
+use control_raft::ProposeError;
 use netmanager_api::{
     conditions::{Conditions, ConditionsFilter},
     identity::{CertificateInfo, Identity, Role},
@@ -48,7 +49,6 @@ use crate::{
     joins,
     lead::{Answer, Ask, AskError, Lead},
     once,
-    raft::propose::ProposeError,
     tables::Sent,
 };
 

@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
+use control_raft::{Checkpoints, Flaw, Quarantine, Roster};
 use tokio::time::sleep;
 
-use crate::{
-    lead::Lead,
-    raft::{Condemned, Flaw, checkpoint::Checkpoints, members::Roll},
-};
+use crate::lead::Lead;
 
 /// How often the others are asked while they have not all come by a checkpoint.
 const ROUND: Duration = Duration::from_secs(1);
@@ -65,7 +63,7 @@ fn at(index: u64, shape: &str, said: &BTreeMap<u64, Checkpoints>) -> BTreeMap<u6
 }
 
 /// Compares this lead's checkpoints with the others'; runs until the task is dropped.
-pub(crate) async fn watch(lead: Arc<Lead>, condemned: Condemned) {
+pub(crate) async fn watch(lead: Arc<Lead>, condemned: Quarantine) {
     let mut known = lead.checks.watch();
     let mut judged = None;
     loop {
@@ -89,8 +87,8 @@ pub(crate) async fn watch(lead: Arc<Lead>, condemned: Condemned) {
 }
 
 /// Whether nothing more is to be found out about the checkpoints in `own`.
-async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Condemned, is_last: bool) -> bool {
-    let roll = Roll::of(&lead.group);
+async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last: bool) -> bool {
+    let roll = Roster::of(&lead.group);
     let abouts = lead.abouts(&roll).await.into_iter();
     let said = abouts.filter_map(|(id, about)| Some((id, about?.checkpoints?)));
     let mut said: BTreeMap<_, _> = said.collect();
@@ -139,8 +137,9 @@ async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Condemned, is_last:
 
 #[cfg(test)]
 mod tests {
+    use control_raft::{About, decode, encode};
+
     use super::*;
-    use crate::raft::{decode, encode, members::About};
 
     fn hashes(said: &[(u64, &str)]) -> BTreeMap<u64, String> {
         said.iter()
@@ -217,7 +216,7 @@ mod tests {
     fn who_encodes_its_state_in_another_way_is_not_compared() {
         let said = |shape: &str| Checkpoints {
             shape: shape.to_owned(),
-            last: vec![crate::raft::checkpoint::Checkpoint {
+            last: vec![control_raft::Checkpoint {
                 index: 7,
                 hash: "x".to_owned(),
             }],

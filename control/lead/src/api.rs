@@ -37,6 +37,7 @@ use control_core::{
     placement,
     plan::{self, Inputs},
 };
+use control_raft::{Done, ProposeError};
 use serde_json::Value;
 use utoipa::OpenApi;
 
@@ -45,7 +46,6 @@ use crate::{
     lead::{AskError, Lead},
     once::{self, Key, Request},
     problem::Refusal,
-    raft::propose::{Done, ProposeError},
     watches,
 };
 

@@ -10,9 +10,8 @@ use std::{
     time::Duration,
 };
 
+use control_raft::Clock;
 use tokio::time::Instant;
-
-use crate::world::Clock;
 
 /// Clocks may differ by so much, milliseconds.
 const TOLERANCE_MS: u64 = 60_000;

@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
+use control_raft::Member;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    lead::{Answer, Ask, Lead, SeatOf},
-    raft::Member,
-};
+use crate::lead::{Answer, Ask, Lead, SeatOf};
 
 /// So many leases without a word of a majority end a leader's streams.
 const LEADS: u32 = 1;

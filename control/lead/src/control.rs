@@ -17,14 +17,12 @@ use control_core::{
     name::AppName,
     plan::{self, Draft, Failover, Inputs, Part, PlanCache},
 };
+use control_raft::{Done, Replica, pieces};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::{
-    gather::pieces,
     lead::{Answer, Ask, Lead, Planned},
     leases::{failover, ready},
-    raft::propose::Done,
-    replica::Replica,
 };
 
 /// How often the leader looks when nothing changes.

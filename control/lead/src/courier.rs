@@ -10,6 +10,7 @@ use std::{
 };
 
 use control_core::command::Command;
+use control_raft::{BatchSize, Group, Member, Network, ProposeError, QUEUE, gather, share};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -19,11 +20,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{
-    gather::{QUEUE, Size, gather, share},
-    lead::{ASK, Answer, Ask, AskError},
-    raft::{Member, group::Group, network::Network, propose::ProposeError},
-};
+use crate::lead::{ASK, Answer, Ask, AskError};
 
 type Answered = Result<Answer, AskError>;
 type Asked = Shared<BoxFuture<'static, Answered>>;
@@ -36,7 +33,7 @@ struct Job {
     /// Whether the answer waits for the control loop.
     settles: bool,
     commands: Vec<Command>,
-    size: Size,
+    size: BatchSize,
     reply: oneshot::Sender<Answered>,
 }
 
@@ -75,7 +72,7 @@ impl Courier {
         let job = Job {
             leader: leader.clone(),
             settles,
-            size: Size::of(&commands),
+            size: BatchSize::of(&commands),
             commands,
             reply,
         };

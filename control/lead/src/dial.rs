@@ -14,6 +14,8 @@ use std::{
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
 use control_api::line;
+pub use control_raft::DialError;
+use control_raft::{Boxed, Wire};
 use futures::StreamExt;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -28,8 +30,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
-use crate::world::{Boxed, Wire};
-
 /// The limit of one connection attempt, TLS included.
 const CONNECT: Duration = Duration::from_secs(2);
 /// How often a silent connection is probed, and how long it may not answer.
@@ -41,9 +41,6 @@ const BULK: usize = 64 << 10;
 
 /// The largest answer that is read, bytes.
 const ANSWER_LIMIT: usize = 64 << 20;
-
-/// Why a request got no answer: whatever the connection says.
-pub type DialError = Box<dyn std::error::Error + Send + Sync>;
 
 type Connecting =
     Pin<Box<dyn Future<Output = io::Result<TokioIo<VerifiedStream<TlsStream<TcpStream>>>>> + Send>>;

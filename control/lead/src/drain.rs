@@ -13,6 +13,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use control_raft::{HandOver, MemberError, ProposeError, Roster};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
@@ -21,11 +22,6 @@ use tokio::{
 use crate::{
     lead::{Answer, Ask, AskError, Lead},
     members::ABOUT_LEASES,
-    raft::{
-        HandOver,
-        members::{MemberError, Roll},
-        propose::ProposeError,
-    },
 };
 
 /// Who leads after a hand-over, by name.
@@ -95,7 +91,7 @@ impl Lead {
     /// Lets another lead, if this one is meant; who leads then. It goes on when nobody waits for it any more.
     pub(crate) async fn hand_over(&self, name: Option<String>) -> Outcome {
         match name {
-            Some(name) if Roll::of(&self.group).named(&name).is_none() => {
+            Some(name) if Roster::of(&self.group).named(&name).is_none() => {
                 return Err(MemberError::Unknown(name).into());
             }
             Some(name) if name != self.name => return Ok(self.name.clone()),
@@ -111,7 +107,7 @@ impl Lead {
         let Ok(_changing) = self.changing.try_lock() else {
             return Err(MemberError::Busy("a change is under way".to_owned()).into());
         };
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         // Nobody waits for it yet: until its own vote is free no heir could count on it.
         let freed = async { sleep(self.election.is_bound_for().await).await };
         let (alive, ()) = tokio::join!(self.heirs(&roll), freed);

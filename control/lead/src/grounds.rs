@@ -31,8 +31,10 @@ use tokio::{
 };
 
 pub(crate) use self::entry::Entry;
+use control_raft::{Member, Storage};
+
 use self::{entry::Known, shelf::Shelf};
-use crate::{lead::Lead, raft::Member, world::Storage};
+use crate::lead::Lead;
 
 /// Where a lead is told grounds.
 pub(crate) const TELL: &str = "/raft/v1/grounds";
@@ -229,11 +231,11 @@ mod tests {
         sync::atomic::{AtomicUsize, Ordering::Relaxed},
     };
 
+    use control_raft::{Boxed, DiskError};
     use futures::FutureExt;
     use redb::{Builder, Database};
 
     use super::*;
-    use crate::{raft::DiskError, world::Boxed};
 
     /// A disk that ends nothing, and counts what it is given.
     #[derive(Debug, Default)]

@@ -15,6 +15,11 @@ use std::{
 };
 
 use control_core::{base::ClusterState, command::Command, name::Name};
+use control_raft::{
+    BatchSize, CheckpointLog, Clock, CommitNotice, Done, Election, Ended, Group, Member,
+    MemberError, Network, Pace, PostError, ProposeError, Proposer, Replica, Seat, Server,
+    WorkerPool,
+};
 use netmanager_api::{
     conditions::Conditions,
     identity::{Credentials, RevokedList},
@@ -32,24 +37,13 @@ use crate::{
     clocks::Clocks,
     courier::Courier,
     drain,
-    gather::Size,
     grounds::Keeper,
     leases::Leases,
     members::ABOUT_LEASES,
     metrics::Counters,
     once::{Keys, is_urgent},
-    raft::{
-        Incoming, Member, Pace, Word,
-        checkpoint::Checks,
-        election::Election,
-        group::{Ended, Group},
-        members::{MemberError, Seat},
-        network::{Network, PostError},
-        propose::{Done, ProposeError, Proposer},
-    },
-    replica::Replica,
     room::watch::Rooms,
-    world::{Aside, Clock},
+    watches::Watches,
 };
 
 /// How long an ask looks for a leader that can serve it.
@@ -136,7 +130,7 @@ impl Ask {
             _ => 0,
         };
         // To the leader, and from there to a majority.
-        let transfer = 2 * Size::of(self.commands().unwrap_or_default()).transfer_time();
+        let transfer = 2 * BatchSize::of(self.commands().unwrap_or_default()).transfer_time();
         ANSWER + leases * lease + transfer
     }
 }
@@ -154,7 +148,7 @@ pub(crate) enum SeatOf {
 pub(crate) enum Answer {
     Done(Done),
     /// What was done, and what is applied with what the control loop made of it, unless that took long.
-    Settled(Done, Option<Word>),
+    Settled(Done, Option<CommitNotice>),
     Index(u64),
     Renewed,
     Conditions(Conditions),
@@ -224,7 +218,7 @@ pub(crate) struct Lead {
     pub(crate) time_of_day: Clock,
     /// The other leads' clocks, by which its own is checked.
     pub(crate) clocks: Arc<Clocks>,
-    pub(crate) aside: Aside,
+    pub(crate) aside: WorkerPool,
     pub(crate) election: Election,
     pub(crate) leases: Mutex<Leases>,
     pub(crate) board: Mutex<Board>,
@@ -236,9 +230,9 @@ pub(crate) struct Lead {
     /// How much room there is on the disks.
     pub(crate) rooms: watch::Sender<Rooms>,
     /// What its state is at entries that every lead comes by.
-    pub(crate) checks: Checks,
-    /// The snapshot that another lead sends.
-    pub(crate) incoming: Incoming,
+    pub(crate) checks: CheckpointLog,
+    pub(crate) server: Server,
+    pub(crate) watches: Arc<Watches>,
     /// Whether this lead is handing over, and takes no more changes.
     pub(crate) gives_way: AtomicBool,
     /// Who wants another lead to lead.
@@ -414,9 +408,9 @@ impl Lead {
     }
 
     /// What is applied once the control loop has planned for entry `index`.
-    async fn shown(&self, index: u64) -> Option<Word> {
+    async fn shown(&self, index: u64) -> Option<CommitNotice> {
         let shown = self.planned(index).await.ok()?;
-        let is_over = |word: &Option<Word>| word.is_none_or(|word| word.index() >= shown);
+        let is_over = |word: &Option<CommitNotice>| word.is_none_or(|word| word.index() >= shown);
         let mut standings = self.group.watch();
         let known = standings.find(|standing| Some(standing.word()).filter(is_over));
         known.await.ok()?

@@ -95,9 +95,11 @@ pub(crate) fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
 #[cfg(test)]
 pub(crate) mod tests {
     use control_core::{
-        base::Cluster,
+        base::{Cluster, STOP_GRACE_MS},
         report::{ClusterFacts, Tier},
     };
+    use control_raft::Replica;
+    use tokio::time::advance;
 
     use super::*;
 
@@ -193,5 +195,32 @@ pub(crate) mod tests {
         for (states, want) in cases {
             assert_eq!(failover(&base(states), 10_000), want, "{states:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_follows_a_clock_that_was_set_forward_once_no_fence_is_waited_for() {
+        let replica = Replica::default();
+        let apply = |log_time_ms, state| {
+            replica.write(|now| {
+                *now = base(&[state]);
+                now.log_time_ms = log_time_ms;
+            });
+        };
+        apply(1_000, ClusterState::Ready);
+        assert_eq!(replica.stamp_ms(1_050, true), 1_000);
+        assert_eq!(replica.stamp_ms(90_000, false), 1_000);
+        assert_eq!(replica.stamp_ms(90_000, true), 90_000);
+
+        let fenced_ms = 1_000 + STOP_GRACE_MS;
+        apply(1_000, ClusterState::Lost { since_ms: 1_000 });
+        for now_ms in [1_000, fenced_ms - 1] {
+            advance(Duration::from_millis(
+                now_ms - replica.stamp_ms(90_000, true),
+            ))
+            .await;
+            assert_eq!(replica.stamp_ms(90_000, true), now_ms);
+        }
+        advance(Duration::from_millis(1)).await;
+        assert_eq!(replica.stamp_ms(90_000, true), 90_000);
     }
 }

@@ -28,12 +28,10 @@ mod door;
 mod drain;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
-mod gather;
 mod grounds;
 mod joins;
 mod lead;
 mod leases;
-mod log_time;
 mod members;
 mod metrics;
 mod moved;
@@ -41,15 +39,13 @@ mod oidc;
 mod once;
 mod problem;
 mod pulse;
-mod raft;
 mod replacement;
-mod replica;
 mod revoked;
 mod room;
 mod running;
+mod seat;
 mod tables;
 mod watches;
-mod world;
 
 use std::{
     collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf, sync::Arc,
@@ -57,6 +53,11 @@ use std::{
 };
 
 use control_core::base::Mesh;
+use control_raft::DataDir;
+pub use control_raft::{
+    Boxed, Clock, Compaction, Damaged, DiskError, Flaw, Full, RecoverError, Recovery, Space,
+    StartError, Storage, Survivor, Timers, Wire, Work, WorkerPool, World, examine,
+};
 use netmanager_api::identity::{Credentials, IdentityError, Role};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -66,23 +67,18 @@ use crate::{
     dial::Connections,
     door::{Door, joins::Joins, limits::Limits},
     oidc::Provider,
-    world::Folder,
 };
+
 pub use crate::{
     door::{limits::REQUESTS, shares::Share},
     oidc::OidcError,
-    raft::{
-        Compaction, Damaged, DiskError, Flaw, Full, Join, RecoverError, Recovery, StartError,
-        Survivor, Timers, examine,
-    },
     replacement::Replacement,
-    room::Space,
     running::{Running, Settings},
-    world::{Aside, Boxed, Clock, Storage, Wire, Work, World},
+    seat::Join,
 };
 
 /// A lead's database, in its folder.
-pub const DATABASE: &str = world::FILE;
+pub const DATABASE: &str = control_raft::FILE;
 
 /// How a lead is started.
 #[derive(Clone, Debug)]
@@ -300,13 +296,13 @@ pub async fn serve(
     let tls_for_joins = door::joins::tls(&credentials).map_err(bad_credentials)?;
     let (revoked, following) = (credentials.revoked(), credentials.follow());
     let credentials = Arc::new(credentials);
-    let database = options.data.join(world::FILE);
-    let storage = Arc::new(Folder(options.data));
+    let database = options.data.join(control_raft::FILE);
+    let storage = Arc::new(DataDir(options.data));
     let world = World {
         storage: storage.clone(),
         wire: Arc::new(Connections::new(credentials.clone())),
         clock: Clock::default(),
-        aside: Aside::default(),
+        aside: WorkerPool::default(),
     };
     let own = options.advertise.unwrap_or(options.listen);
     let settings = Settings {
@@ -323,7 +319,7 @@ pub async fn serve(
     };
     let running = tokio::select! {
         running = Running::start(settings, world, shutdown.clone()) => running.map_err(|error| {
-            LeadError::from(error).with(|| Replacement::new(&said, raft::members_in(storage)))
+            LeadError::from(error).with(|| Replacement::new(&said, control_raft::members_in(storage)))
         })?,
         () = shutdown.cancelled() => return Ok(()),
     };

@@ -1,25 +1,22 @@
 //! Changing the leads of the group: what users ask for, and the steward that carries it on.
 //!
 //! A user's wish is one change of the membership (a learner more, a voter less); what follows from it is decided by
-//! [`Roll::next_step`] on whoever leads, so that it goes on when the leader falls, and never two at a time.
+//! [`Roster::next_step`] on whoever leads, so that it goes on when the leader falls, and never two at a time.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use control_core::command::{Command, LEVEL};
+use control_raft::{
+    About, Change, Member, MemberError, ProposeError, Roster, Seat, Step, Unchanged, agreed_level,
+};
 use futures::future::join_all;
+use netmanager_api::identity::RevokedList;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     authority::issuer::Issuer,
     lead::{Answer, Ask, AskError, Lead, SeatOf},
-    raft::{
-        Member,
-        group::{Change, Unchanged},
-        members::{About, MemberError, Roll, Seat, Step, agreed_level},
-        propose::ProposeError,
-    },
 };
-use netmanager_api::identity::RevokedList;
 
 /// Where a lead says how it is.
 pub(crate) const ABOUT: &str = "/raft/v1/about";
@@ -60,7 +57,7 @@ impl Lead {
     }
 
     /// What every member says of itself, in the order of their ids.
-    pub(crate) async fn abouts(&self, roll: &Roll) -> Vec<(u64, Option<About>)> {
+    pub(crate) async fn abouts(&self, roll: &Roster) -> Vec<(u64, Option<About>)> {
         let asked = roll.nodes.iter().map(|(id, member)| async {
             let about = self.about_of(*id, member).await;
             (*id, about)
@@ -68,7 +65,7 @@ impl Lead {
         join_all(asked).await
     }
 
-    pub(crate) async fn alive(&self, roll: &Roll) -> BTreeSet<u64> {
+    pub(crate) async fn alive(&self, roll: &Roster) -> BTreeSet<u64> {
         let abouts = self.abouts(roll).await.into_iter();
         let level = self.replica.read(|base| base.level);
         // One that does not know the commands in the log is of no use to anybody.
@@ -78,7 +75,7 @@ impl Lead {
     }
 
     /// Who may lead instead of this one: of those that answer the ones with room on their disks, if any has it.
-    pub(crate) async fn heirs(&self, roll: &Roll) -> BTreeSet<u64> {
+    pub(crate) async fn heirs(&self, roll: &Roster) -> BTreeSet<u64> {
         let level = self.replica.read(|base| base.level);
         let abouts = self.abouts(roll).await.into_iter();
         let abouts = abouts.filter_map(|(_, about)| about.filter(|it| it.level >= level));
@@ -91,7 +88,7 @@ impl Lead {
 
     /// Every member, as this lead sees it; complete on the leader.
     pub(crate) async fn seats(&self) -> Vec<Seat> {
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         let leader = self.leader().map(|(id, _)| id);
         let voters = roll.voters();
         let abouts = self.abouts(&roll).await.into_iter();
@@ -112,7 +109,7 @@ impl Lead {
     /// The member of this id in the committed membership, or the one that a joining lead of this name becomes.
     pub(crate) async fn seat(&self, of: &SeatOf) -> Result<Option<(u64, Member)>, AskError> {
         self.confirm().await?;
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         if !roll.is_settled {
             return Err(MemberError::Busy("the last change is not committed".to_owned()).into());
         }
@@ -128,7 +125,7 @@ impl Lead {
     /// Another member in the place of a learner that comes without the disk that it had: it never voted, so that nobody
     /// counts on what it acknowledged.
     async fn begin_again(&self, name: &str) -> Result<Option<(u64, Member)>, AskError> {
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         let Some((old, member)) = roll.learner(name) else {
             return Ok(None);
         };
@@ -140,7 +137,7 @@ impl Lead {
             return Ok(None);
         }
         let _changing = self.changing.lock().await;
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         if !roll.is_settled || roll.learner(name).is_none_or(|(id, _)| id != old) {
             return Ok(None);
         }
@@ -163,7 +160,7 @@ impl Lead {
         replaces: Option<String>,
     ) -> Result<Answer, AskError> {
         let _changing = self.changing.lock().await;
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         let old = match &replaces {
             None => None,
             Some(old) => {
@@ -213,7 +210,7 @@ impl Lead {
 
     /// Takes a lead out of the group; a leader gives way first.
     pub(crate) async fn dismiss(&self, name: &str) -> Result<Answer, AskError> {
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         let unknown = || MemberError::Unknown(name.to_owned());
         let (id, _) = roll.named(name).ok_or_else(unknown)?;
         let is_voter = roll.voters().contains(&id);
@@ -244,7 +241,7 @@ impl Lead {
             return;
         }
         let _changing = self.changing.lock().await;
-        let roll = Roll::of(&self.group);
+        let roll = Roster::of(&self.group);
         if !roll.is_settled || roll.configs.len() != 1 {
             return;
         }
@@ -271,7 +268,7 @@ impl Lead {
 }
 
 /// What is under way, for people.
-fn moving(roll: &Roll) -> String {
+fn moving(roll: &Roster) -> String {
     let voters = roll.voters();
     let mut learners = roll.nodes.iter().filter(|(id, _)| !voters.contains(id));
     match learners.next() {
@@ -293,7 +290,7 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
         if level.is_none_or(|level| level >= LEVEL) || !lead.leads() {
             continue;
         }
-        let abouts = lead.abouts(&Roll::of(&lead.group)).await;
+        let abouts = lead.abouts(&Roster::of(&lead.group)).await;
         let Some(agreed) = agreed_level(&abouts).filter(|agreed| Some(*agreed) > level) else {
             continue;
         };
@@ -311,7 +308,7 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
 pub(crate) async fn steward(lead: Arc<Lead>) {
     loop {
         sleep(ROUND).await;
-        if !lead.leads() || !lead.has_majority() || !Roll::of(&lead.group).is_moving() {
+        if !lead.leads() || !lead.has_majority() || !Roster::of(&lead.group).is_moving() {
             continue;
         }
         if let Err(error) = step(&lead).await {
@@ -321,9 +318,9 @@ pub(crate) async fn steward(lead: Arc<Lead>) {
 }
 
 async fn step(lead: &Lead) -> Result<(), AskError> {
-    let alive = lead.alive(&Roll::of(&lead.group)).await;
+    let alive = lead.alive(&Roster::of(&lead.group)).await;
     let changing = lead.changing.lock().await;
-    let roll = Roll::of(&lead.group);
+    let roll = Roster::of(&lead.group);
     let change = match roll.next_step(lead.id, &alive) {
         None => return Ok(()),
         Some(Step::Settle(voters)) => Change::Settle(voters),

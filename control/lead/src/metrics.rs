@@ -22,6 +22,7 @@ use control_core::{
     command::{Batch, Outcome},
     report::Phase,
 };
+use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
 use netmanager_api::{
     identity::Credentials,
     metrics::{Histogram, TIMES_US, Text},
@@ -29,16 +30,7 @@ use netmanager_api::{
 use redb::{Builder, Database};
 use tokio::time::{Instant, timeout};
 
-use crate::{
-    lead::Lead,
-    raft::{
-        DiskError,
-        group::Standing,
-        propose::{Log, ProposeError},
-    },
-    room::{Room, Space},
-    world::{Boxed, Storage},
-};
+use crate::lead::Lead;
 
 /// Microseconds in a second.
 const SECOND_US: u32 = 1_000_000;
@@ -247,7 +239,7 @@ struct Known {
     /// Entries that the others have yet to write.
     lag: BTreeMap<String, u64>,
     database_bytes: Option<u64>,
-    room: Option<Room>,
+    room: Option<DiskReserve>,
     census: Census,
     certificate_left: Option<Duration>,
 }
@@ -332,7 +324,7 @@ impl Exporter {
     }
 }
 
-fn log(standing: Standing<'_>, committed: Option<u64>) -> Vec<(&'static str, u64)> {
+fn log(standing: GroupStatus<'_>, committed: Option<u64>) -> Vec<(&'static str, u64)> {
     vec![
         ("written", standing.written()),
         // What is applied is committed.

@@ -8,20 +8,13 @@
 //! The certificate of c is shown by the announcement, and again by the answer at Y. Where all leads have other addresses at once,
 //! each finds the others by what its command line says of them.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use control_raft::{Member, Network, PULSE, Pulse};
 use futures::future::join_all;
 use tokio::{net::lookup_host, time::sleep};
 
-use crate::{
-    lead::Lead,
-    raft::{Member, PULSE, Pulse, network::Network},
-};
+use crate::lead::Lead;
 
 /// The path at which a lead says that it has another address.
 pub(crate) const HERE: &str = "/raft/v1/here";
@@ -29,38 +22,6 @@ pub(crate) const HERE: &str = "/raft/v1/here";
 const ROUND: Duration = Duration::from_secs(1);
 /// How long an answer may take.
 const LIMIT: Duration = Duration::from_secs(2);
-
-/// Where leads are now, by name and by where they were.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Moves(Arc<Mutex<BTreeMap<(String, SocketAddr), SocketAddr>>>);
-
-impl Moves {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, SocketAddr), SocketAddr>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Where a lead is that is known to be at `address`.
-    pub(crate) fn now(&self, name: &str, address: SocketAddr) -> SocketAddr {
-        let moves = self.lock();
-        if moves.is_empty() {
-            return address;
-        }
-        let known = moves.get(&(name.to_owned(), address));
-        known.copied().unwrap_or(address)
-    }
-
-    /// Notes that a lead is at `now`, wherever it was.
-    fn note(&self, name: &str, known: SocketAddr, now: SocketAddr) {
-        let mut moves = self.lock();
-        moves.insert((name.to_owned(), known), now);
-        for ((other, _), to) in moves.iter_mut() {
-            if other == name {
-                *to = now;
-            }
-        }
-        moves.remove(&(name.to_owned(), now));
-    }
-}
 
 /// Announces a lead whose address is `own` where the group knows another, and finds those that moved where `told` says that they
 /// are; runs until the task is dropped.
@@ -139,24 +100,5 @@ impl Lead {
             has_moved |= now == address && now != member.address;
         }
         has_moved
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lead_is_where_it_was_last_whoever_asks_by_whatever_they_know() {
-        let at = |port: u16| SocketAddr::from(([192, 0, 2, 1], port));
-        let moves = Moves::default();
-        assert_eq!(moves.now("a", at(1)), at(1));
-        moves.note("a", at(1), at(2));
-        moves.note("a", at(2), at(3));
-        assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(3); 3]);
-        assert_eq!(moves.now("b", at(1)), at(1));
-        // It is back.
-        moves.note("a", at(3), at(1));
-        assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(1); 3]);
     }
 }

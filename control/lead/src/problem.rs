@@ -14,13 +14,10 @@ use control_core::{
     goal::{GoalError, GoalErrors},
     name::NameError,
 };
+use control_raft::{MemberError, ProposeError};
 use netmanager_api::identity::Identity;
 
-use crate::{
-    door::caller::Caller,
-    lead::AskError,
-    raft::{members::MemberError, propose::ProposeError},
-};
+use crate::{door::caller::Caller, lead::AskError};
 
 /// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,13 +5,11 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
+use control_raft::{Member, PULSE, Pulse};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::{
-    lead::Lead,
-    raft::{Member, PULSE, Pulse},
-};
+use crate::lead::Lead;
 
 /// How often each lead is asked: a longer way is known within three of these.
 const OFTEN: Duration = Duration::from_millis(500);

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control_core::{base::KnowledgeBase, name::Name};
+use control_raft::Replica;
 use netmanager_api::identity::{Revoked, RevokedList, fingerprint};
 
-use crate::{lead::Lead, replica::Replica};
+use crate::lead::Lead;
 
 /// Changes within this time are looked at together: the log may be busy with other things.
 const COALESCE: Duration = Duration::from_millis(250);

@@ -11,82 +11,11 @@
 //! Votes, what was in the log already, changes of the leads themselves, revocations and snapshots are written all the same:
 //! that is what the reserve is for.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::goal::Bytes;
-use serde::{Deserialize, Serialize};
+use control_raft::DiskReserve;
 
 pub(crate) mod watch;
-
-/// The reserve where nobody says another, bytes: hours of a busy mesh's log, and a snapshot.
-const USUAL: u64 = 256 << 20;
-/// On a small file system the reserve is one part in so many.
-const PART: u64 = 20;
-
-/// A file system, as far as a lead may use it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
-    /// Bytes that can still be written.
-    pub free: u64,
-    /// Bytes that it holds.
-    pub total: u64,
-}
-
-/// How much room a lead has on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Room {
-    /// Bytes that can still be written.
-    pub(crate) free: u64,
-    /// Bytes that are not for changes.
-    pub(crate) reserve: u64,
-    /// Whether there is too little.
-    pub(crate) is_short: bool,
-}
-
-impl Room {
-    /// Looks at `space`, after `before`; `wanted` is the operator's reserve.
-    pub(crate) fn look(before: Option<Self>, space: Space, wanted: Option<u64>) -> Self {
-        let Space { free, total } = space;
-        let reserve = wanted.unwrap_or_else(|| USUAL.min(total / PART));
-        // What frees a little from time to time must not open and close the door each time.
-        let enough = match before.is_some_and(|it| it.is_short) {
-            true => reserve.saturating_add(reserve / 4),
-            false => reserve,
-        };
-        Self {
-            free,
-            reserve,
-            is_short: free < enough,
-        }
-    }
-
-    /// Whether a lead can start: what it writes while it does finds room. One that ended because a write did not would
-    /// otherwise end again and again.
-    pub(crate) fn can_start(self) -> bool {
-        self.free >= self.least()
-    }
-
-    /// The least to start with, bytes.
-    pub(crate) fn least(self) -> u64 {
-        self.reserve / 8
-    }
-}
-
-/// As in "12Mi free of a reserve of 256Mi".
-impl fmt::Display for Room {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (free, reserve) = (rounded(self.free), rounded(self.reserve));
-        write!(f, "{free} free of a reserve of {reserve}")
-    }
-}
-
-/// An amount that a person can read.
-pub(crate) fn rounded(bytes: u64) -> Bytes {
-    Bytes::new(bytes).rounded()
-}
 
 /// What a leader does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +30,11 @@ pub(crate) enum Verdict {
 
 /// What leader `own` does: `configs` are the voters (two sets in the midst of a change), `rooms` what each says. Who does not
 /// answer, or is older, counts as one with room, unless another is known to be short.
-pub(crate) fn verdict(own: u64, configs: &[BTreeSet<u64>], rooms: &BTreeMap<u64, Room>) -> Verdict {
+pub(crate) fn verdict(
+    own: u64,
+    configs: &[BTreeSet<u64>],
+    rooms: &BTreeMap<u64, DiskReserve>,
+) -> Verdict {
     let is = |id: &u64, short: bool| rooms.get(id).is_some_and(|it| it.is_short == short);
     let is_any_short = configs.iter().flatten().any(|id| is(id, true));
     let has_majority = |voters: &BTreeSet<u64>| {
@@ -118,6 +51,8 @@ pub(crate) fn verdict(own: u64, configs: &[BTreeSet<u64>], rooms: &BTreeMap<u64,
 
 #[cfg(test)]
 mod tests {
+    use control_raft::Space;
+
     use super::*;
 
     const MI: u64 = 1 << 20;
@@ -139,7 +74,7 @@ mod tests {
                 free: free * MI,
                 total: 100_000 * MI,
             };
-            let now = Room::look(room, space, None);
+            let now = DiskReserve::look(room, space, None);
             assert_eq!(now.is_short, is_short, "{free}");
             room = Some(now);
         }
@@ -156,9 +91,9 @@ mod tests {
             (0, None, 0),
         ] {
             let space = Space { free: 0, total };
-            assert_eq!(Room::look(None, space, wanted).reserve, reserve);
+            assert_eq!(DiskReserve::look(None, space, wanted).reserve, reserve);
         }
-        let never = Room::look(None, Space { free: 0, total: MI }, Some(0));
+        let never = DiskReserve::look(None, Space { free: 0, total: MI }, Some(0));
         assert!(!never.is_short && never.can_start());
     }
 
@@ -166,7 +101,7 @@ mod tests {
     fn a_lead_starts_with_an_eighth_of_the_reserve() {
         for (free, can) in [(0, false), (32 * MI - 1, false), (32 * MI, true)] {
             let total = 100_000 * MI;
-            let room = Room::look(None, Space { free, total }, None);
+            let room = DiskReserve::look(None, Space { free, total }, None);
             assert_eq!(room.can_start(), can, "{free}");
         }
     }
@@ -192,7 +127,7 @@ mod tests {
             let voters: BTreeSet<_> = (1..).take(leads.len()).collect();
             let rooms = voters.iter().zip(&leads).filter_map(|(id, is_short)| {
                 let is_short = (*is_short)?;
-                let room = Room {
+                let room = DiskReserve {
                     free: 0,
                     reserve: 0,
                     is_short,
@@ -207,7 +142,7 @@ mod tests {
     #[test]
     fn both_majorities_of_a_change_of_the_leads_need_room() {
         let configs = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])];
-        let room = |is_short| Room {
+        let room = |is_short| DiskReserve {
             free: 0,
             reserve: 0,
             is_short,

@@ -11,6 +11,11 @@ use std::{
 
 use axum::{Extension, Router};
 use control_core::base::{KnowledgeBase, Mesh};
+use control_raft::{
+    Cause, Clock, Compaction, FailureSignal, Member, Network, Pace, Proposer, QUEUE, Replica,
+    Started, Timers, World,
+};
+use futures::FutureExt;
 use netmanager_api::{
     identity::{Credentials, Identity, RevokedList},
     metrics,
@@ -34,7 +39,6 @@ use crate::{
     contact, control,
     courier::Courier,
     door, drain,
-    gather::QUEUE,
     grounds::{self, Keeper},
     lead::{Lead, Planned},
     leases::Leases,
@@ -43,14 +47,9 @@ use crate::{
     moved,
     oidc::Provider,
     once::Keys,
-    pulse,
-    raft::{
-        self, Cause, Compaction, Incoming, Join, Member, Pace, Started, Timers, Trouble,
-        network::Network, propose::Proposer,
-    },
-    replica::Replica,
-    revoked, room,
-    world::{Clock, World},
+    pulse, revoked, room,
+    seat::Join,
+    watches::Watches,
 };
 
 /// How long the parts of a lead may take to end.
@@ -79,7 +78,7 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Running {
     lead: Arc<Lead>,
-    trouble: Trouble,
+    trouble: FailureSignal,
     /// The leads that it was started with.
     introduced: Vec<Member>,
     shutdown: CancellationToken,
@@ -100,7 +99,9 @@ impl Running {
         room::watch::await_room(&storage, reserve).await;
         let pace = Pace::new(settings.timers);
         let network = Network::new(world.wire, pace.clone());
-        let replica = Arc::new(Replica::default());
+        let watches = Arc::new(Watches::default());
+        let observer = watches.clone();
+        let replica = Arc::new(Replica::new(move |base| observer.tell(base)));
         let clocks = Arc::new(Clocks::new(world.clock.clone()));
         let (wall, log) = (clocks.clone(), replica.clone());
         let clock = Clock::new(move || wall.now_ms().max(log.time.least_ms()));
@@ -112,22 +113,26 @@ impl Running {
             storage: world.storage,
             counters: counters.clone(),
         };
-        let start = raft::Start {
+        let start = control_raft::Start {
             name: &settings.name,
             storage: Arc::new(timed),
-            pace: pace.clone(),
+            shape: env!("WEFT_STATE"),
             compaction: settings.compaction,
             peers: &settings.peers,
-            join: &settings.join,
+            join: settings
+                .join
+                .is_wanted()
+                .then(|| settings.join.seat(&settings.name, &network).boxed()),
         };
         let Started {
             group,
             id,
             election,
+            server,
             trouble,
             checks,
             condemned,
-        } = raft::start(start, network.clone(), replica.clone()).await?;
+        } = control_raft::start(start, network.clone(), replica.clone()).await?;
         let counted = Counted {
             log: group.clone(),
             counters: counters.clone(),
@@ -158,7 +163,8 @@ impl Running {
             planned: watch::Sender::new(Planned::default()),
             rooms: watch::Sender::default(),
             checks,
-            incoming: Incoming::default(),
+            server,
+            watches,
             gives_way: AtomicBool::new(false),
             drain: draining,
             proposing: tokio::sync::RwLock::default(),
@@ -336,11 +342,11 @@ impl From<Cause> for LeadError {
     }
 }
 
-/// Why Raft stopped, or has to because it was not told that its log could not be written, when it did.
+/// Returns the reason when Raft has stopped, or must because its log cannot be written.
 async fn stopped(lead: &Lead) -> String {
     tokio::select! {
         fatal = watch_raft(lead) => fatal,
-        failed = lead.network.ahead.fail() => failed.to_string(),
+        failure = lead.network.log_failure() => failure,
     }
 }
 

@@ -12,14 +12,10 @@ use control_core::{
     base::KnowledgeBase,
     command::{Command, Outcome},
 };
+use control_raft::{ProposeError, size};
 
 use super::{Answer, BACKUP, FOLLOW, Shared, check_level};
-use crate::{
-    lead::AskError,
-    once::Key,
-    problem::Refusal,
-    raft::{propose::ProposeError, size},
-};
+use crate::{lead::AskError, once::Key, problem::Refusal};
 
 /// The feature level that knows a restore.
 const LEVEL: u32 = 1;

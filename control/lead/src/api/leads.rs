@@ -8,6 +8,7 @@ use control_api::http::{
     Changed, Drained, Lead as Shown, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, List,
     Problem,
 };
+use control_raft::{About, Checkpoints, DiskReserve, MemberError, PaceReport, Seat};
 use netmanager_api::identity::is_label;
 
 use super::{Answer, Freshness, Read, Shared, bad_query};
@@ -16,12 +17,6 @@ use crate::{
     lead::{self, Ask, AskError, Lead},
     once::note,
     problem::Refusal,
-    raft::{
-        Paced,
-        checkpoint::Checkpoints,
-        members::{About, MemberError, Seat},
-    },
-    room::Room,
 };
 
 fn show(seat: &Seat, all: &[Seat]) -> Shown {
@@ -68,7 +63,7 @@ fn state(about: &About, all: &[Seat]) -> Option<LeadState> {
     })
 }
 
-fn timers(pace: Paced) -> LeadTimers {
+fn timers(pace: PaceReport) -> LeadTimers {
     LeadTimers {
         rtt_us: pace.rtt_us,
         heartbeat_ms: pace.heartbeat_ms,
@@ -76,7 +71,7 @@ fn timers(pace: Paced) -> LeadTimers {
     }
 }
 
-fn disk(room: Room) -> LeadDisk {
+fn disk(room: DiskReserve) -> LeadDisk {
     LeadDisk {
         free_bytes: room.free,
         reserve_bytes: room.reserve,

@@ -20,9 +20,10 @@ use control_core::{
     plan::Failover,
     report::Phase,
 };
+use control_raft::GroupStatus;
 use serde::Serialize;
 
-use crate::{lead::Lead, leases::failover, raft::group::Standing};
+use crate::{lead::Lead, leases::failover};
 
 /// A plain variant's name as JSON writes it.
 fn word<T: Serialize>(value: T) -> String {
@@ -381,7 +382,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
     };
     let leader = lead.leader().map(|(_, member)| member.name);
     let members = lead.members();
-    let known = |standing: Standing<'_>| (standing.term(), standing.written());
+    let known = |standing: GroupStatus<'_>| (standing.term(), standing.written());
     let (term, log_index) = lead.group.see(known);
     let applied_index = lead.replica.applied();
     lead.replica.read(|base| {

@@ -104,7 +104,7 @@ async fn begin(
             return Err(Refusal::other_incarnation(from, now));
         }
         let index = from.map(|from| from.index);
-        let watched = lead.replica.watches.watch(base, kind, index);
+        let watched = lead.watches.watch(base, kind, index);
         watched.map_err(|_| Refusal::compacted(from.unwrap_or_default()))
     })
 }

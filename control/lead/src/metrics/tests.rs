@@ -16,7 +16,7 @@ fn known() -> Known {
         log: vec![("written", 9), ("applied", 8)],
         lag: BTreeMap::from([("b".to_owned(), 2)]),
         database_bytes: Some(4_096),
-        room: Some(Room {
+        room: Some(DiskReserve {
             free: 1_000,
             reserve: 100,
             is_short: false,

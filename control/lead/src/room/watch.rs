@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use control_raft::{DiskReserve, Roster, Space, Storage, rounded};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
 };
 
-use super::{Room, Space, Verdict, rounded, verdict};
-use crate::{lead::Lead, raft::members::Roll, world::Storage};
+use super::{Verdict, verdict};
+use crate::lead::Lead;
 
 /// How often a lead looks at its disk, and the leader at what the others say: the reserve is worth more than a fast disk
 /// takes meanwhile.
@@ -22,7 +23,7 @@ const SAY: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rooms {
     /// Its own; `None` while nobody knows.
-    pub(crate) own: Option<Room>,
+    pub(crate) own: Option<DiskReserve>,
     /// Why it takes no changes as the leader.
     pub(crate) closed: Option<String>,
 }
@@ -50,7 +51,7 @@ pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) 
     let mut said: Option<Instant> = None;
     // What does not say is tried.
     while let Some(space) = space(storage).await {
-        let room = Room::look(None, space, wanted);
+        let room = DiskReserve::look(None, space, wanted);
         if room.can_start() {
             return;
         }
@@ -95,7 +96,7 @@ pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Opti
 fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
     lead.rooms.send_modify(|rooms| {
         let was_short = rooms.own.is_some_and(|it| it.is_short);
-        let room = Room::look(rooms.own, space, wanted);
+        let room = DiskReserve::look(rooms.own, space, wanted);
         let (free, reserve) = (rounded(room.free), rounded(room.reserve));
         match (was_short, room.is_short) {
             (false, true) => tracing::warn!(%free, %reserve, "little room on this lead's disk"),
@@ -108,7 +109,7 @@ fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
 
 /// Why the leader takes no changes, if it does not; lets another lead where that helps.
 async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
-    let roll = Roll::of(&lead.group);
+    let roll = Roster::of(&lead.group);
     let abouts = lead.abouts(&roll).await.into_iter();
     let rooms = abouts.filter_map(|(id, about)| Some((id, about?.room?)));
     let rooms: BTreeMap<_, _> = rooms.collect();

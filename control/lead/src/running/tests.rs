@@ -10,6 +10,10 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
+use control_raft::{
+    APPEND, Boxed, Clock, DialError, DiskError, PRE_VOTE, STAND, Storage, Wire, WorkerPool, decode,
+    encode,
+};
 use futures::future::join_all;
 use http::{Method, Request, StatusCode};
 use netmanager_api::identity::{Access, Identity, Role};
@@ -19,11 +23,6 @@ use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 
 use super::*;
-use crate::{
-    dial::DialError,
-    raft::{APPEND, DiskError, STAND, Stand, decode, election, encode},
-    world::{Aside, Boxed, Clock, Storage, Wire},
-};
 
 mod again;
 mod agreement;
@@ -209,13 +208,13 @@ impl Group {
 
     /// Each lead on a disk of its own.
     async fn on(disk: &dyn Fn(&str) -> Arc<dyn Storage>, names: &[&str], rule: Rule) -> Self {
-        Self::with(disk, Aside::default(), names, rule).await
+        Self::with(disk, WorkerPool::default(), names, rule).await
     }
 
     /// With what takes long worked out where a test says.
     async fn with(
         disk: &dyn Fn(&str) -> Arc<dyn Storage>,
-        aside: Aside,
+        aside: WorkerPool,
         names: &[&str],
         rule: Rule,
     ) -> Self {
@@ -225,7 +224,7 @@ impl Group {
     /// With snapshots as often as a test says.
     async fn compacting(
         disk: &dyn Fn(&str) -> Arc<dyn Storage>,
-        aside: Aside,
+        aside: WorkerPool,
         compaction: Compaction,
         names: &[&str],
         rule: Rule,
@@ -249,7 +248,7 @@ impl Group {
     }
 
     /// What lead `name` finds around it.
-    fn world(&self, name: &str, storage: Arc<dyn Storage>, aside: Aside, rule: Rule) -> World {
+    fn world(&self, name: &str, storage: Arc<dyn Storage>, aside: WorkerPool, rule: Rule) -> World {
         World {
             storage,
             wire: Arc::new(Lossy {
@@ -356,7 +355,7 @@ async fn a_leader_whose_drain_nobody_waits_for_goes_on_leading_where_no_other_do
             if way.path == STAND {
                 giver.send_replace(Some(way.from.to_owned()));
             }
-            let is_over = way.path == STAND || way.path == election::PATH;
+            let is_over = way.path == STAND || way.path == PRE_VOTE;
             match is_over && giver.borrow().is_some() {
                 true => Fate::IsLost,
                 false => Fate::Arrives,
@@ -395,7 +394,7 @@ async fn who_stands_for_election_asks_each_voter_for_itself() {
     let rule = {
         let asked = asked.clone();
         move |way: &Way<'_>| {
-            if way.path == election::PATH {
+            if way.path == PRE_VOTE {
                 let (to, query) = (way.to.to_owned(), way.query.to_owned());
                 asked.lock().unwrap().insert(to, query);
             }
@@ -499,12 +498,9 @@ async fn who_is_told_late_to_stand_leaves_the_next_leader_alone() {
     let heir = heir["name"].as_str().unwrap();
     let status = group.done(heir, Method::GET, "/v1/status").await;
     let term = status["term"].as_u64().unwrap();
-    // Who was elected within the last lease votes for nobody.
+    // A leader that was elected within the last lease votes for nobody.
     sleep(Timers::default().lease()).await;
-    let late = Stand {
-        giver: leader["id"].as_u64(),
-        term: Some(term - 1),
-    };
+    let late = serde_json::json!({ "giver": leader["id"], "term": term - 1 });
     let request = Request::post(STAND).body(encode(&late).unwrap().into());
     let role = Role::Lead {
         name: "a".to_owned(),
@@ -550,7 +546,7 @@ async fn slow_votes() -> bool {
         status["term"].as_u64().unwrap()
     };
     let before = term().await;
-    // Who was elected within the last lease votes for nobody.
+    // A leader that was elected within the last lease votes for nobody.
     sleep(Timers::default().lease()).await;
     let (_, answer) = group.ask("a", Method::POST, "/v1/leads/drain").await;
     let terms = term().await - before;

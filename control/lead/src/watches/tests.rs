@@ -9,11 +9,12 @@ use control_core::{
     plan::{self, Inputs},
     report::{ClusterFacts, EndpointFact, InstanceReport, NodeReport, Phase, Report, Tier},
 };
+use control_raft::Replica;
 use proptest::prelude::*;
 use serde_json::Value;
 
 use super::*;
-use crate::{api::show, replica::Replica};
+use crate::api::show;
 
 const KINDS: [Kind; 6] = [
     Kind::Applications,
@@ -24,6 +25,28 @@ const KINDS: [Kind; 6] = [
     Kind::Migrations,
 ];
 const CLUSTERS: [&str; 2] = ["edge", "fog"];
+
+struct WatchedReplica {
+    replica: Replica,
+    watches: Arc<Watches>,
+}
+
+impl WatchedReplica {
+    fn new(watches: Watches) -> Self {
+        let watches = Arc::new(watches);
+        let observer = watches.clone();
+        let replica = Replica::new(move |base| observer.tell(base));
+        Self { replica, watches }
+    }
+}
+
+impl std::ops::Deref for WatchedReplica {
+    type Target = Replica;
+
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
 
 type Items = BTreeMap<String, Value>;
 
@@ -45,7 +68,7 @@ struct Reader {
 
 impl Reader {
     /// Begins to watch, knowing `items` at `from`, or nothing.
-    fn start(replica: &Replica, kind: Kind, from: Option<u64>, items: Items) -> Self {
+    fn start(replica: &WatchedReplica, kind: Kind, from: Option<u64>, items: Items) -> Self {
         let begun = replica.read(|base| replica.watches.watch(base, kind, from));
         let (watcher, first) = begun.unwrap();
         let at = watcher.at();
@@ -256,7 +279,7 @@ fn founding() -> Batch {
     }
 }
 
-fn write(replica: &Replica, batch: &Batch) {
+fn write(replica: &WatchedReplica, batch: &Batch) {
     replica.write(|base| base.apply(base.index + 1, batch));
 }
 
@@ -269,7 +292,7 @@ proptest! {
         left in any::<prop::sample::Index>(),
     ) {
         // One is watched all the time; the other never was, and is where the watchers come back to.
-        let (replica, other) = (Replica::default(), Replica::default());
+        let (replica, other) = (WatchedReplica::new(Watches::default()), WatchedReplica::new(Watches::default()));
         write(&replica, &founding());
         write(&other, &founding());
         let mut readers = KINDS.map(|kind| Reader::start(&replica, kind, None, Items::new()));
@@ -298,13 +321,13 @@ proptest! {
     }
 }
 
-fn watched(replica: &Replica) -> usize {
+fn watched(replica: &WatchedReplica) -> usize {
     replica.watches.feeds().len()
 }
 
 #[test]
 fn a_step_is_found_once_for_all_and_not_at_all_when_nobody_watches() {
-    let replica = Replica::default();
+    let replica = WatchedReplica::new(Watches::default());
     write(&replica, &founding());
     assert_eq!(watched(&replica), 0);
     let start = || Reader::start(&replica, Kind::Applications, None, Items::new());
@@ -322,8 +345,7 @@ fn a_step_is_found_once_for_all_and_not_at_all_when_nobody_watches() {
 
 #[test]
 fn who_reads_too_slowly_is_cut_off_and_goes_on_from_where_they_were() {
-    let mut replica = Replica::default();
-    replica.watches = Arc::new(Watches {
+    let replica = WatchedReplica::new(Watches {
         unread: 1_000,
         ..Watches::default()
     });
@@ -352,7 +374,10 @@ fn who_reads_too_slowly_is_cut_off_and_goes_on_from_where_they_were() {
 
 #[test]
 fn a_lead_that_was_sent_a_snapshot_tells_what_is_different_and_knows_no_steps_to_there() {
-    let (replica, ahead) = (Replica::default(), Replica::default());
+    let (replica, ahead) = (
+        WatchedReplica::new(Watches::default()),
+        WatchedReplica::new(Watches::default()),
+    );
     write(&replica, &founding());
     write(&ahead, &founding());
     let mut reader = Reader::start(&replica, Kind::Applications, None, Items::new());
@@ -377,7 +402,7 @@ fn a_lead_that_was_sent_a_snapshot_tells_what_is_different_and_knows_no_steps_to
 
 #[test]
 fn who_watches_when_the_mesh_is_restored_is_cut_off() {
-    let replica = Replica::default();
+    let replica = WatchedReplica::new(Watches::default());
     write(&replica, &founding());
     let mut reader = Reader::start(&replica, Kind::Nodes, None, Items::new());
     let backup = Box::new(replica.read(KnowledgeBase::sketch));

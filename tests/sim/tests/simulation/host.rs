@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
-use weft_lead::{Aside, Clock, Join, Running, Settings, World};
+use weft_lead::{Clock, Join, Running, Settings, WorkerPool, World};
 
 use crate::{
     disk::Disk,
@@ -151,7 +151,7 @@ impl LeadHost {
             storage: Arc::new(self.disk.clone()),
             wire: Arc::new(wire),
             clock: Clock::new(time_of_day),
-            aside: Aside::in_turn(),
+            aside: WorkerPool::in_turn(),
         };
         let runtime = runtime();
         runtime.block_on(async { self.clock.set(now, Instant::now()) });

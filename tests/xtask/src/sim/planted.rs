@@ -24,14 +24,14 @@ const PLANTED: &[Planted] = &[
     // A vote that is not persisted: after a crash a lead votes again in the same term.
     Planted {
         name: "vote",
-        file: "control/lead/src/raft/log.rs",
+        file: "control/raft/src/log.rs",
         from: "self.writer.write(vec![vote]).await.map_err(vote_failed)",
         to: "let _ = vote; Ok(())",
     },
     // An entry that is acknowledged before it is on the disk.
     Planted {
         name: "ack",
-        file: "control/lead/src/raft/disk.rs",
+        file: "control/raft/src/disk.rs",
         from: "        transaction.set_two_phase_commit(true);",
         to: "        if writes.iter().any(|it| matches!(it, Write::Append(_))) {
             let _ = transaction.set_durability(redb::Durability::None);
@@ -40,25 +40,24 @@ const PLANTED: &[Planted] = &[
     // A leader counts the others' answers before it has the entries itself.
     Planted {
         name: "early",
-        file: "control/lead/src/raft/network.rs",
-        from: "            let written = self.network.ahead.reach(last.index).await;",
-        to: "            let written = Ok::<_, super::ahead::Failed>(drop(last));",
+        file: "control/raft/src/net.rs",
+        from: "            let written = self.network.unflushed.reach(last.index).await;",
+        to: "            let written = Ok::<_, crate::log::writer::Failed>(drop(last));",
     },
     // A lead that follows says that it has entries before they are on its disk.
     Planted {
         name: "follower",
-        file: "control/lead/src/raft/voter.rs",
-        from: "            self.ahead.settle().await.map_err(|_| DiskError::Earlier)?;",
-        to: "            let _ = (&self.ahead, DiskError::Earlier);",
+        file: "control/raft/src/lease/voter.rs",
+        from: "            self.unflushed.settle().await.map_err(|_| DiskError::Earlier)?;",
+        to: "            let _ = (&self.unflushed, DiskError::Earlier);",
     },
     // A read from a leader that may have been deposed: it asks nobody, and looks at no lease.
     Planted {
         name: "read",
         file: "control/lead/src/lead.rs",
         from: "        if !self.has_majority() {",
-        to: "        let applied = self.raft.metrics().borrow().last_applied;
-        if let (Ask::ReadIndex, Some(applied)) = (&ask, applied) {
-            return Ok(Answer::Index(applied.index));
+        to: "        if matches!(ask, Ask::ReadIndex) {
+            return Ok(Answer::Index(self.replica.applied()));
         }
         if !self.has_majority() {",
     },

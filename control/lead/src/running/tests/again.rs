@@ -4,7 +4,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::*;
-use crate::{members::ABOUT, raft::SEAT};
+use crate::{members::ABOUT, seat::SEAT};
 
 const ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 9);
 
@@ -15,7 +15,7 @@ async fn join(group: &Group, rule: &Rule) -> Running {
         leads: super::settings("d", NAMES, Compaction::default()).peers,
         advertised: Some(ADDRESS.into()),
     };
-    let world = group.world("d", Arc::new(Memory), Aside::default(), rule.clone());
+    let world = group.world("d", Arc::new(Memory), WorkerPool::default(), rule.clone());
     let starting = Running::start(settings, world, group.shutdown.child_token());
     let lead = timeout(LIMIT, starting).await.expect("a seat").unwrap();
     let mut doors = group.doors.0.write().unwrap();

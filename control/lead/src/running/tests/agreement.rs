@@ -1,7 +1,8 @@
 //! Leads of which one has another state than the log gives.
 
+use control_raft::DataDir;
+
 use super::*;
-use crate::world::Folder;
 
 /// Entries between two checkpoints.
 const EVERY: u64 = 10;
@@ -16,14 +17,14 @@ fn compaction() -> Compaction {
 
 fn folders(dir: &tempfile::TempDir) -> impl Fn(&str) -> Arc<dyn Storage> {
     let path = dir.path().to_owned();
-    move |name| Arc::new(Folder(path.join(name)))
+    move |name| Arc::new(DataDir(path.join(name)))
 }
 
 async fn group(dir: &tempfile::TempDir, names: &[&str]) -> Group {
     let arrives: Rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
     Group::compacting(
         &folders(dir),
-        Aside::default(),
+        WorkerPool::default(),
         compaction(),
         names,
         arrives,
@@ -137,7 +138,7 @@ async fn of_three_leads_the_odd_one_ends_and_does_not_start_again() {
     group.doors.0.write().unwrap().remove(&odd);
     free(&dir, &odd).await;
     let arrives: Rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
-    let world = group.world(&odd, folders(&dir)(&odd), Aside::default(), arrives);
+    let world = group.world(&odd, folders(&dir)(&odd), WorkerPool::default(), arrives);
     let settings = settings(&odd, NAMES, compaction());
     let again = Running::start(settings, world, CancellationToken::new()).await;
     let Err(StartError::Damaged(again)) = again else {

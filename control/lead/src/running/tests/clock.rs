@@ -12,7 +12,7 @@ async fn the_time_of_the_log_goes_on_after_a_clock_that_was_ahead_is_set_back() 
     let mut group = Group::of(&[], arrives.clone()).await;
     // Longer than this test waits.
     let ahead_ms = Arc::new(AtomicU64::new(600_000));
-    let mut world = group.world("a", Arc::new(Memory), Aside::default(), arrives);
+    let mut world = group.world("a", Arc::new(Memory), WorkerPool::default(), arrives);
     let skew = ahead_ms.clone();
     world.clock = Clock::new(move || Clock::default().now_ms() + skew.load(Ordering::Relaxed));
     let settings = settings("a", &["a"], Compaction::default());

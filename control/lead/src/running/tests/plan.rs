@@ -172,9 +172,9 @@ impl Gate {
         })
     }
 
-    fn aside(self: &Arc<Self>) -> Aside {
+    fn aside(self: &Arc<Self>) -> WorkerPool {
         let gate = self.clone();
-        Aside::new(move |work| {
+        WorkerPool::new(move |work| {
             let gate = gate.clone();
             Box::pin(async move {
                 gate.came.send_modify(|it| *it += 1);

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, io};
 
+use control_raft::Space;
+
 use super::*;
-use crate::room::Space;
 
 /// Disks that a test fills: who is named has no room.
 #[derive(Clone, Debug, Default)]

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::AtomicU64;
 
+use control_raft::GroupStatus;
+
 use super::*;
-use crate::raft::group::Standing;
 
 /// Entries between two snapshots: a few changes and what the group itself writes are fewer.
 const EVERY: u64 = 40;
@@ -78,7 +79,7 @@ async fn a_snapshot_that_breaks_off_goes_on_where_it_was() {
         ..Compaction::default()
     };
     let disk = |_: &str| -> Arc<dyn Storage> { Arc::new(Memory) };
-    let aside = Aside::default();
+    let aside = WorkerPool::default();
     let group = Group::compacting(&disk, aside, compaction, NAMES, Arc::new(rule)).await;
     let lead = |name: &str| {
         group
@@ -151,9 +152,9 @@ async fn a_log_of_few_large_entries_is_compacted_and_who_was_away_catches_up() {
         ..Compaction::default()
     };
     let disk = |_: &str| -> Arc<dyn Storage> { Arc::new(Memory) };
-    let aside = Aside::default();
+    let aside = WorkerPool::default();
     let group = Group::compacting(&disk, aside, compaction, NAMES, Arc::new(rule)).await;
-    let see = |at: usize, look: fn(Standing<'_>) -> u64| group.running[at].lead.group.see(look);
+    let see = |at: usize, look: fn(GroupStatus<'_>) -> u64| group.running[at].lead.group.see(look);
     let mut number = 0;
     while see(0, |it| it.purged()) == 0 || see(1, |it| it.purged()) == 0 {
         apply(&group, number).await;

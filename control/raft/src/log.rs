@@ -1,0 +1,339 @@
+//! The log and the vote, as openraft wants them, on [`Disk`]. Raft goes on with what it appends before it is there
+//! ([`crate::log::writer`]).
+
+pub(crate) mod cache;
+pub(crate) mod compact;
+pub(crate) mod reader;
+pub(crate) mod writer;
+
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, RangeBounds},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use openraft::{
+    EntryPayload, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
+    storage::{LogFlushed, RaftLogStorage},
+};
+use tokio::sync::watch;
+
+use crate::{
+    Entry, LogId, Types, Vote,
+    disk::{Disk, DiskError, Write, put},
+    encode,
+    log::{
+        cache::{ByteBudget, EntryCache},
+        compact::LogSize,
+        reader::ProbingReader,
+        writer::{LogWriter, Quorums, UnflushedLog},
+    },
+    machine::Machine,
+    snapshot::StoredSnapshot,
+};
+
+/// How many bytes of entries go to another lead in one message, but for an entry that is larger: a few milliseconds of a
+/// LAN, and of one processor that reads them.
+const MESSAGE: usize = 1 << 20;
+
+type Result<T> = std::result::Result<T, StorageError<u64>>;
+
+/// The log and the vote.
+#[derive(Clone, Debug)]
+pub(crate) struct LogStore {
+    disk: Disk,
+    writer: LogWriter,
+    /// What is not on disk yet.
+    unflushed: UnflushedLog,
+    /// Its end; all but what is [`LogStore::ahead`] is on disk as well.
+    recent: Arc<Mutex<EntryCache>>,
+    /// Whose log it is.
+    own: u64,
+    /// What decides whether it may be ahead of the disk.
+    standing: Arc<Mutex<LeaderState>>,
+    /// What is committed, and goes to disk with the next entries: it may be lost, and a write of its own for each entry would
+    /// be as much work as the entry.
+    committed: Arc<Mutex<Option<LogId>>>,
+    stored: watch::Receiver<StoredSnapshot>,
+    weight: watch::Sender<LogSize>,
+}
+
+/// Whether this lead leads, as far as the log knows, and by which memberships.
+#[derive(Debug, Default)]
+struct LeaderState {
+    vote: Vote,
+    quorums: Quorums,
+}
+
+/// Whose log it is.
+#[derive(Debug, Default)]
+pub(crate) struct Owner {
+    pub(crate) id: u64,
+    /// Tells how far the disk is behind.
+    pub(crate) unflushed: UnflushedLog,
+    /// By what memberships it goes; a lead that does not know writes everything before it sends it.
+    pub(crate) quorums: Quorums,
+    /// How much there is of it.
+    pub(crate) weight: LogSize,
+}
+
+impl LogStore {
+    /// The log on `disk`.
+    pub(crate) fn new(disk: Disk, machine: &Machine, owner: Owner) -> Self {
+        let Owner {
+            id,
+            unflushed,
+            quorums,
+            weight,
+        } = owner;
+        let (writer, writing) = LogWriter::new(disk.clone(), unflushed.clone());
+        // It ends with this.
+        tokio::spawn(writing);
+        let stored = machine.watch_stored();
+        Self {
+            disk,
+            writer,
+            unflushed,
+            recent: Arc::default(),
+            own: id,
+            standing: Arc::new(Mutex::new(LeaderState {
+                quorums,
+                ..LeaderState::default()
+            })),
+            committed: Arc::default(),
+            stored,
+            weight: watch::Sender::new(weight),
+        }
+    }
+
+    /// Tells how large it is; closed with the log.
+    pub(crate) fn watch_weight(&self) -> watch::Receiver<LogSize> {
+        self.weight.subscribe()
+    }
+
+    fn committed(&self) -> MutexGuard<'_, Option<LogId>> {
+        self.committed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn recent(&self) -> MutexGuard<'_, EntryCache> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn standing(&self) -> MutexGuard<'_, LeaderState> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn read(
+        &self,
+        range: impl RangeBounds<u64>,
+        room: ByteBudget,
+    ) -> std::result::Result<Vec<Entry>, DiskError> {
+        let recent = self.recent().range(&range, room);
+        if let Some(entries) = recent {
+            return Ok(entries);
+        }
+        // What is in neither would be left out.
+        let last = match range.end_bound() {
+            Bound::Included(last) => Some(*last),
+            Bound::Excluded(end) => end.checked_sub(1),
+            Bound::Unbounded => None,
+        };
+        let written = match last {
+            Some(last) => self.unflushed.reach(last).await,
+            None => self.unflushed.settle().await,
+        };
+        written.map_err(|_| DiskError::Earlier)?;
+        self.disk.entries_within(range, room)
+    }
+
+    /// Whether Raft goes on with these before they are on this disk: a leader whose voice alone commits nothing, with its own;
+    /// who follows one, with that one's. Who is a member is on the disk first, so that it is known by what the log goes.
+    fn may_be_ahead(&self, entries: &[Entry]) -> bool {
+        let standing = self.standing();
+        let vote = standing.vote;
+        let leads = vote.leader_id().voted_for() == Some(self.own);
+        let is_of_term = |entry: &Entry| {
+            let is_membership = matches!(entry.payload, EntryPayload::Membership(_));
+            !is_membership && entry.log_id.leader_id == *vote.leader_id()
+        };
+        vote.is_committed()
+            && (!leads || standing.quorums.need_others())
+            && entries.iter().all(is_of_term)
+    }
+
+    /// Waits until the snapshot that takes the place of the entries up to `last` is on disk: openraft 0.9 purges them while
+    /// another lead's snapshot is still being installed, and a crash between the two would leave neither. Raft answers nobody
+    /// for as long.
+    async fn is_replaceable(&mut self, last: LogId) -> std::result::Result<(), DiskError> {
+        let known = |it: &StoredSnapshot| {
+            !it.is_incoming || it.has_failed || it.last.is_some_and(|at| at >= last)
+        };
+        let stored = self.stored.wait_for(known).await;
+        match stored.is_ok_and(|it| !it.has_failed) {
+            true => Ok(()),
+            false => Err(DiskError::Task),
+        }
+    }
+
+    /// Whether what was applied up to `committed` can be applied again: its last entry is there, or a snapshot with it. It
+    /// may have been saved for a snapshot that then was not.
+    fn is_at_hand(&self, committed: LogId) -> std::result::Result<bool, DiskError> {
+        let at = committed.index;
+        let entry: Vec<Entry> = self.disk.entries(at..=at)?;
+        let is_snapshot = self.stored.borrow().last >= Some(committed);
+        Ok(is_snapshot || entry.iter().any(|entry| entry.log_id == committed))
+    }
+}
+
+fn read_failed(error: DiskError) -> StorageError<u64> {
+    StorageIOError::read_logs(&error).into()
+}
+
+fn write_failed(error: DiskError) -> StorageError<u64> {
+    StorageIOError::write_logs(&error).into()
+}
+
+fn vote_failed(error: DiskError) -> StorageError<u64> {
+    StorageIOError::write_vote(&error).into()
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> Result<Vec<Entry>> {
+        let entries = self.read(range, ByteBudget::unlimited()).await;
+        entries.map_err(read_failed)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
+        let entries = self.read(start..end, ByteBudget::new(MESSAGE)).await;
+        entries.map_err(read_failed)
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = ProbingReader;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>> {
+        let purged: Option<LogId> = self.disk.get("purged").map_err(read_failed)?;
+        let last: Option<Entry> = self.disk.last_entry().map_err(read_failed)?;
+        Ok(LogState {
+            last_purged_log_id: purged,
+            last_log_id: last.map(|entry| entry.log_id).or(purged),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> ProbingReader {
+        ProbingReader::new(self.clone())
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<()> {
+        self.standing().vote = *vote;
+        let vote = put("vote", vote).map_err(vote_failed)?;
+        self.writer.write(vec![vote]).await.map_err(vote_failed)
+    }
+
+    /// The vote, by which a lead that led does not go on to lead where others may have entries of it that it has not.
+    async fn read_vote(&mut self) -> Result<Option<Vote>> {
+        let vote: Option<Vote> = self
+            .disk
+            .get("vote")
+            .map_err(|error| StorageIOError::read_vote(&error))?;
+        let needs_others = self.standing().quorums.need_others();
+        let once = |vote: Vote| match vote.leader_id().voted_for() == Some(self.own) {
+            true if needs_others => Vote::new(vote.leader_id().term, self.own),
+            _ => vote,
+        };
+        let vote = vote.map(once);
+        self.standing().vote = vote.unwrap_or_default();
+        Ok(vote)
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<()> {
+        *self.committed() = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>> {
+        let on_disk: Option<Option<LogId>> = self.disk.get("committed").map_err(read_failed)?;
+        let waits = *self.committed();
+        match waits.or(on_disk.flatten()) {
+            Some(committed) if self.is_at_hand(committed).map_err(read_failed)? => {
+                Ok(Some(committed))
+            }
+            // The leader says it again.
+            _ => Ok(None),
+        }
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let rows: std::result::Result<Vec<_>, _> = entries
+            .iter()
+            .map(|entry| Ok((entry.log_id.index, encode(entry)?)))
+            .collect();
+        let rows = rows.map_err(write_failed)?;
+        let sizes: Vec<_> = rows.iter().map(|(_, row)| row.len()).collect();
+        self.weight.send_modify(|weight| {
+            for (entry, size) in entries.iter().zip(&sizes) {
+                weight.push(entry.log_id.index, *size);
+            }
+        });
+        let mut writes = vec![Write::Append(rows)];
+        let committed = *self.committed();
+        if committed.is_some() {
+            writes.push(put("committed", &committed).map_err(write_failed)?);
+        }
+        let first = entries.first().map(|entry| entry.log_id.index);
+        let written = match first.filter(|_| self.may_be_ahead(&entries)) {
+            Some(first) => self.writer.leave(&self.unflushed, first, writes),
+            None => self.writer.write(writes).await,
+        };
+        if written.is_ok() {
+            for entry in &entries {
+                if let EntryPayload::Membership(membership) = &entry.payload {
+                    let quorums = &mut self.standing().quorums;
+                    quorums.note(entry.log_id.index, membership, self.own);
+                }
+            }
+            let mut recent = self.recent();
+            for (entry, size) in entries.into_iter().zip(sizes) {
+                recent.push(entry, size);
+            }
+            recent.shrink(self.unflushed.first());
+        }
+        callback.log_io_completed(written.map_err(io::Error::other));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, log_id: LogId) -> Result<()> {
+        self.recent().truncate_from(log_id.index);
+        self.standing().quorums.truncate_from(log_id.index);
+        self.weight
+            .send_modify(|weight| weight.truncate_from(log_id.index));
+        self.writer
+            .write(vec![Write::TruncateFrom(log_id.index)])
+            .await
+            .map_err(write_failed)
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<()> {
+        self.is_replaceable(log_id).await.map_err(write_failed)?;
+        self.recent().purge_to(log_id.index);
+        self.weight
+            .send_modify(|weight| weight.purge_to(log_id.index));
+        let purged = put("purged", &log_id).map_err(write_failed)?;
+        self.writer
+            .write(vec![purged, Write::PurgeTo(log_id.index)])
+            .await
+            .map_err(write_failed)
+    }
+}

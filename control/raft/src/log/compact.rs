@@ -1,0 +1,126 @@
+//! Keeps the log small where entries are large: openraft compacts it by their number alone.
+//!
+//! ```text
+//!  log        | 1 MB | 9 MB | 40 MB | 200 MB | 9 MB |      more than `most`, 256 MB
+//!  snapshot   ------------------------------>              made now, where none goes so far
+//!  goes       ------------------------------>              what is left is half of `most`, or the last entry
+//! ```
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::{sync::watch, time::timeout};
+
+use crate::{LogId, Raft};
+
+/// How long a snapshot, or a purge, may take until it is asked for again.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// How much the entries of the log are, as they are written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogSize {
+    /// Index and bytes, one entry after the other.
+    entries: VecDeque<(u64, u64)>,
+    bytes: u64,
+}
+
+impl LogSize {
+    /// One more entry.
+    pub(crate) fn push(&mut self, index: u64, size: usize) {
+        self.entries.push_back((index, size as u64));
+        self.bytes += size as u64;
+    }
+
+    /// This entry and all after it are gone.
+    pub(crate) fn truncate_from(&mut self, index: u64) {
+        while let Some((_, size)) = self.entries.pop_back_if(|(at, _)| *at >= index) {
+            self.bytes -= size;
+        }
+    }
+
+    /// This entry and all before it are gone.
+    pub(crate) fn purge_to(&mut self, index: u64) {
+        while let Some((_, size)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
+            self.bytes -= size;
+        }
+    }
+
+    /// Where there are more than `most` bytes: the last entry to go, so that no more than half of them are left.
+    fn excess(&self, most: u64) -> Option<u64> {
+        if self.bytes <= most {
+            return None;
+        }
+        let mut newest_first = self.entries.iter().rev();
+        let mut left = newest_first.next()?.1;
+        let last = newest_first.find(|(_, size)| {
+            left += size;
+            left > most / 2
+        });
+        last.map(|(index, _)| *index)
+    }
+}
+
+fn index(id: Option<LogId>) -> Option<u64> {
+    id.map(|id| id.index)
+}
+
+/// Keeps the log at `most` bytes, until it ends.
+pub(crate) async fn keep_small(raft: Raft, mut weight: watch::Receiver<LogSize>, most: u64) {
+    let mut metrics = raft.metrics();
+    loop {
+        let grown = weight.wait_for(|weight| weight.excess(most).is_some());
+        let Ok(last) = grown.await.map(|weight| weight.excess(most)) else {
+            return;
+        };
+        let (snapshot, purged) = {
+            let metrics = metrics.borrow();
+            (index(metrics.snapshot), index(metrics.purged))
+        };
+        let is_in_snapshot = snapshot >= last;
+        tracing::info!(
+            last,
+            is_in_snapshot,
+            "the log has grown large: it is compacted"
+        );
+        let asked = match last.filter(|_| is_in_snapshot) {
+            Some(last) => raft.trigger().purge_log(last).await,
+            None => raft.trigger().snapshot().await,
+        };
+        if asked.is_err() {
+            return;
+        }
+        let goes_on =
+            metrics.wait_for(|it| index(it.snapshot) > snapshot || index(it.purged) > purged);
+        if let Ok(Err(_)) = timeout(PATIENCE, goes_on).await {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_of_too_much_is_half_of_it_or_the_last_entry() {
+        let of = |sizes: &[usize]| {
+            let mut weight = LogSize::default();
+            for (index, size) in (10..).zip(sizes) {
+                weight.push(index, *size);
+            }
+            weight
+        };
+        for (sizes, last) in [
+            (&[50, 50][..], None),
+            (&[40, 40, 10, 10, 10], Some(11)),
+            (&[10, 10, 10, 90], Some(12)),
+            (&[10, 200], Some(10)),
+            (&[200], None),
+        ] {
+            assert_eq!(of(sizes).excess(100), last, "{sizes:?}");
+        }
+        let mut weight = of(&[1, 2, 3, 4, 5]);
+        weight.truncate_from(14);
+        weight.purge_to(11);
+        assert_eq!((weight.bytes, weight.entries.len()), (7, 2));
+    }
+}

@@ -1,0 +1,128 @@
+//! The time that the log goes by, where a lead's time of day is another.
+//!
+//! The log is ahead after a leader whose clock was, or was set back since. It takes no time back; if it stood still until the
+//! clocks have caught up, so would all that waits for it to pass: a fence, a cluster that refused, a drain. So it goes on, and
+//! slower than a clock: nothing ends too soon, and the two meet again.
+//!
+//! The log is behind where a leader's clock was set forward, or another leads whose clock is ahead. If it followed at once, a fence
+//! would be over that has just begun, and a service with one writer would have two. So it goes on like a clock, and follows where no
+//! fence is waited for ([`Replica::stamp_ms`](crate::replica::Replica::stamp_ms)).
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::Instant;
+
+/// How much of the time that passes passes in the log: the 541 s that a clock was ahead are made up for in 72 minutes.
+const PACE: (u32, u32) = (7, 8);
+
+/// What time it is by the log alone, milliseconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub struct LogTime(Mutex<Option<Bounds>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    least: LogTimeSample,
+    most: LogTimeSample,
+}
+
+/// A time in the log, and when this lead saw it.
+#[derive(Clone, Copy, Debug)]
+struct LogTimeSample {
+    time_ms: u64,
+    at: Instant,
+}
+
+impl LogTimeSample {
+    /// What time it is since, if so much of the time passes in the log.
+    fn now_ms(self, (of, whole): (u32, u32)) -> u64 {
+        let passed = self.at.elapsed() * of / whole;
+        let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
+        self.time_ms.saturating_add(passed_ms)
+    }
+}
+
+impl Bounds {
+    fn least_ms(self) -> u64 {
+        self.least.now_ms(PACE)
+    }
+
+    fn most_ms(self) -> u64 {
+        self.most.now_ms((1, 1))
+    }
+}
+
+impl LogTime {
+    fn bounds(&self) -> MutexGuard<'_, Option<Bounds>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// An entry of this time is applied.
+    pub fn see(&self, log_time_ms: u64) {
+        let seen = LogTimeSample {
+            time_ms: log_time_ms,
+            at: Instant::now(),
+        };
+        let mut bounds = self.bounds();
+        let known = bounds.get_or_insert(Bounds {
+            least: seen,
+            most: seen,
+        });
+        if log_time_ms > known.least_ms() {
+            known.least = seen;
+        }
+        if log_time_ms > known.most_ms() {
+            known.most = seen;
+        }
+    }
+
+    /// What time it is at least; 0 before the first entry.
+    pub fn least_ms(&self) -> u64 {
+        self.bounds().map_or(0, Bounds::least_ms)
+    }
+
+    /// What time it is, where the time of day is `wall_ms`.
+    pub fn now_ms(&self, wall_ms: u64) -> u64 {
+        self.bounds().map_or(wall_ms, |known| {
+            wall_ms.min(known.most_ms()).max(known.least_ms())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_the_log_goes_on_slower_than_a_clock_and_never_back() {
+        let time = LogTime::default();
+        assert_eq!(time.least_ms(), 0);
+        time.see(5_000);
+        advance(Duration::from_millis(800)).await;
+        assert_eq!(time.least_ms(), 5_700);
+        time.see(5_600);
+        assert_eq!(time.least_ms(), 5_700);
+        time.see(9_000);
+        advance(Duration::from_millis(80)).await;
+        assert_eq!(time.least_ms(), 9_070);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_the_log_is_that_of_day_as_far_as_a_clock_can_have_come() {
+        let time = LogTime::default();
+        assert_eq!(time.now_ms(7), 7);
+        time.see(5_000);
+        advance(Duration::from_millis(800)).await;
+        for (wall, want) in [(0, 5_700), (5_750, 5_750), (5_800, 5_800), (99_000, 5_800)] {
+            assert_eq!(time.now_ms(wall), want, "{wall}");
+        }
+        // One that was on its way for long does not hold it up.
+        time.see(5_790);
+        assert_eq!(time.now_ms(99_000), 5_800);
+        time.see(9_000);
+        assert_eq!(time.now_ms(99_000), 9_000);
+    }
+}

@@ -1,0 +1,262 @@
+//! The state machine: applies the log to the [`Replica`] and keeps its snapshots on [`Disk`].
+//!
+//! A snapshot is of the last checkpoint that was passed ([`checkpoint`](crate::snapshot::checkpoint)), where one was since the last snapshot.
+//! What was applied after the last snapshot is not written again: a restart applies the log once more. Entries leave the
+//! log only once a snapshot with them is on disk ([`StoredSnapshot`]).
+
+use std::{io::Cursor, sync::Arc};
+
+use control_core::{base::KnowledgeBase, command::Outcome};
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StorageIOError,
+    storage::RaftStateMachine,
+};
+use tokio::sync::watch;
+
+use crate::{
+    Entry, LogId, SnapshotMeta, StoredMembership, Types, decode,
+    disk::{Disk, DiskError},
+    replica::Replica,
+    snapshot::{
+        self, SnapshotStore, StoredSnapshot, checkpoint::CheckpointLog, packed::Packed, transfer,
+    },
+};
+
+type Result<T> = std::result::Result<T, StorageError<u64>>;
+
+/// Applies entries, one after the other.
+#[derive(Clone, Debug)]
+pub(crate) struct Machine {
+    store: SnapshotStore,
+    replica: Arc<Replica>,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    checks: CheckpointLog,
+    /// The state at the last checkpoint, until a snapshot is made of it.
+    passed: Option<StateCopy>,
+}
+
+/// The state at a checkpoint.
+#[derive(Clone, Debug)]
+struct StateCopy {
+    base: KnowledgeBase,
+    last: Option<LogId>,
+    membership: StoredMembership,
+}
+
+impl Machine {
+    /// The state of the last snapshot on disk; it is not compared with others'.
+    pub(crate) fn load(disk: Disk, replica: Arc<Replica>) -> std::result::Result<Self, DiskError> {
+        Self::checked(disk, replica, CheckpointLog::new(u64::MAX, ""))
+    }
+
+    /// The state of the last snapshot on disk, which is compared with others' at checkpoints.
+    pub(crate) fn checked(
+        disk: Disk,
+        replica: Arc<Replica>,
+        checks: CheckpointLog,
+    ) -> std::result::Result<Self, DiskError> {
+        let mut machine = Self {
+            store: SnapshotStore::new(disk),
+            replica,
+            applied: None,
+            membership: StoredMembership::default(),
+            checks,
+            passed: None,
+        };
+        if let Some((meta, data)) = snapshot::read(&machine.store.disk)? {
+            machine.become_snapshot(&meta, &data)?;
+            let stored = &machine.store.stored;
+            stored.send_modify(|it| it.last = meta.last_log_id);
+        }
+        Ok(machine)
+    }
+
+    /// Tells of the snapshot on disk; closed with the machine.
+    pub(crate) fn watch_stored(&self) -> watch::Receiver<StoredSnapshot> {
+        self.store.stored.subscribe()
+    }
+
+    fn become_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: &[u8],
+    ) -> std::result::Result<(), DiskError> {
+        let base: KnowledgeBase = decode(data)?;
+        if let Some(last) = meta
+            .last_log_id
+            .filter(|last| self.checks.is_at(last.index))
+        {
+            // Another version may have encoded it.
+            self.checks.note(last, &Packed::of(&base)?.hash);
+        }
+        self.passed = None;
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.replica.write(|current| *current = base);
+        self.replica
+            .advance(meta.last_log_id.map_or(0, |id| id.index));
+        Ok(())
+    }
+
+    async fn install(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: Vec<u8>,
+    ) -> std::result::Result<(), DiskError> {
+        self.become_snapshot(meta, &data)?;
+        let pack = move || Packed::of_bytes(&data);
+        let packed = self.store.disk.beside(pack).await?;
+        self.store.put(meta, &packed).await
+    }
+
+    /// The last entry that is applied.
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
+    /// Who the members were then.
+    pub(crate) fn membership(&self) -> &StoredMembership {
+        &self.membership
+    }
+
+    pub(crate) fn apply_one(&mut self, entry: Entry) -> Vec<Outcome> {
+        let index = entry.log_id.index;
+        let outcomes = self.carry_out(entry);
+        if self.checks.is_at(index) {
+            // First the old one goes.
+            self.passed = None;
+            self.passed = Some(self.now());
+        }
+        outcomes
+    }
+
+    fn now(&self) -> StateCopy {
+        StateCopy {
+            base: self.replica.read(Clone::clone),
+            last: self.applied,
+            membership: self.membership.clone(),
+        }
+    }
+
+    fn carry_out(&mut self, entry: Entry) -> Vec<Outcome> {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => Vec::new(),
+            EntryPayload::Normal(batch) => {
+                // Others read the Knowledge Base meanwhile.
+                let batch = batch.unpacked();
+                let apply = |base: &mut KnowledgeBase| base.apply(entry.log_id.index, &batch);
+                self.replica.write(apply)
+            }
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// The state machine at its last checkpoint, or as it was when a snapshot was asked for.
+#[derive(Debug)]
+pub(crate) struct SnapshotBuilder {
+    store: SnapshotStore,
+    base: Arc<KnowledgeBase>,
+    meta: SnapshotMeta,
+    checks: CheckpointLog,
+}
+
+fn snapshot(meta: SnapshotMeta, data: Vec<u8>) -> Snapshot<Types> {
+    Snapshot {
+        meta,
+        snapshot: Box::new(Cursor::new(data)),
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
+        let failed =
+            |error: DiskError| StorageIOError::write_snapshot(Some(self.meta.signature()), &error);
+        // It takes long in a large mesh.
+        let (base, checks) = (self.base.clone(), self.checks.clone());
+        let last = self.meta.last_log_id;
+        let encoded = self.store.disk.beside(move || {
+            let packed = Packed::of(&*base)?;
+            if let Some(last) = last {
+                checks.note(last, &packed.hash);
+            }
+            Ok(packed)
+        });
+        let packed = encoded.await.map_err(failed)?;
+        let meta = SnapshotMeta {
+            snapshot_id: transfer::id(&self.meta.snapshot_id, &packed.hash),
+            ..self.meta.clone()
+        };
+        self.store.put(&meta, &packed).await.map_err(failed)?;
+        // openraft takes the meta, and asks for the current snapshot where it wants one.
+        Ok(snapshot(meta, Vec::new()))
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Outcome>>>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let outcomes = entries
+            .into_iter()
+            .map(|entry| self.apply_one(entry))
+            .collect();
+        self.replica.advance(self.applied.map_or(0, |id| id.index));
+        Ok(outcomes)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        let passed = self.passed.take();
+        let StateCopy {
+            base,
+            last,
+            membership,
+        } = passed.unwrap_or_else(|| self.now());
+        SnapshotBuilder {
+            store: self.store.clone(),
+            checks: self.checks.clone(),
+            base: Arc::new(base),
+            meta: SnapshotMeta {
+                last_log_id: last,
+                last_membership: membership,
+                snapshot_id: last.map_or_else(|| "empty".to_owned(), |id| id.to_string()),
+            },
+        }
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>> {
+        self.store.stored.send_modify(|it| it.is_incoming = true);
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: Box<Cursor<Vec<u8>>>,
+    ) -> Result<()> {
+        let data = data.into_inner();
+        self.install(meta, data).await.map_err(|error| {
+            self.store.stored.send_modify(|it| it.has_failed = true);
+            StorageIOError::write_snapshot(Some(meta.signature()), &error).into()
+        })
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>> {
+        let stored = snapshot::read(&self.store.disk);
+        let stored = stored.map_err(|error| StorageIOError::read_snapshot(None, &error))?;
+        Ok(stored.map(|(meta, data)| snapshot(meta, data)))
+    }
+}

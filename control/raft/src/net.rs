@@ -1,0 +1,325 @@
+//! Talking to the other leads: one POST per message.
+//!
+//! ```text
+//!  POST /raft/v1/append | vote | snapshot     openraft's own messages; ?to= says for which member
+//!  POST /raft/v1/ask                          what any lead asks of the leader
+//! ```
+//!
+//! A body is [`encode`]d; an answer is always 200 with a `Result`, so another status means that the door itself
+//! refused.
+
+pub(crate) mod link;
+pub(crate) mod moves;
+pub(crate) mod server;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{Method, Request, StatusCode};
+use openraft::{
+    error::{Infallible, NetworkError, RPCError, RaftError, RemoteError, Unreachable},
+    raft::AppendEntriesResponse,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
+
+use crate::{
+    DialError, Grants, LogId, Member, Pace, Vote, decode, encode,
+    log::writer::{Late, UnflushedLog},
+    net::moves::Moves,
+    snapshot::transfer::SentOffsets,
+    world::Wire,
+};
+
+/// Names the member that a message of openraft's is for, by its id.
+pub(crate) const TO: &str = "to";
+/// For how long a leader's message asks its reader not to elect another, milliseconds.
+pub(crate) const LEASE: &str = "weft-lease-ms";
+
+/// The path for what only the member `id` may answer: a lead that was replaced may have another behind its address.
+pub(crate) fn addressed(path: &str, id: u64) -> String {
+    format!("{path}?{TO}={id}")
+}
+
+/// Why a lead did not answer.
+#[derive(Debug, thiserror::Error)]
+pub enum PostError {
+    /// The message did not get there, or the answer did not come back.
+    #[error("failed to reach lead {name} at {address}")]
+    Unreachable {
+        name: String,
+        address: String,
+        #[source]
+        source: DialError,
+    },
+    /// It took too long.
+    #[error("lead {name} did not answer within {limit:?}")]
+    Slow { name: String, limit: Duration },
+    /// The door refused.
+    #[error("lead {name} answered {status}")]
+    Refused { name: String, status: StatusCode },
+    /// A message cannot be written.
+    #[error("a message cannot be encoded")]
+    Encode(#[from] rmp_serde::encode::Error),
+    /// A message cannot be read.
+    #[error("an answer cannot be decoded")]
+    Decode(#[from] rmp_serde::decode::Error),
+}
+
+impl PostError {
+    /// Whether the message certainly had no effect: nobody took it.
+    pub fn never_arrived(&self) -> bool {
+        match self {
+            Self::Encode(_) => true,
+            Self::Unreachable { source, .. } => refused(source.as_ref()),
+            Self::Slow { .. } | Self::Refused { .. } | Self::Decode(_) => false,
+        }
+    }
+}
+
+/// Whether a connection was refused, and not broken.
+fn refused(error: &(dyn std::error::Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// Messages to the other leads.
+#[derive(Clone, Debug)]
+pub struct Network {
+    wire: Arc<dyn Wire>,
+    away: Arc<Mutex<BTreeSet<String>>>,
+    /// How far snapshots got.
+    sent: SentOffsets,
+    pub(crate) pace: Pace,
+    /// What the others granted this lead as a leader.
+    pub grants: Grants,
+    /// What is sent and not on this disk yet.
+    pub(crate) unflushed: UnflushedLog,
+    /// Who is not where the membership says.
+    pub moves: Moves,
+}
+
+impl Network {
+    pub fn new(wire: Arc<dyn Wire>, pace: Pace) -> Self {
+        Self {
+            wire,
+            away: Arc::default(),
+            sent: SentOffsets::default(),
+            pace,
+            grants: Grants::default(),
+            unflushed: UnflushedLog::default(),
+            moves: Moves::default(),
+        }
+    }
+
+    /// Returns when a background write of the log has failed, which openraft does not learn of.
+    pub async fn log_failure(&self) -> String {
+        self.unflushed.fail().await.to_string()
+    }
+
+    /// Says once when a lead goes out of reach, and once when it is back.
+    fn note(&self, member: &Member, failure: Option<&PostError>) {
+        let mut away = self.away.lock().unwrap_or_else(PoisonError::into_inner);
+        match failure {
+            Some(error @ PostError::Unreachable { .. }) => {
+                if away.insert(member.name.clone()) {
+                    tracing::warn!(lead = member.name, %error, "a lead is out of reach");
+                }
+            }
+            Some(_) => {}
+            None => {
+                if away.remove(&member.name) {
+                    tracing::info!(lead = member.name, "a lead is back");
+                }
+            }
+        }
+    }
+
+    /// One lead, for openraft's messages.
+    pub(crate) fn peer(&self, id: u64, member: &Member) -> Peer {
+        Peer {
+            id,
+            member: member.clone(),
+            network: self.clone(),
+        }
+    }
+
+    /// Sends `message` to a lead and reads its answer.
+    pub async fn post<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        member: &Member,
+        path: &str,
+        message: &Q,
+        limit: Duration,
+    ) -> Result<A, PostError> {
+        let body = encode(message)?;
+        self.send(member, path, body, limit, None).await
+    }
+
+    /// Sends `message` to the lead `name` at this very address.
+    pub async fn knock<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        name: &str,
+        address: SocketAddr,
+        path: &str,
+        message: &Q,
+        limit: Duration,
+    ) -> Result<A, DialError> {
+        let request = Request::post(format!("https://{address}{path}"));
+        let request = request.body(Bytes::from(encode(message)?))?;
+        let answer = self.wire.exchange(name, address, request);
+        match tokio::time::timeout(limit, answer).await?? {
+            (StatusCode::OK, body) => Ok(decode(&body)?),
+            (status, _) => Err(status.to_string().into()),
+        }
+    }
+
+    /// Sends what is encoded already, and asks for a lease if one is named.
+    async fn send<A: DeserializeOwned>(
+        &self,
+        member: &Member,
+        path: &str,
+        body: Vec<u8>,
+        limit: Duration,
+        lease: Option<Duration>,
+    ) -> Result<A, PostError> {
+        let mut request = Request::builder()
+            .method(Method::POST)
+            .uri(format!("https://{}{path}", member.address));
+        if let Some(lease) = lease {
+            request = request.header(LEASE, lease.as_millis().to_string());
+        }
+        let request = request.body(Bytes::from(body));
+        let request = request.expect("the parts are valid");
+        let answer = tokio::time::timeout(limit, self.exchange(member, request));
+        let bytes = answer.await.map_err(|_| PostError::Slow {
+            name: member.name.clone(),
+            limit,
+        })??;
+        Ok(decode(&bytes)?)
+    }
+
+    async fn exchange(&self, member: &Member, request: Request<Bytes>) -> Result<Bytes, PostError> {
+        let address = self.moves.now(&member.name, member.address);
+        let answer = self.wire.exchange(&member.name, address, request);
+        let answer = match answer.await {
+            Ok((StatusCode::OK, body)) => Ok(body),
+            Ok((status, _)) => Err(PostError::Refused {
+                name: member.name.clone(),
+                status,
+            }),
+            Err(source) => Err(PostError::Unreachable {
+                name: member.name.clone(),
+                address: member.address.to_string(),
+                source,
+            }),
+        };
+        self.note(member, answer.as_ref().err());
+        answer
+    }
+}
+
+/// One lead, for openraft's messages.
+#[derive(Clone, Debug)]
+pub(crate) struct Peer {
+    id: u64,
+    member: Member,
+    network: Network,
+}
+
+/// Why one was not answered.
+pub(crate) type Failure<E> = RPCError<u64, Member, RaftError<u64, E>>;
+
+impl Peer {
+    /// Which member it is, and how far snapshots got that were sent to it.
+    pub(crate) fn progress(&self) -> (u64, SentOffsets) {
+        (self.id, self.network.sent.clone())
+    }
+
+    /// How long a message without entries may take.
+    pub(crate) fn heartbeat(&self) -> Duration {
+        self.network.pace.heartbeat()
+    }
+
+    /// Sends `message` and reads the answer.
+    pub(crate) async fn ask<Q, A, E>(
+        &self,
+        path: &str,
+        message: &Q,
+        limit: Duration,
+    ) -> Result<A, Failure<E>>
+    where
+        Q: Serialize,
+        A: DeserializeOwned,
+        E: std::error::Error + DeserializeOwned,
+    {
+        let body = encode(message).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        self.send(path, body, limit, None).await
+    }
+
+    /// Sends entries or a heartbeat, encoded, and notes the lease that an answer grants. What an answer acknowledges is on this
+    /// disk, too, when it returns.
+    pub(crate) async fn append(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        (vote, last): (Vote, Option<LogId>),
+        limit: Duration,
+    ) -> Result<AppendEntriesResponse<u64>, Failure<Infallible>> {
+        let (sent, lease) = (Instant::now(), self.network.pace.lease());
+        if self.network.unflushed.is_late(lease) {
+            return Err(RPCError::Unreachable(Unreachable::new(&Late)));
+        }
+        let answer = self.send(path, body, limit, Some(lease)).await?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.network.grants.note(vote, self.id, sent + lease);
+        }
+        if let Some(last) = last
+            && answer.is_success()
+        {
+            let written = self.network.unflushed.reach(last.index).await;
+            written.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        }
+        Ok(answer)
+    }
+
+    /// Like [`Peer::ask`], for what is encoded already.
+    async fn send<A, E>(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        limit: Duration,
+        lease: Option<Duration>,
+    ) -> Result<A, Failure<E>>
+    where
+        A: DeserializeOwned,
+        E: std::error::Error + DeserializeOwned,
+    {
+        let path = addressed(path, self.id);
+        let answer: Result<Result<A, RaftError<u64, E>>, PostError> = self
+            .network
+            .send(&self.member, &path, body, limit, lease)
+            .await;
+        match answer {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(self.id, error))),
+            // openraft sends it again at once unless nobody is there; another in a member's place will not be that one.
+            Err(
+                error @ (PostError::Unreachable { .. }
+                | PostError::Refused {
+                    status: StatusCode::MISDIRECTED_REQUEST,
+                    ..
+                }),
+            ) => Err(RPCError::Unreachable(Unreachable::new(&error))),
+            Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! One lead, as openraft talks to it.
+//!
+//! An AppendEntries is given up after a heartbeat interval; openraft sends it anew, and no heartbeat meanwhile. What takes longer
+//! would never be acknowledged: followers that read it and answer too late take its sender for their leader for ever, and
+//! whom others elect fares the same. So entries are sent by a task of their own, which goes on:
+//!
+//! ```text
+//!  openraft: append(prev, entries) --> on their way, once
+//!            <-- PartialSuccess(prev) ---- meanwhile a heartbeat was answered
+//!            append(prev, entries) --> the same ones are waited for --> answered --> a heartbeat behind them
+//!            <-- Success
+//! ```
+//!
+//! A stream begins with entries that have gaps between them ([`crate::log::reader`]): they are not sent, but compared.
+//!
+//! openraft takes an answer for one to what it asked last, given since then. An answer to what was asked before counts only
+//! with a heartbeat at its end, which says the same of now.
+
+use std::{future::pending, time::Duration};
+
+use control_core::line::transfer_time;
+use futures::future::join_all;
+use openraft::{
+    OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot,
+    error::{
+        Fatal, Infallible, InstallSnapshotError, NetworkError, RPCError, ReplicationClosed,
+        StreamingError,
+    },
+    network::{Backoff, RPCOption},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
+        InstallSnapshotResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    },
+};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    Entry, LogId, Member, Types, Vote, encode,
+    log::reader::are_rungs,
+    net::{Failure, Network, Peer},
+    snapshot::transfer::SnapshotSender,
+};
+
+/// Where entries and heartbeats go.
+pub const APPEND: &str = "/raft/v1/append";
+pub(crate) const VOTE: &str = "/raft/v1/vote";
+pub(crate) const SNAPSHOT: &str = "/raft/v1/snapshot";
+
+/// How soon an unreachable lead is tried again.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// How long an empty part of a snapshot may take: several writes of a slow disk.
+const PART: Duration = Duration::from_secs(2);
+
+type Message = AppendEntriesRequest<Types>;
+type Answer = Result<AppendEntriesResponse<u64>, Failure<Infallible>>;
+
+/// Entries that were sent.
+#[derive(Debug)]
+struct InFlight {
+    vote: Vote,
+    prev: Option<LogId>,
+    last: LogId,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    UnderWay(AbortOnDropHandle<Answer>),
+    /// Here the logs are compared again: the follower said this of what ends there.
+    Answered {
+        at: Option<LogId>,
+    },
+}
+
+impl InFlight {
+    /// Whether what comes of these answers `message`, too: behind one entry a leader's log is always the same.
+    fn serves(&self, message: &Message) -> bool {
+        (self.vote, self.prev) == (message.vote, message.prev_log_id)
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Link {
+    peer: Peer,
+    sent: Option<InFlight>,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, id: u64, member: &Member) -> Link {
+        Link {
+            peer: self.peer(id, member),
+            sent: None,
+        }
+    }
+}
+
+impl Link {
+    /// Asks behind which of these entries the follower's log agrees, all at once; it gets the first where that is none.
+    async fn compare(&mut self, message: Message, limit: Duration) -> Answer {
+        let last = message.entries.last().map(|entry| entry.log_id);
+        let asked = message.entries.iter().map(|entry| {
+            let (peer, at) = (&self.peer, Some(entry.log_id));
+            let heartbeat = Message {
+                vote: message.vote,
+                prev_log_id: at,
+                leader_commit: message.leader_commit,
+                entries: Vec::new(),
+            };
+            async move { (at, beat(peer, &heartbeat, limit).await) }
+        });
+        let mut matching = None;
+        let mut failed = None;
+        for (at, answer) in join_all(asked).await {
+            match answer {
+                Ok(AppendEntriesResponse::Success) => matching = matching.max(at),
+                Ok(AppendEntriesResponse::HigherVote(vote)) => {
+                    return Ok(AppendEntriesResponse::HigherVote(vote));
+                }
+                Ok(_) => {}
+                Err(error) => failed = Some(error),
+            }
+        }
+        match (matching, failed) {
+            (Some(_), _) if matching == last => Ok(AppendEntriesResponse::Success),
+            (Some(_), _) => Ok(AppendEntriesResponse::PartialSuccess(matching)),
+            (None, Some(error)) => Err(error),
+            (None, None) => {
+                let entries: Vec<_> = message.entries.into_iter().take(1).collect();
+                let first = entries.first().map(|entry| entry.log_id);
+                let message = Message { entries, ..message };
+                match self.append(message, limit).await {
+                    Ok(AppendEntriesResponse::Success) => {
+                        Ok(AppendEntriesResponse::PartialSuccess(first))
+                    }
+                    answer => answer,
+                }
+            }
+        }
+    }
+
+    /// Sends entries, or waits for those that are on their way; it may be given up and called again.
+    async fn append(&mut self, message: Message, limit: Duration) -> Answer {
+        let Some(last) = message.entries.last().map(|entry| entry.log_id) else {
+            return beat(&self.peer, &message, limit).await;
+        };
+        let Message {
+            vote,
+            prev_log_id: prev,
+            leader_commit,
+            ..
+        } = message;
+        let heartbeat = |at| Message {
+            vote,
+            prev_log_id: at,
+            leader_commit,
+            entries: Vec::new(),
+        };
+        let earlier = self.sent.take().filter(|sent| sent.serves(&message));
+        let is_resumed = earlier.is_some();
+        let sent = self.sent.insert(earlier.unwrap_or_else(|| InFlight {
+            vote,
+            prev,
+            last,
+            stage: Stage::UnderWay(send(self.peer.clone(), message, limit)),
+        }));
+        let at = match &mut sent.stage {
+            Stage::Answered { at } => *at,
+            Stage::UnderWay(reply) => {
+                let answer = tokio::select! {
+                    biased;
+                    reply = reply => match reply {
+                        Ok(answer) => answer,
+                        Err(died) => Err(failure(&died)),
+                    },
+                    beat = meanwhile(&self.peer, heartbeat(prev), limit) => {
+                        if !matches!(beat, AppendEntriesResponse::PartialSuccess(_)) {
+                            self.sent = None;
+                        }
+                        return Ok(beat);
+                    }
+                };
+                match answer {
+                    Ok(AppendEntriesResponse::Success) if is_resumed => Some(sent.last),
+                    Ok(AppendEntriesResponse::Conflict) if is_resumed => prev,
+                    answer => {
+                        self.sent = None;
+                        return answer;
+                    }
+                }
+            }
+        };
+        // Given up from here on, only this is asked again.
+        sent.stage = Stage::Answered { at };
+        let answer = beat(&self.peer, &heartbeat(at), limit).await?;
+        self.sent = None;
+        match answer {
+            AppendEntriesResponse::Success if at < Some(last) => {
+                Ok(AppendEntriesResponse::PartialSuccess(at))
+            }
+            AppendEntriesResponse::Conflict if at != prev => Err(failure(&Lost)),
+            answer => Ok(answer),
+        }
+    }
+}
+
+/// This lead no longer leads.
+#[derive(Debug, thiserror::Error)]
+#[error("another leads since")]
+struct Deposed;
+
+/// A follower no longer has what it acknowledged.
+#[derive(Debug, thiserror::Error)]
+#[error("it has lost what it acknowledged")]
+struct Lost;
+
+fn failure(error: &(impl std::error::Error + 'static)) -> Failure<Infallible> {
+    RPCError::Network(NetworkError::new(error))
+}
+
+/// Sends entries in a task of its own.
+fn send(peer: Peer, message: Message, limit: Duration) -> AbortOnDropHandle<Answer> {
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let body = encode(&message).map_err(|error| failure(&error))?;
+        let limit = limit + transfer_time(body.len());
+        peer.append(APPEND, body, said(&message), limit).await
+    }))
+}
+
+/// Sends a message without entries.
+async fn beat(peer: &Peer, heartbeat: &Message, limit: Duration) -> Answer {
+    let body = encode(heartbeat).map_err(|error| failure(&error))?;
+    peer.append(APPEND, body, said(heartbeat), limit).await
+}
+
+/// Whose message it is, and the last entry that a yes to it acknowledges.
+fn said(message: &Message) -> (Vote, Option<LogId>) {
+    let last = message.entries.last().map(|entry| entry.log_id);
+    (message.vote, last.or(message.prev_log_id))
+}
+
+/// A heartbeat while entries are on their way, when half of a call is over; what openraft is told, if anything is to be.
+async fn meanwhile(peer: &Peer, heartbeat: Message, limit: Duration) -> AppendEntriesResponse<u64> {
+    sleep(limit / 2).await;
+    match beat(peer, &heartbeat, limit).await {
+        Ok(AppendEntriesResponse::Success) if heartbeat.prev_log_id.is_some() => {
+            AppendEntriesResponse::PartialSuccess(heartbeat.prev_log_id)
+        }
+        // openraft takes no success without an entry, and asks again by itself.
+        Ok(AppendEntriesResponse::Success) | Err(_) => pending().await,
+        Ok(answer) => answer,
+    }
+}
+
+impl RaftNetwork<Types> for Link {
+    async fn append_entries(&mut self, message: Message, option: RPCOption) -> Answer {
+        let limit = self.peer.heartbeat().min(option.hard_ttl());
+        // openraft lets a stream go on whose leader has another's entries in its log by now.
+        let later = |entry: &Entry| entry.log_id.leader_id > *message.vote.leader_id();
+        if message.entries.iter().any(later) {
+            return Err(failure(&Deposed));
+        }
+        let answer = async {
+            match are_rungs(&message.entries) {
+                true => self.compare(message, limit).await,
+                false => self.append(message, limit).await,
+            }
+        };
+        match timeout(limit, answer).await {
+            Ok(answer) => answer,
+            Err(late) => Err(failure(&late)),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        message: InstallSnapshotRequest<Types>,
+        option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        // Behind the last part the whole is installed.
+        let size = match message.done {
+            true => usize::try_from(message.offset).unwrap_or(usize::MAX),
+            false => 0,
+        };
+        let limit = PART + transfer_time(size.saturating_add(message.data.len()));
+        let limit = limit.min(option.hard_ttl());
+        self.peer.ask(SNAPSHOT, &message, limit).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<Types>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+        let (to, sent) = self.peer.progress();
+        let way = SnapshotSender {
+            network: self,
+            to,
+            sent,
+            option,
+        };
+        way.send(vote, snapshot, cancel).await
+    }
+
+    async fn vote(
+        &mut self,
+        message: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, Failure<Infallible>> {
+        let limit = option.hard_ttl();
+        self.peer.ask(VOTE, &message, limit).await
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(RETRY))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+//! Addresses of peers that have moved since the membership was written.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+/// Where leads are now, by name and by where they were.
+#[derive(Clone, Debug, Default)]
+pub struct Moves(Arc<Mutex<BTreeMap<(String, SocketAddr), SocketAddr>>>);
+
+impl Moves {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, SocketAddr), SocketAddr>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Where a lead is that is known to be at `address`.
+    pub fn now(&self, name: &str, address: SocketAddr) -> SocketAddr {
+        let moves = self.lock();
+        if moves.is_empty() {
+            return address;
+        }
+        let known = moves.get(&(name.to_owned(), address));
+        known.copied().unwrap_or(address)
+    }
+
+    /// Notes that a lead is at `now`, wherever it was.
+    pub fn note(&self, name: &str, known: SocketAddr, now: SocketAddr) {
+        let mut moves = self.lock();
+        moves.insert((name.to_owned(), known), now);
+        for ((other, _), to) in moves.iter_mut() {
+            if other == name {
+                *to = now;
+            }
+        }
+        moves.remove(&(name.to_owned(), now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lead_is_where_it_was_last_whoever_asks_by_whatever_they_know() {
+        let at = |port: u16| SocketAddr::from(([192, 0, 2, 1], port));
+        let moves = Moves::default();
+        assert_eq!(moves.now("a", at(1)), at(1));
+        moves.note("a", at(1), at(2));
+        moves.note("a", at(2), at(3));
+        assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(3); 3]);
+        assert_eq!(moves.now("b", at(1)), at(1));
+        // It is back.
+        moves.note("a", at(3), at(1));
+        assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(1); 3]);
+    }
+}

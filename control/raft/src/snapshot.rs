@@ -1,0 +1,140 @@
+//! The snapshot on disk: packed ([`packed`]), and in parts, so that the log waits for one of them at the most.
+//!
+//! ```text
+//!  parts          | 3 4 5 6 |                  the snapshot: `snapshot_parts` says which, `snapshot_meta` of what
+//!                 | 3 4 5 6 | 7 8              the next one is written, with a rest behind each part
+//!                           | 7 8 9 10 |       it takes the place of the other in one write; then that one's parts go
+//! ```
+//!
+//! What is beyond `snapshot_parts` is of one that a crash cut short, and is written over.
+
+pub(crate) mod checkpoint;
+pub(crate) mod packed;
+pub(crate) mod transfer;
+
+use std::{ops::Range, sync::Arc};
+
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep},
+};
+
+use crate::{
+    LogId, SnapshotMeta,
+    disk::{Disk, DiskError, Write, failure::Flaw, put},
+    snapshot::packed::{Packed, unpack},
+};
+
+pub(crate) const META: &str = "snapshot_meta";
+pub(crate) const PARTS: &str = "snapshot_parts";
+
+/// Bytes of a part: with its key and seal it fills a page of redb's, which are powers of two.
+pub(crate) const PART: usize = (512 << 10) - 64;
+
+/// The snapshot on disk, as far as others must know it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoredSnapshot {
+    /// The last entry in it.
+    pub(crate) last: Option<LogId>,
+    /// Whether another lead's was ever on its way here.
+    pub(crate) is_incoming: bool,
+    /// Whether one could not be installed.
+    pub(crate) has_failed: bool,
+}
+
+/// Where the snapshot is.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotStore {
+    pub(crate) disk: Disk,
+    pub(crate) stored: watch::Sender<StoredSnapshot>,
+    /// Held by whoever puts one there.
+    turn: Arc<Mutex<()>>,
+}
+
+impl SnapshotStore {
+    pub(crate) fn new(disk: Disk) -> Self {
+        Self {
+            disk,
+            stored: watch::Sender::default(),
+            turn: Arc::default(),
+        }
+    }
+
+    /// Puts a snapshot there, unless a later one is: while one was made here another lead's may have come, and the log begins
+    /// behind that one.
+    pub(crate) async fn put(&self, meta: &SnapshotMeta, data: &Packed) -> Result<(), DiskError> {
+        let _turn = self.turn.lock().await;
+        if self.stored.borrow().last > meta.last_log_id {
+            return Ok(());
+        }
+        let place = Span::next(&self.disk, data)?;
+        for part in place.parts(data) {
+            let began = Instant::now();
+            self.disk.write(vec![part]).await?;
+            // The log has its turn for as long.
+            sleep(began.elapsed()).await;
+        }
+        self.disk.write(place.take(meta)?).await?;
+        self.stored.send_modify(|it| it.last = meta.last_log_id);
+        self.disk.write(place.clear()).await
+    }
+}
+
+/// The snapshot on disk, unpacked.
+pub(crate) fn read(disk: &Disk) -> Result<Option<(SnapshotMeta, Vec<u8>)>, DiskError> {
+    let stored = disk.at_once(|sight| {
+        let parts: Option<Range<u64>> = sight.get(PARTS)?;
+        match (sight.get(META)?, parts) {
+            (Some(meta), Some(parts)) => Ok(Some((meta, sight.parts(parts)?))),
+            (None, None) => Ok(None),
+            (Some(_), None) => Err(Flaw::new(PARTS, "there", "missing").into()),
+            (None, Some(_)) => Err(Flaw::new(META, "there", "missing").into()),
+        }
+    })?;
+    let unpacked = |(meta, packed): (SnapshotMeta, Vec<u8>)| {
+        let damaged = |error| Flaw::new(PARTS, "an LZ4 frame", error);
+        Ok((meta, unpack(&packed).map_err(damaged)?))
+    };
+    stored.map(unpacked).transpose()
+}
+
+/// The writes that put a snapshot there, for what runs alone.
+pub(crate) fn writes(
+    disk: &Disk,
+    meta: &SnapshotMeta,
+    data: &Packed,
+) -> Result<Vec<Write>, DiskError> {
+    let place = Span::next(disk, data)?;
+    let mut writes: Vec<_> = place.parts(data).collect();
+    writes.extend(place.take(meta)?);
+    writes.extend(place.clear());
+    Ok(writes)
+}
+
+/// The parts that a snapshot becomes.
+struct Span(Range<u64>);
+
+impl Span {
+    /// Behind those of the snapshot that is there.
+    fn next(disk: &Disk, data: &Packed) -> Result<Self, DiskError> {
+        let there: Option<Range<u64>> = disk.get(PARTS)?;
+        let from = there.map_or(0, |there| there.end);
+        Ok(Self(from..from + data.bytes.len().div_ceil(PART) as u64))
+    }
+
+    fn parts<'a>(&self, data: &'a Packed) -> impl Iterator<Item = Write> + use<'a> {
+        let parts = self.0.clone().zip(data.bytes.chunks(PART));
+        parts.map(|(number, part)| Write::Part(number, part.to_vec()))
+    }
+
+    fn take(&self, meta: &SnapshotMeta) -> Result<Vec<Write>, DiskError> {
+        Ok(vec![put(META, meta)?, put(PARTS, &self.0)?])
+    }
+
+    fn clear(&self) -> Vec<Write> {
+        vec![Write::KeepParts(self.0.clone())]
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,142 @@
+//! A snapshot as it lies on disk: an LZ4 frame, a tenth of what it says.
+//!
+//! It is packed while it is encoded, so that a lead never holds all of it: that is as large as the Knowledge Base.
+
+use std::io::{self, BufWriter, Read, Write};
+
+use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use ring::digest::{Context, Digest, SHA256, digest};
+use serde::Serialize;
+
+use crate::{codec, disk::DiskError};
+
+/// Bytes that are hashed and packed at once: the encoder writes a few at a time.
+const GULP: usize = 64 << 10;
+
+/// A snapshot, packed.
+#[derive(Debug)]
+pub(crate) struct Packed {
+    /// The frame.
+    pub(crate) bytes: Vec<u8>,
+    /// SHA-256 of what is in it, hexadecimal digits.
+    pub(crate) hash: String,
+}
+
+impl Packed {
+    /// Encodes `value`.
+    pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, DiskError> {
+        Self::written(|out| Ok(codec::write(out, value)?))
+    }
+
+    /// Of what was encoded before.
+    pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Self, DiskError> {
+        Self::written(|out| out.write_all(bytes).map_err(DiskError::Pack))
+    }
+
+    fn written(
+        write: impl FnOnce(&mut BufWriter<Packer>) -> Result<(), DiskError>,
+    ) -> Result<Self, DiskError> {
+        // By itself the block would depend on how much is written first.
+        let info = FrameInfo::new()
+            .block_mode(BlockMode::Linked)
+            .block_size(BlockSize::Max256KB);
+        let packer = Packer {
+            hash: Context::new(&SHA256),
+            frame: FrameEncoder::with_frame_info(info, Vec::new()),
+        };
+        let mut out = BufWriter::with_capacity(GULP, packer);
+        write(&mut out)?;
+        let whole = out.into_inner().map_err(|error| error.into_error());
+        let Packer { hash, frame } = whole.map_err(DiskError::Pack)?;
+        let bytes = frame
+            .finish()
+            .map_err(|error| DiskError::Pack(error.into()))?;
+        Ok(Self {
+            bytes,
+            hash: hex(hash.finish()),
+        })
+    }
+}
+
+struct Packer {
+    hash: Context,
+    frame: FrameEncoder<Vec<u8>>,
+}
+
+impl Write for Packer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.hash.update(bytes);
+        self.frame.write_all(bytes)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.frame.flush()
+    }
+}
+
+pub(crate) fn sha256(bytes: &[u8]) -> String {
+    hex(digest(&SHA256, bytes))
+}
+
+fn hex(digest: Digest) -> String {
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+/// What is in a frame.
+pub(crate) fn unpack(frame: &[u8]) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    FrameDecoder::new(frame).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+
+    use super::*;
+    use crate::encode;
+
+    /// Bytes that cannot be packed.
+    pub(crate) fn noise(seed: u64, size: usize) -> Vec<u8> {
+        let mut state = seed;
+        let mut next = || {
+            // Knuth's MMIX.
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            state.to_be_bytes()[0]
+        };
+        (0..size).map(|_| next()).collect()
+    }
+
+    #[test]
+    fn what_is_packed_while_it_is_encoded_is_what_is_encoded() {
+        for length in [0, 1, 100_000_u32] {
+            let value: Vec<u32> = (0..length).map(|it| it / 100).collect();
+            let encoded = encode(&value).unwrap();
+            let packed = Packed::of(&value).unwrap();
+            assert!(unpack(&packed.bytes).unwrap() == encoded);
+            assert_eq!(packed.hash, sha256(&encoded));
+            assert!(packed.bytes.len() < 100 + encoded.len() / 4);
+            assert!(Packed::of_bytes(&encoded).unwrap().bytes == packed.bytes);
+        }
+    }
+
+    #[test]
+    fn what_is_no_frame_is_an_error() {
+        let packed = Packed::of_bytes(b"data").unwrap().bytes;
+        let mut other = packed.clone();
+        other[0] ^= 1;
+        for other in [
+            &b"what was never packed"[..],
+            &other,
+            &packed[..packed.len() - 5],
+        ] {
+            unpack(other).unwrap_err();
+        }
+    }
+}

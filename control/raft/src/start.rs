@@ -1,0 +1,332 @@
+//! Opens a lead's data and starts its member of the group.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+use openraft::{Config, EntryPayload, SnapshotPolicy, storage::RaftLogStorage};
+
+use crate::{
+    Boxed, Cause, CheckpointLog, Damaged, DiskError, Election, Entry, FailureSignal, Full, Group,
+    Machine, Member, Membership, Network, Quarantine, Raft, Replica, Server, SnapshotMeta, Storage,
+    Timers, decode,
+    disk::{
+        Disk,
+        audit::{LogSummary, audit},
+    },
+    lease::voter::Voter,
+    log::{LogStore, Owner, compact::keep_small, writer::Quorums},
+    snapshot::{self, transfer::CHUNK},
+};
+
+/// When the log is compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compaction {
+    /// Entries between two snapshots.
+    pub every: u64,
+    /// Entries that stay in the log behind a snapshot, for leads that were away for a moment.
+    pub keep: u64,
+    /// So large the log may be, bytes, however few entries that are.
+    pub bytes: u64,
+}
+
+impl Default for Compaction {
+    fn default() -> Self {
+        Self {
+            every: 5_000,
+            keep: 1_000,
+            bytes: 256 << 20,
+        }
+    }
+}
+
+/// The members by id: a member's id is the rank of its name, from 1.
+pub(crate) fn members(peers: &BTreeMap<String, SocketAddr>) -> BTreeMap<u64, Member> {
+    peers
+        .iter()
+        .zip(1..)
+        .map(|((name, address), id)| (id, Member::new(name, *address)))
+        .collect()
+}
+
+/// Why the Raft group did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The database cannot be opened.
+    #[error("failed to open the log in {dir}")]
+    Disk {
+        /// The data folder.
+        dir: String,
+        /// Why.
+        #[source]
+        source: DiskError,
+    },
+    /// One lost heartbeat must not cost an election.
+    #[error(
+        "--election is {lease_ms} ms, less than three times --heartbeat ({heartbeat_ms} ms): raise it to {} ms or more",
+        3 * heartbeat_ms
+    )]
+    Timers {
+        /// `--heartbeat`.
+        heartbeat_ms: u64,
+        /// `--election`.
+        lease_ms: u64,
+    },
+    /// The data is of another lead.
+    #[error(
+        "{dir} holds the data of lead {found:?}, not of {name:?}: start with the right --data, or with --name {found}"
+    )]
+    OtherLead {
+        /// The data folder.
+        dir: String,
+        /// Whose data it is.
+        found: String,
+        /// Who was started.
+        name: String,
+    },
+    /// A first start without its group.
+    #[error(
+        "{dir} holds no data: a lead that joins needs --join NAME=IP:PORT of a lead of the group, the first leads --mesh FILE and one --peer NAME=IP:PORT per lead, this one ({name}) among them"
+    )]
+    NoGroup {
+        /// The data folder.
+        dir: String,
+        /// Who was started.
+        name: String,
+    },
+    /// The group waits for this lead somewhere else.
+    #[error(
+        "the group knows lead {name} at {known}, not at {advertised}: start it with --advertise {known}, or weft lead remove {name} and add it again"
+    )]
+    OtherSeat {
+        /// This lead.
+        name: String,
+        /// Where the group looks for it.
+        known: SocketAddr,
+        /// Where it says that it is.
+        advertised: SocketAddr,
+    },
+    /// There was no room left for what it had to write.
+    #[error(transparent)]
+    Full(Full),
+    /// What is on its disk is not what it wrote.
+    #[error(transparent)]
+    Damaged(Damaged),
+    /// Raft itself refused.
+    #[error("raft did not start: {0}")]
+    Raft(String),
+}
+
+impl From<Cause> for StartError {
+    fn from(cause: Cause) -> Self {
+        match cause {
+            Cause::Full(full) => Self::Full(full),
+            Cause::Damaged(damaged) => Self::Damaged(damaged),
+        }
+    }
+}
+
+/// What a lead brings into the group.
+pub struct Start<'a> {
+    pub name: &'a str,
+    pub storage: Arc<dyn Storage>,
+    /// Identifies the state machine's source code; see [`Checkpoints::shape`](crate::Checkpoints::shape).
+    pub shape: &'a str,
+    pub compaction: Compaction,
+    /// Every lead of the group; only read on a first start.
+    pub peers: &'a BTreeMap<String, SocketAddr>,
+    /// Asks an existing group for this lead's id; only awaited on a first start.
+    pub join: Option<Boxed<'a, Result<u64, StartError>>>,
+}
+
+/// A lead's part in the group.
+pub struct Started {
+    pub group: Group,
+    pub id: u64,
+    pub election: Election,
+    pub server: Server,
+    /// Whether its disk is full, or damaged.
+    pub trouble: FailureSignal,
+    /// What its state is at entries that every lead comes by.
+    pub checks: CheckpointLog,
+    /// Where it is written that this is not what the group agreed on.
+    pub condemned: Quarantine,
+}
+
+/// Starts this lead's part of the group; the smallest name forms it.
+pub async fn start(
+    start: Start<'_>,
+    network: Network,
+    replica: Arc<Replica>,
+) -> Result<Started, StartError> {
+    let dir = start.storage.to_string();
+    let unusable = |source| match Cause::of(&source, &*start.storage, 0) {
+        Some(cause) => cause.into(),
+        None => StartError::Disk {
+            dir: dir.clone(),
+            source,
+        },
+    };
+    let disk = Disk::open(start.storage.clone()).map_err(unusable)?;
+    let LogSummary {
+        memberships,
+        weight,
+    } = audit(&disk).map_err(unusable)?;
+    let trouble = disk.trouble();
+    let members = members(start.peers);
+    let id = match (own_id(&disk, start.name, &members, &dir), start.join) {
+        (Err(StartError::NoGroup { .. }), Some(join)) => {
+            let id = join.await?;
+            let written = disk.write_identity(id, start.name);
+            written.map_err(|source| StartError::Disk {
+                dir: dir.clone(),
+                source,
+            })?;
+            id
+        }
+        (known, _) => known?,
+    };
+    let config = config(network.pace.base(), start.compaction)?;
+    let failed = |error: &dyn std::fmt::Display| match trouble.cause() {
+        Some(cause) => cause.into(),
+        None => StartError::Raft(error.to_string()),
+    };
+    let checks = CheckpointLog::new(start.compaction.every, start.shape);
+    let machine = Machine::checked(disk.clone(), replica, checks.clone());
+    let machine = machine.map_err(|error| failed(&error))?;
+    let condemned = Quarantine::new(disk.clone());
+    let mut quorums = Quorums::default();
+    let stored = machine.membership();
+    let first = stored.log_id().map_or(0, |id| id.index);
+    quorums.note(first, stored.membership(), id);
+    for (index, membership) in &memberships {
+        quorums.note(*index, membership, id);
+    }
+    let owner = Owner {
+        id,
+        unflushed: network.unflushed.clone(),
+        quorums,
+        weight,
+    };
+    let mut log = LogStore::new(disk.clone(), &machine, owner);
+    let state = log.get_log_state().await;
+    let began_at = state.map_err(|error| failed(&error))?.last_log_id;
+    let raft = Raft::new(id, Arc::new(config), network.clone(), log.clone(), machine)
+        .await
+        .map_err(|error| failed(&error))?;
+    let weighed = log.watch_weight();
+    let fresh = !raft
+        .is_initialized()
+        .await
+        .map_err(|error| failed(&error))?;
+    if fresh && members.keys().next() == Some(&id) {
+        tracing::info!(members = members.len(), "forming the group");
+        raft.initialize(members)
+            .await
+            .map_err(|error| failed(&error))?;
+    }
+    let least = network.pace.base().lease();
+    let written = (disk, network.unflushed.clone());
+    let voter = Voter::new(raft.clone(), written, least, fresh);
+    let voter = voter.map_err(|source| StartError::Disk { dir, source })?;
+    let election = Election {
+        raft: raft.clone(),
+        pace: network.pace.clone(),
+        network,
+        log,
+        voter,
+        id,
+    };
+    // It ends with the log.
+    tokio::spawn(keep_small(raft.clone(), weighed, start.compaction.bytes));
+    let group = Group::new(raft, began_at);
+    Ok(Started {
+        server: Server::new(election.clone()),
+        group,
+        id,
+        election,
+        trouble,
+        checks,
+        condemned,
+    })
+}
+
+/// The members, as far as damaged data say.
+pub fn members_in(storage: Arc<dyn Storage>) -> BTreeMap<String, SocketAddr> {
+    let Ok(disk) = Disk::open(storage) else {
+        return BTreeMap::new();
+    };
+    let meta: Option<SnapshotMeta> = disk.get(snapshot::META).ok().flatten();
+    let mut last = meta.map(|meta| meta.last_membership.membership().clone());
+    // Up to where it is damaged.
+    let _ = disk.each_entry(.., |_, entry| {
+        let entry: Entry = decode(entry)?;
+        if let EntryPayload::Membership(membership) = entry.payload {
+            last = Some(membership);
+        }
+        Ok(true)
+    });
+    let nodes = last.iter().flat_map(Membership::nodes);
+    nodes.map(|(_, it)| (it.name.clone(), it.address)).collect()
+}
+
+/// The id on disk, or on a first start the one that the list of peers gives.
+pub(crate) fn own_id(
+    disk: &Disk,
+    name: &str,
+    members: &BTreeMap<u64, Member>,
+    dir: &str,
+) -> Result<u64, StartError> {
+    let failed = |source| StartError::Disk {
+        dir: dir.to_owned(),
+        source,
+    };
+    if let Some((id, found)) = disk.read_identity().map_err(failed)? {
+        if found != name {
+            return Err(StartError::OtherLead {
+                dir: dir.to_owned(),
+                found,
+                name: name.to_owned(),
+            });
+        }
+        return Ok(id);
+    }
+    let own = members.iter().find(|(_, member)| member.name == name);
+    let (id, _) = own.ok_or_else(|| StartError::NoGroup {
+        dir: dir.to_owned(),
+        name: name.to_owned(),
+    })?;
+    disk.write_identity(*id, name).map_err(failed)?;
+    Ok(*id)
+}
+
+fn config(timers: Timers, compaction: Compaction) -> Result<Config, StartError> {
+    let Timers {
+        heartbeat_ms,
+        lease_ms,
+    } = timers;
+    if heartbeat_ms == 0 || lease_ms < 3 * heartbeat_ms {
+        return Err(StartError::Timers {
+            heartbeat_ms,
+            lease_ms,
+        });
+    }
+    let longest = timers.longest_heartbeat().as_millis();
+    let config = Config {
+        cluster_name: "weft".to_owned(),
+        // Its own heartbeats are off, so that this is only the most that a message may take; less is up to the link.
+        heartbeat_interval: u64::try_from(longest).unwrap_or(u64::MAX),
+        enable_heartbeat: false,
+        // openraft's vote lease is its longest timeout, the least that a voter waits; its own elections are off.
+        election_timeout_min: lease_ms - 1,
+        election_timeout_max: lease_ms,
+        enable_elect: false,
+        snapshot_max_chunk_size: CHUNK,
+        // The log reader has its own limit, of bytes; where logs are compared it sees all of them.
+        max_payload_entries: u64::from(u32::MAX),
+        install_snapshot_timeout: 10_000,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.every),
+        max_in_snapshot_log_to_keep: compaction.keep,
+        ..Config::default()
+    };
+    // Not validated: it wants timeouts above the heartbeat, neither of which it times here.
+    Ok(config)
+}
