@@ -1,4 +1,4 @@
-//! `docs/operations.md` as it stands: every command in it, in its order, on leads that are processes.
+//! Runs every `sh` block of `docs/operations/` against real leads, page by page in the order of the index.
 //!
 //! Addresses of the document become ports of the loopback. A command that runs a lead or an agent is a process of its own;
 //! the others must succeed. What a person would do without a command stands in comments of the document:
@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const DOCUMENT: &str = include_str!("../../docs/operations.md");
+const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations");
 const LIMIT: Duration = Duration::from_secs(60);
 /// Errors from a lead that is too busy for a membership change.
 const EARLY: [&str; 3] = [
@@ -62,6 +62,19 @@ enum Step {
     Damage(String),
     Ended(String, Option<i32>),
     Said(String, usize),
+}
+
+/// All pages as one text, in the order of the index's table.
+fn document() -> String {
+    let read = |name: &str| std::fs::read_to_string(Path::new(PAGES).join(name)).unwrap();
+    let index = read("README.md");
+    let names = index
+        .lines()
+        .filter_map(|row| row.strip_prefix("| [")?.split(['(', ')']).nth(1));
+    let pages: Vec<_> = names.map(read).collect();
+    let files = std::fs::read_dir(PAGES).unwrap().count();
+    assert_eq!(pages.len() + 1, files, "the index must list every page");
+    pages.concat()
 }
 
 /// The document's commands and comments, in order.
@@ -296,9 +309,9 @@ impl Drop for Stage {
 }
 
 #[test]
-fn every_command_of_the_operations_page_does_what_the_page_says() {
+fn every_command_of_the_operations_pages_does_what_they_say() {
     let mut stage = Stage::new();
-    for step in steps(DOCUMENT) {
+    for step in steps(&document()) {
         stage.take(step);
     }
     let leads = stage.shell("weft lead list -o json");

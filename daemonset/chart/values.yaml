@@ -10,7 +10,7 @@ imagePullPolicy: IfNotPresent
 # Namespaces in which Weft runs services, exports Services and takes MeshApplications. Each must exist.
 namespaces: [default]
 
-# What the cluster's operator says of it: placement goes by that (docs/operations.md).
+# The cluster's prices, power and carbon intensity, used by placement (docs/operations/placement.md).
 facts:
   tier: cloud
   region: ""

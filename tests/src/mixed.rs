@@ -6,7 +6,7 @@
 //!                    '-- each of these groups is led by either version for a while
 //! ```
 //!
-//! Each lead is upgraded as `docs/operations.md` describes. The clients' history is checked as in [`crate::faults`],
+//! Each lead is upgraded as `docs/operations/upgrade.md` describes. The clients' history is checked as in [`crate::faults`],
 //! but no faults are injected.
 
 use std::{
