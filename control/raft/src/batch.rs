@@ -1,12 +1,11 @@
-//! A batch that is held in several places at once (the log's memory, messages to each lead, the state machine) and
-//! written as what it is.
+//! A reference-counted batch, shared by the log cache, the messages to each peer and the state machine. It serializes
+//! as a plain [`Batch`].
 
 use std::{ops::Deref, sync::Arc};
 
 use control_core::command::{Batch, Command};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SharedBatch(Arc<Batch>);
 
@@ -17,7 +16,7 @@ impl From<Batch> for SharedBatch {
 }
 
 impl SharedBatch {
-    /// The same with commands as they are carried out.
+    /// Unpacks any packed commands, so that they are ready to apply.
     pub(crate) fn unpacked(self) -> Self {
         if !self.commands.iter().any(Command::is_packed) {
             return self;

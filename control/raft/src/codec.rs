@@ -1,13 +1,14 @@
-//! How the log, snapshots and Raft messages are written: MessagePack with field names.
+//! The encoding of the log, snapshots and Raft messages: MessagePack with field names.
 //!
-//! Self-describing, so that a newer version may add fields; addresses are text, as in JSON, because serde's
-//! tagged enums only read them so.
+//! It is self-describing, so a newer version may add fields. Addresses are text, as in JSON, because serde's tagged
+//! enums read them in no other form.
 
 use std::io;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Room for a change or two: a batch would be moved ten times on its way from nothing.
+/// Initial buffer size in bytes, enough for a change or two. An empty buffer would be reallocated ten times for a
+/// batch.
 const ROOM: usize = 2 << 10;
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
@@ -16,14 +17,14 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Err
     Ok(bytes)
 }
 
-/// How many bytes [`encode`] makes of it.
+/// Returns the number of bytes that [`encode`] would produce.
 pub fn size<T: Serialize>(value: &T) -> Result<usize, rmp_serde::encode::Error> {
     let mut count = Count(0);
     write(&mut count, value)?;
     Ok(count.0)
 }
 
-/// Writes it bit by bit.
+/// Streams the encoding into `out`.
 pub(crate) fn write<T: Serialize>(
     out: &mut impl io::Write,
     value: &T,
@@ -48,6 +49,6 @@ impl io::Write for Count {
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
-    // By reference names are compared where they are, and not copied first.
+    // Reading by reference compares field names in place, without copying them.
     T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable())
 }

@@ -1,12 +1,12 @@
-//! The leader's word for what is committed, which goes with its answers: who handed a change on can show it at once, and does
-//! not wait until the leader's next entries, or a heartbeat, say so.
+//! The leader's commit index, piggybacked on its responses. A follower that forwarded a change can apply it at once,
+//! without waiting for the next entries or heartbeat.
 
 use openraft::{RaftMetrics, ServerState, raft::AppendEntriesRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::{LogId, Member, Vote, group::Group};
 
-/// What the leader has applied.
+/// The leader's vote and the last entry that it has applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitNotice {
     vote: Vote,
@@ -14,7 +14,7 @@ pub struct CommitNotice {
 }
 
 impl CommitNotice {
-    /// Of the lead that these are the metrics of; nothing unless it leads.
+    /// Returns `None` unless the metrics are a leader's.
     pub(crate) fn of(metrics: &RaftMetrics<u64, Member>) -> Option<Self> {
         let applied = metrics.last_applied?;
         let leads = metrics.state == ServerState::Leader;
@@ -24,13 +24,13 @@ impl CommitNotice {
         })
     }
 
-    /// The last entry that is applied.
+    /// Index of the last entry that the leader has applied.
     pub fn index(&self) -> u64 {
         self.applied.index
     }
 
-    /// Tells this lead, as the leader's heartbeat would. It is one from before the first entry, with which every log agrees: what
-    /// it commits is what this leader has sent already.
+    /// Delivers the notice to the local Raft as a heartbeat. It has no previous entry, so it matches every log, and it
+    /// commits only entries that this leader has already sent here.
     pub async fn tell(self, group: &Group) {
         let message = AppendEntriesRequest {
             vote: self.vote,
@@ -65,11 +65,11 @@ mod tests {
         assert!(raft.append_entries(sent).await.unwrap().is_success());
         for (term, applied, want) in [
             (3, id(3, 1), Some(id(3, 1))),
-            // Of a leader that was.
+            // From a deposed leader.
             (2, id(2, 2), Some(id(3, 1))),
-            // More than it has sent here.
+            // Beyond the entries that the leader has sent here.
             (3, id(3, 9), Some(id(3, 2))),
-            // Of one that has sent nothing yet: it may put something else there.
+            // From a new leader that has sent nothing yet: it may still overwrite entries.
             (4, id(4, 4), Some(id(3, 2))),
         ] {
             let vote = Vote::new_committed(term, 2);

@@ -6,10 +6,11 @@
 //! | snapshot | number | a part of it ([`crate::snapshot`]) |
 //! | values | `vote`, `promise`, `purged`, `end`, `committed`, `identity`, `snapshot_meta`, `snapshot_parts`, `odd` | itself |
 //!
-//! Every value is sealed ([`seal`]), and its seal is looked at whenever it is read; `end` is where the log ends, written
-//! with what it ends with.
-//! A write returns when it is on disk; only `committed` may be lost (it goes with the next entries, and the leader knows it). A database that is not
-//! sound is refused, and left as it is ([`header`]).
+//! Every value carries a checksum ([`seal`]), verified on each read. `end` marks the end of the log and is written in
+//! the same transaction as the entries.
+//!
+//! A write returns once it is durable. Only `committed` may be lost: it is written with the next entries, and the
+//! leader knows it. A corrupt database is refused and left untouched ([`header`]).
 
 pub(crate) mod audit;
 pub(crate) mod failure;
@@ -41,39 +42,32 @@ use crate::{
     world::Storage,
 };
 
-/// The index behind the last entry that was written and not taken back.
+/// Key of the index after the last entry that was written and not truncated.
 pub(crate) const END: &str = "end";
-/// What is wrong with all of it, found out by comparing it with others'.
+/// Key of the quarantine mark: the [`Flaw`] found by comparing this lead's state with its peers'.
 pub(crate) const ODD: &str = "odd";
 
-/// Pages that redb keeps in memory, bytes: the log is read backwards only by leads that were away.
+/// Size of redb's page cache in bytes. Old entries are read only for followers that were away.
 const CACHE: usize = 4 << 20;
 
-/// Why the database failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// The folder cannot be made.
     #[error("failed to make the folder")]
     Folder(#[source] io::Error),
-    /// redb failed.
     #[error("the database failed")]
     Database(#[source] Box<redb::Error>),
-    /// A value cannot be written.
     #[error("a value cannot be encoded")]
     Encode(#[from] rmp_serde::encode::Error),
-    /// A value cannot be read.
     #[error("a value cannot be decoded")]
     Decode(#[from] rmp_serde::decode::Error),
-    /// A snapshot cannot be packed.
     #[error("a snapshot cannot be packed")]
     Pack(#[source] io::Error),
-    /// Something is not what was written.
+    /// The data read differ from the data written.
     #[error(transparent)]
     Damaged(#[from] Flaw),
     /// A newer program wrote it.
     #[error("its layout is {found}, which a newer weft wrote: start that one")]
     Newer {
-        /// The layout.
         found: u32,
     },
     #[error("an earlier write failed")]
@@ -135,14 +129,14 @@ pub(crate) enum Write {
     TruncateFrom(u64),
     /// Removes this entry and all before it.
     PurgeTo(u64),
-    /// A part of a snapshot, by number.
+    /// One part of a snapshot, by number.
     Part(u64, Vec<u8>),
-    /// Removes all others.
+    /// Removes all snapshot parts outside the range.
     KeepParts(Range<u64>),
 }
 
 impl Write {
-    /// Bytes.
+    /// Payload size in bytes.
     fn size(&self) -> usize {
         match self {
             Self::Put { value, .. } => value.len(),
@@ -154,9 +148,9 @@ impl Write {
 }
 
 impl Disk {
-    /// Opens the database in `storage`, making it where it is missing.
+    /// Opens the database in `storage`, creating it if it is missing.
     pub(crate) fn open(storage: Arc<dyn Storage>) -> Result<Self, DiskError> {
-        // redb takes what a clean end left behind on trust otherwise.
+        // By default redb skips the integrity check after a clean shutdown.
         let mut builder = Builder::new();
         builder
             .set_cache_size(CACHE)
@@ -170,12 +164,12 @@ impl Disk {
         })
     }
 
-    /// Tells of what ends this lead.
+    /// The signal for disk failures that stop this lead.
     pub(crate) fn trouble(&self) -> FailureSignal {
         self.trouble.clone()
     }
 
-    /// Notes what went wrong where that ends this lead; `bytes` were to be written.
+    /// Raises the failure signal if `result` means a full or damaged disk. `bytes` is the size of the attempted write.
     fn noted<R>(&self, result: Result<R, DiskError>, bytes: usize) -> Result<R, DiskError> {
         if let Err(error) = &result
             && let Some(cause) = Cause::of(error, &*self.storage, bytes)
@@ -185,7 +179,7 @@ impl Disk {
         result
     }
 
-    /// Looks at what is there; what is wrong with it ends this lead.
+    /// Runs a check of the data. Any damage that it finds stops this lead.
     pub(crate) fn check(
         &self,
         look: impl FnOnce() -> Result<(), DiskError>,
@@ -193,27 +187,27 @@ impl Disk {
         self.noted(look(), 0)
     }
 
-    /// Carries out `writes` in one transaction; on disk when it returns.
+    /// Commits `writes` in one transaction and returns once it is durable.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), DiskError> {
         let disk = self.clone();
         self.beside(move || disk.write_once(writes)).await
     }
 
-    /// Does what takes long where the writes are done: beside everything else.
+    /// Runs slow work off the async runtime, in the same way as writes.
     pub(crate) async fn beside<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<R, DiskError> + Send + 'static,
     ) -> Result<R, DiskError> {
         let (reply, done) = oneshot::channel();
         let work = move || {
-            // Who asked may be gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(work());
         };
         self.storage.run(Box::new(work)).await;
         done.await.map_err(|_| DiskError::Task)?
     }
 
-    /// Like [`Disk::write`], for what runs alone.
+    /// The blocking form of [`Disk::write`].
     pub(crate) fn write_once(&self, writes: Vec<Write>) -> Result<(), DiskError> {
         let bytes = writes.iter().map(Write::size).sum();
         self.noted(self.transact(writes), bytes)
@@ -221,8 +215,8 @@ impl Disk {
 
     fn transact(&self, writes: Vec<Write>) -> Result<(), DiskError> {
         let mut transaction = self.database.begin_write()?;
-        // With one phase redb takes a commit that fails its checksums for one that a crash cut short, and goes back to the
-        // one before it: a damaged page would take a vote or an entry that was acknowledged.
+        // With one phase, redb treats a commit with bad checksums as torn by a crash and rolls back to the previous
+        // one. A damaged page would then silently lose an acknowledged vote or entry.
         transaction.set_two_phase_commit(true);
         {
             let mut log = transaction.open_table(LOG)?;
@@ -263,7 +257,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Reads things that belong together: what is written meanwhile is not seen.
+    /// Runs `read` in one read transaction, isolated from concurrent writes.
     pub(crate) fn at_once<R>(
         &self,
         read: impl FnOnce(&ReadView) -> Result<R, DiskError>,
@@ -272,12 +266,10 @@ impl Disk {
         self.noted(begin().and_then(|sight| read(&sight)), 0)
     }
 
-    /// The value at `key`.
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, DiskError> {
         self.at_once(|sight| sight.get(key))
     }
 
-    /// The entries in `range`.
     pub(crate) fn entries<T: DeserializeOwned>(
         &self,
         range: impl RangeBounds<u64>,
@@ -285,7 +277,7 @@ impl Disk {
         self.entries_within(range, ByteBudget::unlimited())
     }
 
-    /// The entries in `range`, as far as `room` goes.
+    /// Returns the longest prefix of `range` that the budget admits.
     pub(crate) fn entries_within<T: DeserializeOwned>(
         &self,
         range: impl RangeBounds<u64>,
@@ -302,7 +294,7 @@ impl Disk {
         Ok(entries)
     }
 
-    /// Shows the entries in `range`, encoded, for as long as `see` says.
+    /// Passes each encoded entry in `range` to `see`, until that returns `false`.
     pub(crate) fn each_entry(
         &self,
         range: impl RangeBounds<u64>,
@@ -323,7 +315,6 @@ impl Disk {
         self.noted(read(), 0)
     }
 
-    /// The last entry of the log.
     pub(crate) fn last_entry<T: DeserializeOwned>(&self) -> Result<Option<T>, DiskError> {
         let read = || {
             let table = self.database.begin_read()?.open_table(LOG)?;
@@ -336,7 +327,7 @@ impl Disk {
         self.noted(read(), 0)
     }
 
-    /// Whose data this is.
+    /// The id and name of the lead that owns the data.
     pub(crate) fn read_identity(&self) -> Result<Option<(u64, String)>, DiskError> {
         self.get("identity")
     }
@@ -348,17 +339,15 @@ impl Disk {
     }
 }
 
-/// The database at one time.
+/// A consistent view of the database.
 pub(crate) struct ReadView(ReadTransaction);
 
 impl ReadView {
-    /// The value at `key`.
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, DiskError> {
         let value = self.get_bytes(key)?;
         value.map(|value| Ok(decode(&value)?)).transpose()
     }
 
-    /// The bytes at `key`.
     fn get_bytes(&self, key: &str) -> Result<Option<Vec<u8>>, DiskError> {
         let table = self.0.open_table(VALUES)?;
         let Some(sealed) = table.get(key)? else {
@@ -367,7 +356,7 @@ impl ReadView {
         Ok(Some(RecordKey::Value(key).open(sealed.value())?.to_vec()))
     }
 
-    /// The parts `numbers` of a snapshot, one behind the other.
+    /// Concatenates the snapshot parts `numbers`.
     pub(crate) fn parts(&self, numbers: Range<u64>) -> Result<Vec<u8>, DiskError> {
         let table = self.0.open_table(SNAPSHOT)?;
         let mut all = Vec::new();
@@ -388,7 +377,6 @@ fn insert(values: &mut Table<'_, &str, &[u8]>, key: &str, value: Vec<u8>) -> Res
     Ok(())
 }
 
-/// A write of `value` at `key`.
 pub(crate) fn put<T: Serialize>(key: &'static str, value: &T) -> Result<Write, DiskError> {
     Ok(Write::Put {
         key,

@@ -1,4 +1,4 @@
-//! What openraft's messages become of others' bytes.
+//! Fuzzing entry points for the decoders of peer messages.
 
 use openraft::{
     error::RaftError,
@@ -16,7 +16,7 @@ use crate::{
     snapshot::transfer::Answer,
 };
 
-/// Reads `bytes` as each message of a lead to another, and each answer; whether it is one.
+/// Decodes `bytes` as each peer request and response. Returns whether they are the canonical encoding of any.
 pub fn messages(bytes: &[u8]) -> bool {
     survives::<AppendEntriesRequest<Types>>(bytes)
         | survives::<Result<AppendEntriesResponse<u64>, RaftError<u64>>>(bytes)
@@ -30,7 +30,7 @@ pub fn messages(bytes: &[u8]) -> bool {
         | survives::<About>(bytes)
 }
 
-/// Whether `bytes` are written so here; what can be read is written as what reads the same.
+/// Whether `bytes` are the canonical encoding of a `T`. Asserts that any value they decode to survives a round trip.
 pub fn survives<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
     let Ok(value) = decode::<T>(bytes) else {
         return false;

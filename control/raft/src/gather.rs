@@ -1,4 +1,4 @@
-//! Commands of several askers that travel as one batch, and to each asker its own part of what came of it.
+//! Batches the commands of several callers, and splits the outcomes among them.
 
 use std::{ops::AddAssign, time::Duration};
 
@@ -7,17 +7,17 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::propose::Done;
 
-/// How many askers may wait.
+/// Maximum number of queued callers.
 pub const QUEUE: usize = 4096;
-/// How long the first job waits for others.
+/// Time that the first job waits for others to join it.
 pub(crate) const GATHER: Duration = Duration::from_millis(1);
-/// What fills a batch; the last asker's commands may go beyond it.
+/// The size of a full batch. The last caller's commands may exceed it.
 const BATCH: BatchSize = BatchSize {
     commands: 256,
     bytes: 256 << 10,
 };
 
-/// How much a batch is: a lead that writes a large one, or reads it, does nothing else meanwhile.
+/// The size of a batch. It is limited because a lead does nothing else while it writes or reads one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchSize {
     commands: usize,
@@ -25,21 +25,19 @@ pub struct BatchSize {
 }
 
 impl BatchSize {
-    /// The size of these.
     pub fn of(commands: &[Command]) -> Self {
         Self {
             commands: commands.len(),
-            // What cannot be written is refused where it is to be.
+            // A command that cannot be encoded fails later, when it is written.
             bytes: commands.iter().filter_map(|it| crate::size(it).ok()).sum(),
         }
     }
 
-    /// The time that it may take to another lead, beyond what any small batch is given.
+    /// Extra time allowed for sending the batch to a peer, on top of a small batch's timeout.
     pub fn transfer_time(self) -> Duration {
         control_core::line::transfer_time(self.bytes.saturating_sub(32 << 10))
     }
 
-    /// Whether it fills a batch.
     pub fn is_full(self) -> bool {
         self.commands >= BATCH.commands || self.bytes >= BATCH.bytes
     }
@@ -52,7 +50,7 @@ impl AddAssign for BatchSize {
     }
 }
 
-/// `commands` in pieces that are proposed one after the other.
+/// Splits `commands` into batches, to be proposed in order.
 pub fn pieces(commands: Vec<Command>) -> Vec<Vec<Command>> {
     let mut pieces: Vec<Vec<Command>> = Vec::new();
     let mut size = BatchSize::default();
@@ -70,7 +68,7 @@ pub fn pieces(commands: Vec<Command>) -> Vec<Vec<Command>> {
     pieces
 }
 
-/// The jobs that travel with `first`; `size` is what one brings.
+/// Collects the jobs that share a batch with `first`. `size` measures one job.
 pub async fn gather<J>(
     first: J,
     queue: &mut mpsc::Receiver<J>,
@@ -90,7 +88,7 @@ pub async fn gather<J>(
     jobs
 }
 
-/// To each asker its part of what came of the batch, by how many commands each brought, in order.
+/// Splits a batch's outcomes among its callers. `waiting` lists them in order, each with its number of commands.
 pub fn share<T, E: Clone>(
     waiting: Vec<(usize, T)>,
     committed: Result<Done, E>,

@@ -1,4 +1,4 @@
-//! What the rest of a lead knows of its group, and asks of it, in words of ours: outside of [`raft`](super) nobody knows openraft.
+//! Status and operations of the Raft group, in types that hide openraft from the rest of the lead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,11 +16,11 @@ use crate::{LogId, Member, Raft, commit_notice::CommitNotice, lease::Grants};
 
 type Metrics = RaftMetrics<u64, Member>;
 
-/// This lead's part of the group.
+/// A handle on this lead's member of the group.
 #[derive(Clone)]
 pub struct Group {
     pub(crate) raft: Raft,
-    /// The end of its log when it started.
+    /// The last log entry at startup.
     began_at: Option<LogId>,
 }
 
@@ -31,39 +31,38 @@ pub struct GroupStatus<'a> {
     began_at: Option<LogId>,
 }
 
-/// Tells when a [`GroupStatus`] is another.
+/// Watches the [`GroupStatus`] for changes.
 pub struct StatusWatch {
     metrics: watch::Receiver<Metrics>,
     began_at: Option<LogId>,
 }
 
-/// Raft has ended here: nothing will ever change.
+/// Raft has stopped on this lead, so the status will never change again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended;
 
-/// A change of who the members are.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// One more, which does not vote yet.
+    /// Adds a learner.
     Add(u64, Member),
-    /// It votes from now on.
+    /// Makes a learner a voter.
     Promote(u64),
-    /// It votes no more, and leaves.
+    /// Removes a voter from the group.
     Retire(u64),
-    /// It leaves; it never voted.
+    /// Removes a learner.
     Remove(u64),
-    /// These vote, and nobody else.
+    /// Replaces the set of voters.
     Settle(BTreeSet<u64>),
-    /// These are the members; who votes stays.
+    /// Replaces the member records and keeps the set of voters.
     Members(BTreeMap<u64, Member>),
 }
 
-/// Why the members are who they were.
+/// The error of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unchanged {
-    /// Another lead leads.
     NotLeader,
-    /// Raft refused, in its words.
+    /// Carries openraft's error message.
     Refused(String),
 }
 
@@ -78,7 +77,7 @@ impl Group {
         Self { raft, began_at }
     }
 
-    /// Looks at what is known now.
+    /// Calls `look` with the current status.
     pub fn see<R>(&self, look: impl FnOnce(GroupStatus<'_>) -> R) -> R {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -88,7 +87,6 @@ impl Group {
         })
     }
 
-    /// Tells what changes from now on.
     pub fn watch(&self) -> StatusWatch {
         StatusWatch {
             metrics: self.raft.metrics(),
@@ -96,17 +94,18 @@ impl Group {
         }
     }
 
-    /// Asks a majority whether this lead still leads; the last entry that may have been acknowledged before.
+    /// Confirms leadership with a majority. Returns the read index: the last entry that may have been acknowledged
+    /// before.
     ///
     /// # Errors
-    /// When it does not, or no majority answers.
+    /// This lead is not the leader, or no majority responds.
     pub async fn confirm(&self) -> Result<u64, String> {
         let confirmed = self.raft.ensure_linearizable().await;
         let last = confirmed.map_err(|error| error.to_string())?;
         Ok(last.map_or(0, |id| id.index))
     }
 
-    /// Changes who the members are, in one step.
+    /// Carries out one membership change.
     pub async fn change(&self, change: Change) -> Result<(), Unchanged> {
         let change = match change {
             Change::Add(id, member) => ChangeMembers::AddNodes([(id, member)].into()),
@@ -125,7 +124,8 @@ impl Group {
         }
     }
 
-    /// For how long this lead has heard no leader, or as the leader no majority; `None` is "never since it started".
+    /// Time since this lead last heard from a leader or, as the leader, from a majority. `None` means never since
+    /// startup.
     pub async fn unheard(&self) -> Option<Duration> {
         if self.see(|standing| standing.is_alone()) {
             return Some(Duration::ZERO);
@@ -143,16 +143,16 @@ impl Group {
         }
     }
 
-    /// The last entry that is committed; `None` where Raft does not say.
+    /// The commit index, or `None` if Raft has stopped.
     pub async fn committed(&self) -> Option<u64> {
         let committed = self.raft.with_raft_state(|state| state.committed).await;
         Some(index(committed.ok()?))
     }
 
-    /// Ends this lead's part.
+    /// Shuts Raft down on this lead.
     ///
     /// # Errors
-    /// When it died before.
+    /// The Raft task had already died.
     pub async fn end(&self) -> Result<(), String> {
         let ended = self.raft.shutdown().await;
         ended.map_err(|error| error.to_string())
@@ -160,7 +160,7 @@ impl Group {
 }
 
 impl StatusWatch {
-    /// Looks at what is known now, and marks it as seen.
+    /// Calls `look` with the current status and marks that as seen.
     pub fn see<R>(&mut self, look: impl FnOnce(GroupStatus<'_>) -> R) -> R {
         let metrics = self.metrics.borrow_and_update();
         look(GroupStatus {
@@ -169,17 +169,16 @@ impl StatusWatch {
         })
     }
 
-    /// Waits for what comes behind what is known now.
+    /// Makes [`StatusWatch::changed`] wait for a status newer than the current one.
     pub fn mark_seen(&mut self) {
         self.metrics.mark_unchanged();
     }
 
-    /// Waits until something is another.
     pub async fn changed(&mut self) -> Result<(), Ended> {
         self.metrics.changed().await.map_err(|_| Ended)
     }
 
-    /// Waits until `look` finds something.
+    /// Waits until `look` returns `Some`.
     pub async fn find<R>(
         &mut self,
         mut look: impl FnMut(GroupStatus<'_>) -> Option<R>,
@@ -198,74 +197,74 @@ fn index(id: Option<LogId>) -> u64 {
 }
 
 impl GroupStatus<'_> {
-    /// Whether this lead thinks that it leads.
+    /// Whether this lead believes that it is the leader.
     pub fn leads(self) -> bool {
         self.metrics.state == ServerState::Leader
     }
 
-    /// Whether it leads, and has applied all that was acknowledged before.
+    /// Whether this lead is the leader and has applied everything that was acknowledged before it took over or
+    /// restarted.
     pub fn leads_up_to_date(self) -> bool {
         let (applied, term) = (self.metrics.last_applied, self.metrics.current_term);
         self.leads() && is_up_to_date(applied, term, self.began_at)
     }
 
-    /// Whether it leads and no other could be elected without it.
+    /// Whether this lead is the leader and the only voter.
     pub fn is_alone(self) -> bool {
         let mut voters = self.metrics.membership_config.voter_ids();
         self.leads() && voters.all(|id| id == self.metrics.id)
     }
 
-    /// Whether a majority promised this leader so lately to elect no other that no other can have been elected.
+    /// Whether this leader holds its lease: a majority's promises still run, so no other leader can have been elected.
     pub fn has_majority(self, grants: &Grants) -> bool {
         let membership = self.metrics.membership_config.membership();
         let voters = membership.get_joint_config();
         grants.are_held(self.metrics.vote, self.metrics.id, voters, Instant::now())
     }
 
-    /// The term.
     pub fn term(self) -> u64 {
         self.metrics.current_term
     }
 
-    /// Who leads, as far as this lead knows.
+    /// The leader, as far as this lead knows.
     pub fn leader(self) -> Option<(u64, Member)> {
         let id = self.metrics.current_leader?;
         let membership = self.metrics.membership_config.membership();
         Some((id, membership.get_node(&id)?.clone()))
     }
 
-    /// Every member.
+    /// Voters and learners.
     pub fn members(self) -> Vec<(u64, Member)> {
         let nodes = self.metrics.membership_config.nodes();
         nodes.map(|(id, member)| (*id, member.clone())).collect()
     }
 
-    /// What the leader says of what is committed; nothing of another lead.
+    /// Returns `None` unless this lead is the leader.
     pub fn word(self) -> Option<CommitNotice> {
         CommitNotice::of(self.metrics)
     }
 
-    /// The last entry in the log.
+    /// Index of the last entry in the log.
     pub fn written(self) -> u64 {
         self.metrics.last_log_index.unwrap_or(0)
     }
 
-    /// The last entry that is applied.
+    /// Index of the last applied entry.
     pub fn applied(self) -> u64 {
         index(self.metrics.last_applied)
     }
 
-    /// The last entry in the snapshot.
+    /// Index of the last entry in the snapshot.
     pub fn snapshot(self) -> u64 {
         index(self.metrics.snapshot)
     }
 
-    /// The last entry that the log does not have any more.
+    /// Index of the last purged entry.
     pub fn purged(self) -> u64 {
         index(self.metrics.purged)
     }
 
-    /// How many entries each of the others is behind; only the leader knows.
+    /// Each peer's replication lag in entries. Empty except on the leader.
     pub fn lag(self) -> BTreeMap<String, u64> {
         let last = self.written();
         let membership = self.metrics.membership_config.membership();
@@ -279,16 +278,16 @@ impl GroupStatus<'_> {
             .collect()
     }
 
-    /// Why Raft has ended, if it has.
+    /// The error that stopped Raft, if any.
     pub fn fatal(self) -> Option<String> {
         let state = self.metrics.running_state.as_ref();
         state.err().map(ToString::to_string)
     }
 }
 
-/// Whether a leader of `term` that has applied `applied` knows all that was acknowledged before: an entry of its
-/// own term is behind all of earlier ones, and a leader that restarted within its term (openraft lets it go on)
-/// may have acknowledged whatever its log held then.
+/// Whether a leader of `term` has applied everything that was acknowledged before. It must have applied an entry of its
+/// own term, which follows all entries of earlier terms. It must also have reached `began_at`: openraft lets a
+/// restarted leader resume its term, and it may have acknowledged anything in its log at that time.
 fn is_up_to_date(applied: Option<LogId>, term: u64, began_at: Option<LogId>) -> bool {
     applied.is_some_and(|applied| applied.leader_id.term == term) && applied >= began_at
 }
@@ -308,7 +307,7 @@ mod tests {
             (log(2, 10), 2, log(1, 9), true),
             (log(2, 10), 2, log(2, 12), false),
             (log(2, 12), 2, log(2, 12), true),
-            // What it held was replaced by another leader's.
+            // Another leader has overwritten the entries that it started with.
             (log(3, 11), 3, log(2, 12), true),
         ] {
             let is = is_up_to_date(applied, term, began_at);

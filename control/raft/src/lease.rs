@@ -1,4 +1,4 @@
-//! A leader's lease, and the voters' promises that it is made of.
+//! The leader's lease, built from the voters' promises.
 //!
 //! ```text
 //!  leader                                     voter
@@ -6,18 +6,18 @@
 //!  is granted s + L by it  <----------------- answers
 //! ```
 //!
-//! A leader may think that it leads until a majority's grants are over. No other lead can have been elected before: it
-//! needs a majority, too, so a voter that is in both, and that one votes for it only after r + L, which is not before s + L.
-//! This holds whatever either measured, and however the timers follow the network meanwhile, because how long it is comes
-//! with the message that asks for it:
+//! A leader may act as leader while a majority's grants last. No other lead can be elected in that time: it needs a
+//! majority too, the two majorities share a voter, and that voter votes for it only after r + L, which is not before s
+//! + L. The request carries L, so this holds whatever either side measured and however the timers adapt meanwhile. It
+//! rests on three conditions:
 //!
-//! - a promise is never taken back: a shorter one that comes later does not end it sooner ([`Promise::give`]);
-//! - nor is it forgotten: how long the longest may last is on disk before it is given, and a voter that was started
-//!   again votes for nobody so long ([`Promise::must_write`], [`Promise::again`]);
-//! - clocks may show what they like, as long as they run alike.
+//! - A promise is never withdrawn: a later, shorter one does not end it sooner ([`Promise::give`]).
+//! - A promise survives a restart. An upper bound on its duration is on disk before it is given, and a restarted voter
+//!   votes for nobody for that long ([`Promise::must_write`], [`Promise::again`]).
+//! - Clocks run at the same rate. Their offsets do not matter.
 //!
-//! A leader that gives way ends its lease itself: it takes no changes from then on, and its own voice elects the heir at
-//! once; other voters keep what they promised.
+//! A leader that hands over ends its own lease: it accepts no more changes and votes for its successor at once. The
+//! other voters keep their promises.
 
 pub(crate) mod election;
 pub(crate) mod handover;
@@ -37,17 +37,17 @@ use tokio::time::Instant;
 
 use crate::Vote;
 
-/// What a voter has promised.
+/// A voter's promise not to vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
-    /// It votes for nobody before.
+    /// The voter grants no vote before this time.
     until: Option<Instant>,
-    /// On disk: no promise lasts longer.
+    /// The duration stored on disk. No promise lasts longer.
     stored: Duration,
 }
 
 impl Promise {
-    /// Of a lead that never ran.
+    /// For a lead that has never run.
     pub(crate) fn first(least: Duration) -> Self {
         Self {
             until: None,
@@ -55,7 +55,7 @@ impl Promise {
         }
     }
 
-    /// Of a lead that is started again at `now`: it may have made one just before it stopped.
+    /// For a lead that restarts at `now`. It may have given a promise just before it stopped.
     pub(crate) fn again(stored: Duration, now: Instant) -> Self {
         Self {
             until: Some(now + stored),
@@ -63,14 +63,14 @@ impl Promise {
         }
     }
 
-    /// Whether `lease` has to be on disk before it is promised: it is longer than what is there, or what is there keeps
-    /// this lead waiting for nothing when it is started again.
+    /// Whether to store `lease` before promising it. A longer lease than the stored one must be stored. A shorter one
+    /// is stored once no earlier promise outlasts it, so that a restart does not wait needlessly.
     pub(crate) fn must_write(&self, lease: Duration, now: Instant) -> bool {
         let is_over = self.until.is_none_or(|until| until <= now + lease);
         lease > self.stored || (lease < self.stored && is_over)
     }
 
-    /// `lease` is on disk.
+    /// Records that `lease` is on disk.
     pub(crate) fn written(&mut self, lease: Duration) {
         self.stored = lease;
     }
@@ -80,7 +80,7 @@ impl Promise {
         self.until = self.until.max(Some(now + lease));
     }
 
-    /// For how long it votes for nobody.
+    /// Remaining time in which this lead grants no vote.
     pub(crate) fn left(&self, now: Instant) -> Duration {
         let until = self.until.unwrap_or(now);
         until.saturating_duration_since(now)
@@ -89,13 +89,13 @@ impl Promise {
 
 #[derive(Debug, Default)]
 struct Granted {
-    /// The leader that it was granted to.
+    /// The leader's vote that the grants belong to.
     vote: Vote,
-    /// Until when, by whom.
+    /// Expiry of each voter's grant.
     until: BTreeMap<u64, Instant>,
 }
 
-/// What the voters have granted this lead as a leader.
+/// The leases that voters have granted to this lead as the leader.
 #[derive(Clone, Debug, Default)]
 pub struct Grants(Arc<Mutex<Granted>>);
 
@@ -104,7 +104,7 @@ impl Grants {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The voter `by` has promised it until then to the leader of `vote`.
+    /// Records voter `by`'s grant to the leader of `vote`.
     pub(crate) fn note(&self, vote: Vote, by: u64, until: Instant) {
         let mut granted = self.granted();
         if vote > granted.vote {
@@ -119,7 +119,8 @@ impl Grants {
         }
     }
 
-    /// Whether the leader `own` of `vote` holds its lease: a majority of each of these sets of voters grants it.
+    /// Whether leader `own` holds its lease under `vote`: a majority of each voter set, counting `own`, still grants
+    /// it.
     pub fn are_held(&self, vote: Vote, own: u64, voters: &[BTreeSet<u64>], now: Instant) -> bool {
         let granted = self.granted();
         let by = |id: &u64| granted.vote == vote && granted.until.get(id) > Some(&now);

@@ -1,4 +1,4 @@
-//! The log and the vote, as openraft wants them, on [`Disk`]. Raft goes on with what it appends before it is there
+//! openraft's storage for the log and the vote, on [`Disk`]. An append may complete before it is durable
 //! ([`crate::log::writer`]).
 
 pub(crate) mod cache;
@@ -33,53 +33,48 @@ use crate::{
     snapshot::StoredSnapshot,
 };
 
-/// How many bytes of entries go to another lead in one message, but for an entry that is larger: a few milliseconds of a
-/// LAN, and of one processor that reads them.
+/// Maximum bytes of entries in one message, unless a single entry is larger. This takes a few milliseconds to send on a
+/// LAN, and to decode on one core.
 const MESSAGE: usize = 1 << 20;
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
-/// The log and the vote.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     disk: Disk,
     writer: LogWriter,
-    /// What is not on disk yet.
     unflushed: UnflushedLog,
-    /// Its end; all but what is [`LogStore::ahead`] is on disk as well.
+    /// The tail of the log. Only the unflushed entries are not also on disk.
     recent: Arc<Mutex<EntryCache>>,
-    /// Whose log it is.
+    /// This lead's id.
     own: u64,
-    /// What decides whether it may be ahead of the disk.
+    /// Decides whether an append may complete before it is durable.
     standing: Arc<Mutex<LeaderState>>,
-    /// What is committed, and goes to disk with the next entries: it may be lost, and a write of its own for each entry would
-    /// be as much work as the entry.
+    /// The last committed entry, written with the next append. Losing it is safe, and a separate write would cost as
+    /// much as the entry itself.
     committed: Arc<Mutex<Option<LogId>>>,
     stored: watch::Receiver<StoredSnapshot>,
     weight: watch::Sender<LogSize>,
 }
 
-/// Whether this lead leads, as far as the log knows, and by which memberships.
+/// The vote and the memberships, as the log knows them.
 #[derive(Debug, Default)]
 struct LeaderState {
     vote: Vote,
     quorums: Quorums,
 }
 
-/// Whose log it is.
+/// The lead that owns a log, and the log's initial state.
 #[derive(Debug, Default)]
 pub(crate) struct Owner {
     pub(crate) id: u64,
-    /// Tells how far the disk is behind.
     pub(crate) unflushed: UnflushedLog,
-    /// By what memberships it goes; a lead that does not know writes everything before it sends it.
+    /// If no membership is known, a leader flushes every entry before sending it.
     pub(crate) quorums: Quorums,
-    /// How much there is of it.
     pub(crate) weight: LogSize,
 }
 
 impl LogStore {
-    /// The log on `disk`.
     pub(crate) fn new(disk: Disk, machine: &Machine, owner: Owner) -> Self {
         let Owner {
             id,
@@ -88,7 +83,7 @@ impl LogStore {
             weight,
         } = owner;
         let (writer, writing) = LogWriter::new(disk.clone(), unflushed.clone());
-        // It ends with this.
+        // The task ends when the last clone of the store is dropped.
         tokio::spawn(writing);
         let stored = machine.watch_stored();
         Self {
@@ -107,7 +102,7 @@ impl LogStore {
         }
     }
 
-    /// Tells how large it is; closed with the log.
+    /// Watches the log's size. The channel closes when the log is dropped.
     pub(crate) fn watch_weight(&self) -> watch::Receiver<LogSize> {
         self.weight.subscribe()
     }
@@ -135,7 +130,7 @@ impl LogStore {
         if let Some(entries) = recent {
             return Ok(entries);
         }
-        // What is in neither would be left out.
+        // Wait for the flush, or the read from disk would miss unflushed entries.
         let last = match range.end_bound() {
             Bound::Included(last) => Some(*last),
             Bound::Excluded(end) => end.checked_sub(1),
@@ -149,8 +144,9 @@ impl LogStore {
         self.disk.entries_within(range, room)
     }
 
-    /// Whether Raft goes on with these before they are on this disk: a leader whose voice alone commits nothing, with its own;
-    /// who follows one, with that one's. Who is a member is on the disk first, so that it is known by what the log goes.
+    /// Whether Raft may proceed before `entries` are on this disk. They must come from the current leader in its
+    /// current term, and this lead must be a follower or a leader that cannot commit alone. A membership entry is
+    /// always flushed first, so that the disk shows which membership governs the log.
     fn may_be_ahead(&self, entries: &[Entry]) -> bool {
         let standing = self.standing();
         let vote = standing.vote;
@@ -164,9 +160,9 @@ impl LogStore {
             && entries.iter().all(is_of_term)
     }
 
-    /// Waits until the snapshot that takes the place of the entries up to `last` is on disk: openraft 0.9 purges them while
-    /// another lead's snapshot is still being installed, and a crash between the two would leave neither. Raft answers nobody
-    /// for as long.
+    /// Waits until the snapshot that replaces the entries up to `last` is on disk. openraft 0.9 purges them while a
+    /// received snapshot is still being installed, and a crash in between would leave neither. Raft answers no requests
+    /// during the wait.
     async fn is_replaceable(&mut self, last: LogId) -> std::result::Result<(), DiskError> {
         let known = |it: &StoredSnapshot| {
             !it.is_incoming || it.has_failed || it.last.is_some_and(|at| at >= last)
@@ -178,8 +174,8 @@ impl LogStore {
         }
     }
 
-    /// Whether what was applied up to `committed` can be applied again: its last entry is there, or a snapshot with it. It
-    /// may have been saved for a snapshot that then was not.
+    /// Whether the state up to `committed` can be rebuilt: that entry is in the log or the snapshot. The commit index
+    /// may have been saved for a snapshot that never reached the disk.
     fn is_at_hand(&self, committed: LogId) -> std::result::Result<bool, DiskError> {
         let at = committed.index;
         let entry: Vec<Entry> = self.disk.entries(at..=at)?;
@@ -237,7 +233,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.writer.write(vec![vote]).await.map_err(vote_failed)
     }
 
-    /// The vote, by which a lead that led does not go on to lead where others may have entries of it that it has not.
+    /// Returns a former leader's vote as uncommitted unless it is the only voter. It must not resume its term, because
+    /// followers may hold entries that it sent but never flushed.
     async fn read_vote(&mut self) -> Result<Option<Vote>> {
         let vote: Option<Vote> = self
             .disk
@@ -265,7 +262,7 @@ impl RaftLogStorage<Types> for LogStore {
             Some(committed) if self.is_at_hand(committed).map_err(read_failed)? => {
                 Ok(Some(committed))
             }
-            // The leader says it again.
+            // The leader will send the commit index again.
             _ => Ok(None),
         }
     }

@@ -1,21 +1,22 @@
-//! The time that the log goes by, where a lead's time of day is another.
+//! Log time: the clock that stamps entries. It tolerates wall clocks that disagree or jump.
 //!
-//! The log is ahead after a leader whose clock was, or was set back since. It takes no time back; if it stood still until the
-//! clocks have caught up, so would all that waits for it to pass: a fence, a cluster that refused, a drain. So it goes on, and
-//! slower than a clock: nothing ends too soon, and the two meet again.
+//! Log time is ahead of the wall clock if an earlier leader's clock was ahead, or if the clock was set back. It never
+//! goes backwards. Pausing it until the clocks catch up would stall everything that waits on it: a fence, the back-off
+//! after a cluster's refusal, a drain. So it advances more slowly than real time: nothing expires early, and the two
+//! converge.
 //!
-//! The log is behind where a leader's clock was set forward, or another leads whose clock is ahead. If it followed at once, a fence
-//! would be over that has just begun, and a service with one writer would have two. So it goes on like a clock, and follows where no
-//! fence is waited for ([`Replica::stamp_ms`](crate::replica::Replica::stamp_ms)).
+//! Log time is behind if the leader's clock was set forward, or a new leader's clock is ahead. Jumping at once would
+//! end a fence that has just begun, and a single-writer service would have two writers. So it advances in real time,
+//! and jumps only when no fence is pending ([`Replica::stamp_ms`](crate::replica::Replica::stamp_ms)).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-/// How much of the time that passes passes in the log: the 541 s that a clock was ahead are made up for in 72 minutes.
+/// The rate of log time while it is ahead, as a fraction of real time. An offset of 541 s is absorbed in 72 minutes.
 const PACE: (u32, u32) = (7, 8);
 
-/// What time it is by the log alone, milliseconds since the Unix epoch.
+/// The current time as extrapolated from the log, in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub struct LogTime(Mutex<Option<Bounds>>);
 
@@ -33,7 +34,7 @@ struct LogTimeSample {
 }
 
 impl LogTimeSample {
-    /// What time it is since, if so much of the time passes in the log.
+    /// Extrapolates the sample to now, at the rate `of / whole`.
     fn now_ms(self, (of, whole): (u32, u32)) -> u64 {
         let passed = self.at.elapsed() * of / whole;
         let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
@@ -56,7 +57,7 @@ impl LogTime {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An entry of this time is applied.
+    /// Records the timestamp of an applied entry.
     pub fn see(&self, log_time_ms: u64) {
         let seen = LogTimeSample {
             time_ms: log_time_ms,
@@ -75,12 +76,12 @@ impl LogTime {
         }
     }
 
-    /// What time it is at least; 0 before the first entry.
+    /// The lower bound of the current log time, or 0 before the first entry.
     pub fn least_ms(&self) -> u64 {
         self.bounds().map_or(0, Bounds::least_ms)
     }
 
-    /// What time it is, where the time of day is `wall_ms`.
+    /// The current log time: `wall_ms`, clamped to the bounds.
     pub fn now_ms(&self, wall_ms: u64) -> u64 {
         self.bounds().map_or(wall_ms, |known| {
             wall_ms.min(known.most_ms()).max(known.least_ms())
@@ -119,7 +120,7 @@ mod tests {
         for (wall, want) in [(0, 5_700), (5_750, 5_750), (5_800, 5_800), (99_000, 5_800)] {
             assert_eq!(time.now_ms(wall), want, "{wall}");
         }
-        // One that was on its way for long does not hold it up.
+        // A delayed entry does not hold the time back.
         time.see(5_790);
         assert_eq!(time.now_ms(99_000), 5_800);
         time.see(9_000);

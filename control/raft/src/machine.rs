@@ -1,8 +1,8 @@
 //! The state machine: applies the log to the [`Replica`] and keeps its snapshots on [`Disk`].
 //!
-//! A snapshot is of the last checkpoint that was passed ([`checkpoint`](crate::snapshot::checkpoint)), where one was since the last snapshot.
-//! What was applied after the last snapshot is not written again: a restart applies the log once more. Entries leave the
-//! log only once a snapshot with them is on disk ([`StoredSnapshot`]).
+//! A snapshot captures the latest [`checkpoint`](crate::snapshot::checkpoint) if one was passed since the previous
+//! snapshot. Later state is not stored: a restart replays the log. Entries are purged only once a snapshot that covers
+//! them is on disk ([`StoredSnapshot`]).
 
 use std::{io::Cursor, sync::Arc};
 
@@ -24,7 +24,7 @@ use crate::{
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
-/// Applies entries, one after the other.
+/// Applies entries in log order.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     store: SnapshotStore,
@@ -45,12 +45,12 @@ struct StateCopy {
 }
 
 impl Machine {
-    /// The state of the last snapshot on disk; it is not compared with others'.
+    /// Loads the last snapshot, with checkpoints disabled.
     pub(crate) fn load(disk: Disk, replica: Arc<Replica>) -> std::result::Result<Self, DiskError> {
         Self::checked(disk, replica, CheckpointLog::new(u64::MAX, ""))
     }
 
-    /// The state of the last snapshot on disk, which is compared with others' at checkpoints.
+    /// Loads the last snapshot, and records checkpoints in `checks` for comparison with the peers.
     pub(crate) fn checked(
         disk: Disk,
         replica: Arc<Replica>,
@@ -72,7 +72,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Tells of the snapshot on disk; closed with the machine.
+    /// Watches the snapshot on disk. The channel closes when the machine is dropped.
     pub(crate) fn watch_stored(&self) -> watch::Receiver<StoredSnapshot> {
         self.store.stored.subscribe()
     }
@@ -87,7 +87,7 @@ impl Machine {
             .last_log_id
             .filter(|last| self.checks.is_at(last.index))
         {
-            // Another version may have encoded it.
+            // Encode it again for the hash: `data` may come from another version.
             self.checks.note(last, &Packed::of(&base)?.hash);
         }
         self.passed = None;
@@ -110,12 +110,11 @@ impl Machine {
         self.store.put(meta, &packed).await
     }
 
-    /// The last entry that is applied.
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.applied
     }
 
-    /// Who the members were then.
+    /// The membership as of the last applied entry.
     pub(crate) fn membership(&self) -> &StoredMembership {
         &self.membership
     }
@@ -124,7 +123,7 @@ impl Machine {
         let index = entry.log_id.index;
         let outcomes = self.carry_out(entry);
         if self.checks.is_at(index) {
-            // First the old one goes.
+            // Free the old copy before making the new one.
             self.passed = None;
             self.passed = Some(self.now());
         }
@@ -144,7 +143,7 @@ impl Machine {
         match entry.payload {
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Normal(batch) => {
-                // Others read the Knowledge Base meanwhile.
+                // Unpack before taking the write lock, so that readers can continue.
                 let batch = batch.unpacked();
                 let apply = |base: &mut KnowledgeBase| base.apply(entry.log_id.index, &batch);
                 self.replica.write(apply)
@@ -157,7 +156,7 @@ impl Machine {
     }
 }
 
-/// The state machine at its last checkpoint, or as it was when a snapshot was asked for.
+/// Holds the state at the last checkpoint or, without one, at the time of the snapshot request.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     store: SnapshotStore,
@@ -177,7 +176,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
         let failed =
             |error: DiskError| StorageIOError::write_snapshot(Some(self.meta.signature()), &error);
-        // It takes long in a large mesh.
+        // Encoding is slow in a large mesh.
         let (base, checks) = (self.base.clone(), self.checks.clone());
         let last = self.meta.last_log_id;
         let encoded = self.store.disk.beside(move || {
@@ -193,7 +192,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             ..self.meta.clone()
         };
         self.store.put(&meta, &packed).await.map_err(failed)?;
-        // openraft takes the meta, and asks for the current snapshot where it wants one.
+        // openraft uses only the metadata, and calls `get_current_snapshot` when it needs the data.
         Ok(snapshot(meta, Vec::new()))
     }
 }

@@ -1,13 +1,13 @@
-//! Who is a member of the group, and how that changes: one lead at a time.
+//! Group membership, which changes by one lead at a time.
 //!
 //! ```text
 //!  add --> learner --caught up, and a majority with it answers--> voter --(it replaces one)--> that one leaves
 //! ```
 //!
-//! What is still to be done stands in the membership itself (a learner wants to be a voter; a member may name the
-//! one that it replaces), so that a new leader goes on. An id is given once: it is the end of the log when its
-//! lead was added, behind the ids of the leads that formed the group. A lead that lost its disk is therefore never
-//! taken for the one that it was.
+//! The membership itself records the pending work, so a new leader can continue it: every learner is to become a voter,
+//! and a member may name the one that it replaces. Ids are never reused. A new id is the end of the log when the lead
+//! was added, offset past the founding members' ids. A lead that lost its disk is therefore never mistaken for its
+//! former self.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,9 +20,9 @@ use crate::{
     DiskReserve, LogId, Membership, PaceReport, group::Group, snapshot::checkpoint::Checkpoints,
 };
 
-/// The first leads of a group have ids up to this one.
+/// The highest id reserved for founding members.
 pub(crate) const FORMED: u64 = 64;
-/// A learner that is so many entries behind is caught up: the leader sends it the rest with the next message.
+/// A learner at most this many entries behind counts as caught up: the next message brings it the rest.
 const CAUGHT_UP: u64 = 64;
 
 /// A lead as the group knows it.
@@ -30,7 +30,7 @@ const CAUGHT_UP: u64 = 64;
 pub struct Member {
     /// The name in its certificate.
     pub name: String,
-    /// Where the other leads reach it.
+    /// The address at which its peers reach it.
     pub address: SocketAddr,
     /// The member that leaves once this one is a voter.
     #[serde(default)]
@@ -38,7 +38,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A lead that takes nobody's place.
+    /// A member that replaces no other.
     pub fn new(name: &str, address: SocketAddr) -> Self {
         Self {
             name: name.to_owned(),
@@ -63,41 +63,40 @@ pub struct Seat {
     pub leads: bool,
     /// The end of its log, as far as the leader knows.
     pub matched: Option<u64>,
-    /// What it says of itself; `None` when it does not answer.
+    /// Its own status report, or `None` if it does not respond.
     pub about: Option<About>,
 }
 
-/// What a lead says of itself.
+/// A lead's status report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
-    /// Who answers.
     pub id: u64,
     pub version: String,
     /// The feature level of its version.
     pub level: u32,
-    /// The last entry that it has applied.
+    /// Index of the last applied entry.
     pub applied: u64,
-    /// The fingerprints of the authorities whose certificates it accepts; none from a lead that does not say.
+    /// Fingerprints of the certificate authorities that it trusts. Empty if not reported.
     #[serde(default)]
     pub authorities: Vec<String>,
-    /// When what it signs certificates with ends, milliseconds; `None` where it signs none.
+    /// Expiry of its issuing certificate. `None` if it issues no certificates.
     #[serde(default)]
     pub issuer_ends_ms: Option<u64>,
-    /// How much room its disk has; `None` from a lead that does not say, or does not know.
+    /// Its disk space. `None` if unknown or not reported.
     #[serde(default)]
     pub room: Option<DiskReserve>,
-    /// What its state was at the last checkpoints; `None` from a lead that does not say.
+    /// Its state hashes at the last checkpoints. `None` if not reported.
     #[serde(default)]
     pub checkpoints: Option<Checkpoints>,
-    /// How far the others are; `None` from a lead that does not say.
+    /// Its round trip and timeouts. `None` if not reported.
     #[serde(default)]
     pub pace: Option<PaceReport>,
 }
 
-/// The group at one moment.
+/// The membership and replication progress at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// One set of voters; two while a change is between its two entries.
+    /// One set of voters, or two during joint consensus.
     pub configs: Vec<BTreeSet<u64>>,
     /// Voters and learners.
     pub nodes: BTreeMap<u64, Member>,
@@ -109,16 +108,16 @@ pub struct Roster {
     pub matched: BTreeMap<u64, u64>,
 }
 
-/// What the membership needs next.
+/// The next step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A change was left between its two entries: these are its voters.
+    /// Completes a change that was left in joint consensus, with these voters.
     Settle(BTreeSet<u64>),
-    /// This learner is caught up.
+    /// Promotes a learner that has caught up.
     Promote(u64),
-    /// This voter is replaced.
+    /// Removes a voter that has been replaced.
     Retire(u64),
-    /// This voter is replaced, and leads.
+    /// The leader itself has been replaced and must hand over.
     GiveWay,
 }
 
@@ -150,7 +149,7 @@ impl Roster {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// The member of this name; of two (one replaces the other) the newer.
+    /// The member with this name. If two share it during a replacement, the newer one.
     pub fn named(&self, name: &str) -> Option<(u64, &Member)> {
         let mut nodes = self.nodes.iter().rev();
         nodes
@@ -158,8 +157,8 @@ impl Roster {
             .map(|(id, member)| (*id, member))
     }
 
-    /// The learner that a lead of this name becomes which has no disk yet: a voter had one, and so had who acknowledged
-    /// entries.
+    /// The learner whose id a lead with this name and an empty disk may take. Voters and learners that have
+    /// acknowledged entries are excluded, because they had data.
     pub fn seat(&self, name: &str) -> Option<(u64, &Member)> {
         let learner = self.learner(name);
         learner.filter(|(id, _)| !self.matched.contains_key(id))
@@ -171,7 +170,7 @@ impl Roster {
         self.named(name).filter(|(id, _)| !voters.contains(id))
     }
 
-    /// The members with another one in the place of `old`, which is the same but for its id.
+    /// Gives member `old` a fresh id. Returns that id and the resulting members.
     pub fn again(&self, old: u64) -> (u64, BTreeMap<u64, Member>) {
         let (id, mut members) = (self.next_id(), self.nodes.clone());
         let again = members.remove(&old).map(|member| (id, member));
@@ -179,7 +178,7 @@ impl Roster {
         (id, members)
     }
 
-    /// The member whose place a lead takes that replaces this name: of two of the name the one that votes.
+    /// The member that a replacement of `name` retires. If two share the name, the voter.
     pub fn place(&self, name: &str) -> Option<u64> {
         let voters = self.voters();
         let named = self.nodes.iter().filter(|(_, it)| it.name == name);
@@ -187,7 +186,7 @@ impl Roster {
         place.map(|(id, _)| *id)
     }
 
-    /// The learner that this wish made already: the same name, address and place.
+    /// The learner that an identical request already added: same name, address and replaced member.
     pub fn made(&self, wish: &Member) -> Option<(u64, &Member)> {
         let place = |member: &Member| {
             let old = member.replaces.and_then(|old| self.nodes.get(&old));
@@ -206,7 +205,7 @@ impl Roster {
         FORMED + self.last + 1
     }
 
-    /// Whether something is still to be done.
+    /// Whether a membership change is unfinished.
     pub fn is_moving(&self) -> bool {
         let voters = self.voters();
         self.configs.len() > 1
@@ -220,7 +219,7 @@ impl Roster {
             .is_some_and(|old| self.nodes.contains_key(&old))
     }
 
-    /// What to do next, seen by the leader `own`, while `alive` answer.
+    /// The next step for leader `own`, given that the members in `alive` respond.
     pub fn next_step(&self, own: u64, alive: &BTreeSet<u64>) -> Option<Step> {
         if !self.is_settled {
             return None;
@@ -229,7 +228,7 @@ impl Roster {
         if self.configs.len() > 1 {
             return Some(Step::Settle(voters.clone()));
         }
-        // Whoever took a place that is long free still says so.
+        // `replaces` stays set after the replaced member has left.
         let mut replaced = voters.iter().filter_map(|id| self.nodes.get(id)?.replaces);
         if let Some(old) = replaced.find(|old| self.nodes.contains_key(old)) {
             let rest: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != old).collect();
@@ -251,7 +250,7 @@ impl Roster {
         learners.find(|id| is_ready(id)).copied().map(Step::Promote)
     }
 
-    /// Whether the group goes on without this voter, while `alive` answer.
+    /// Checks that a majority of the remaining voters is in `alive` if voter `id` leaves.
     pub fn can_lose(&self, id: u64, alive: &BTreeSet<u64>) -> Result<(), MemberError> {
         let mut rest = self.voters();
         rest.remove(&id);
@@ -274,46 +273,38 @@ impl Roster {
     }
 }
 
-/// The feature level that every member has; `None` while one does not say.
+/// The highest feature level that all members support. `None` while any has not reported.
 pub fn agreed_level(abouts: &[(u64, Option<About>)]) -> Option<u32> {
     let levels = abouts.iter().map(|(_, about)| Some(about.as_ref()?.level));
     levels.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
-/// Whether a majority of `voters` answers.
 pub(crate) fn has_majority(voters: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
     2 * voters.intersection(alive).count() > voters.len()
 }
 
-/// Why the group stays as it is.
+/// The reason for refusing a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MemberError {
-    /// There is no such lead.
     #[error("no lead {0}")]
     Unknown(String),
-    /// The name is taken.
     #[error("lead {name} is a member already, at {address}")]
     Taken { name: String, address: String },
-    /// The address is taken.
     #[error("{address} is lead {name}'s address")]
     AddressTaken { name: String, address: String },
-    /// Another change comes first.
+    /// Another change is in progress.
     #[error("the leads are being changed: {0}")]
     Busy(String),
-    /// Without it there is no group.
     #[error("lead {0} is the only voter")]
     Last(String),
-    /// Without it the others cannot decide anything.
     #[error("without lead {name} there are {left} voters, and no majority of them answers (silent: {})", silent.join(", "))]
     NoMajorityLeft {
         name: String,
         left: usize,
         silent: Vec<String>,
     },
-    /// Nobody can take over.
     #[error("no other lead is caught up and answers: lead {0} goes on leading")]
     NoHeir(String),
-    /// Raft says so.
     #[error("the membership was not changed: {0}")]
     Raft(String),
 }
@@ -384,12 +375,12 @@ mod tests {
             (&replacing, wish("n70", Some(3)), Some(70)),
             (&replacing, wish("n70", Some(2)), None),
             (&replacing, wish("n70", None), None),
-            // A voter had a disk: who comes without one is another.
+            // A voter had data, so a lead with an empty disk is a different member.
             (&added, wish("n1", None), None),
         ] {
             assert_eq!(roll.made(&wish).map(|(id, _)| id), want, "{wish:?}");
         }
-        // A lead that lost its disk comes in the place of the one that it was: both have its name.
+        // A lead that lost its disk replaces its former self, so both have the same name.
         let mut itself = replacing;
         itself.nodes.insert(70, wish("n3", Some(3)));
         assert_eq!(itself.named("n3").map(|(id, _)| id), Some(70));
@@ -481,7 +472,7 @@ mod tests {
         let mut roll = roll(&[1, 2, 3], &[]);
         let first = roll.next_id();
         assert!(first > FORMED);
-        // Adding it took an entry at least, whether it stayed or not.
+        // Adding a member takes at least one entry, even if it is removed again.
         roll.last += 1;
         assert!(roll.next_id() > first);
     }

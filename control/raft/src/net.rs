@@ -1,12 +1,12 @@
-//! Talking to the other leads: one POST per message.
+//! The client side of the peer protocol: one POST per message.
 //!
 //! ```text
 //!  POST /raft/v1/append | vote | snapshot     openraft's own messages; ?to= says for which member
 //!  POST /raft/v1/ask                          what any lead asks of the leader
 //! ```
 //!
-//! A body is [`encode`]d; an answer is always 200 with a `Result`, so another status means that the door itself
-//! refused.
+//! Bodies are [`encode`]d. Raft's response, including an error, always has status 200. Any other status means that the
+//! peer's HTTP server refused or failed the request.
 
 pub(crate) mod link;
 pub(crate) mod moves;
@@ -37,20 +37,20 @@ use crate::{
     world::Wire,
 };
 
-/// Names the member that a message of openraft's is for, by its id.
+/// Query parameter with the id of the member that a Raft message is for.
 pub(crate) const TO: &str = "to";
-/// For how long a leader's message asks its reader not to elect another, milliseconds.
+/// Header with the lease that the leader asks for, in milliseconds. The receiver votes for no other lead for that long.
 pub(crate) const LEASE: &str = "weft-lease-ms";
 
-/// The path for what only the member `id` may answer: a lead that was replaced may have another behind its address.
+/// Restricts `path` to member `id`. After a replacement, a different member may listen at the same address.
 pub(crate) fn addressed(path: &str, id: u64) -> String {
     format!("{path}?{TO}={id}")
 }
 
-/// Why a lead did not answer.
+/// The failure of a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
-    /// The message did not get there, or the answer did not come back.
+    /// The request or its response was lost.
     #[error("failed to reach lead {name} at {address}")]
     Unreachable {
         name: String,
@@ -58,22 +58,19 @@ pub enum PostError {
         #[source]
         source: DialError,
     },
-    /// It took too long.
     #[error("lead {name} did not answer within {limit:?}")]
     Slow { name: String, limit: Duration },
-    /// The door refused.
+    /// The peer's server returned a status other than 200.
     #[error("lead {name} answered {status}")]
     Refused { name: String, status: StatusCode },
-    /// A message cannot be written.
     #[error("a message cannot be encoded")]
     Encode(#[from] rmp_serde::encode::Error),
-    /// A message cannot be read.
     #[error("an answer cannot be decoded")]
     Decode(#[from] rmp_serde::decode::Error),
 }
 
 impl PostError {
-    /// Whether the message certainly had no effect: nobody took it.
+    /// Whether the request certainly had no effect, because it was never delivered.
     pub fn never_arrived(&self) -> bool {
         match self {
             Self::Encode(_) => true,
@@ -83,7 +80,7 @@ impl PostError {
     }
 }
 
-/// Whether a connection was refused, and not broken.
+/// Whether the connection was refused, as opposed to broken later.
 fn refused(error: &(dyn std::error::Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes
@@ -91,19 +88,19 @@ fn refused(error: &(dyn std::error::Error + 'static)) -> bool {
         .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// Messages to the other leads.
+/// The client for requests to the other leads.
 #[derive(Clone, Debug)]
 pub struct Network {
     wire: Arc<dyn Wire>,
     away: Arc<Mutex<BTreeSet<String>>>,
-    /// How far snapshots got.
+    /// Progress of snapshot transfers.
     sent: SentOffsets,
     pub(crate) pace: Pace,
-    /// What the others granted this lead as a leader.
+    /// The leases that voters have granted to this lead as the leader.
     pub grants: Grants,
-    /// What is sent and not on this disk yet.
+    /// Entries that may have been sent but are not yet on this disk.
     pub(crate) unflushed: UnflushedLog,
-    /// Who is not where the membership says.
+    /// Peers whose address differs from the one in the membership.
     pub moves: Moves,
 }
 
@@ -125,7 +122,7 @@ impl Network {
         self.unflushed.fail().await.to_string()
     }
 
-    /// Says once when a lead goes out of reach, and once when it is back.
+    /// Logs once when a peer becomes unreachable, and once when it is back.
     fn note(&self, member: &Member, failure: Option<&PostError>) {
         let mut away = self.away.lock().unwrap_or_else(PoisonError::into_inner);
         match failure {
@@ -143,7 +140,6 @@ impl Network {
         }
     }
 
-    /// One lead, for openraft's messages.
     pub(crate) fn peer(&self, id: u64, member: &Member) -> Peer {
         Peer {
             id,
@@ -164,7 +160,7 @@ impl Network {
         self.send(member, path, body, limit, None).await
     }
 
-    /// Sends `message` to the lead `name` at this very address.
+    /// Sends `message` to lead `name` at exactly this address, ignoring [`Moves`].
     pub async fn knock<Q: Serialize, A: DeserializeOwned>(
         &self,
         name: &str,
@@ -182,7 +178,7 @@ impl Network {
         }
     }
 
-    /// Sends what is encoded already, and asks for a lease if one is named.
+    /// Sends an encoded body, and asks for `lease` if given.
     async fn send<A: DeserializeOwned>(
         &self,
         member: &Member,
@@ -227,7 +223,7 @@ impl Network {
     }
 }
 
-/// One lead, for openraft's messages.
+/// The client for openraft's messages to one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     id: u64,
@@ -235,21 +231,19 @@ pub(crate) struct Peer {
     network: Network,
 }
 
-/// Why one was not answered.
 pub(crate) type Failure<E> = RPCError<u64, Member, RaftError<u64, E>>;
 
 impl Peer {
-    /// Which member it is, and how far snapshots got that were sent to it.
+    /// The peer's id, and the offsets at which snapshot transfers resume.
     pub(crate) fn progress(&self) -> (u64, SentOffsets) {
         (self.id, self.network.sent.clone())
     }
 
-    /// How long a message without entries may take.
+    /// The timeout of a message without entries.
     pub(crate) fn heartbeat(&self) -> Duration {
         self.network.pace.heartbeat()
     }
 
-    /// Sends `message` and reads the answer.
     pub(crate) async fn ask<Q, A, E>(
         &self,
         path: &str,
@@ -265,8 +259,8 @@ impl Peer {
         self.send(path, body, limit, None).await
     }
 
-    /// Sends entries or a heartbeat, encoded, and notes the lease that an answer grants. What an answer acknowledges is on this
-    /// disk, too, when it returns.
+    /// Sends encoded entries or a heartbeat, and records the lease that the response grants. Returns a success only
+    /// once the acknowledged entries are on this lead's disk too.
     pub(crate) async fn append(
         &self,
         path: &str,
@@ -291,7 +285,7 @@ impl Peer {
         Ok(answer)
     }
 
-    /// Like [`Peer::ask`], for what is encoded already.
+    /// Like [`Peer::ask`], for an encoded body.
     async fn send<A, E>(
         &self,
         path: &str,
@@ -311,7 +305,8 @@ impl Peer {
         match answer {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(self.id, error))),
-            // openraft sends it again at once unless nobody is there; another in a member's place will not be that one.
+            // openraft retries at once unless the error is `Unreachable`. That is also futile if a different member has
+            // the address.
             Err(
                 error @ (PostError::Unreachable { .. }
                 | PostError::Refused {

@@ -1,9 +1,9 @@
-//! The proposer: packs the commands that wait into one entry, and gives each asker its own outcomes.
+//! The proposer: batches waiting commands into one entry, and gives each caller its own outcomes.
 //!
-//! What comes while an entry is in flight is the next one, so that the slower the disk, the larger the entries, up to what a
-//! lead writes and reads in one go. Two may be in flight, so that one is written here while the other is on its way; but a
-//! second that were smaller than the first would cost as much as it, and the next would be smaller still: it waits until
-//! as many ask.
+//! Commands that arrive while an entry is in flight form the next one, so a slower disk makes larger entries, up to the
+//! batch limit. Two entries may be in flight, so that one is written here while the other is replicated. The second
+//! waits until it is full or has as many callers as the first: a smaller one would cost as much, and the next would be
+//! smaller still.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -21,10 +21,10 @@ use crate::{
     group::Group,
 };
 
-/// How long an entry may take to be committed before its askers are told that nobody knows.
+/// The commit timeout, after which callers get [`ProposeError::Unknown`].
 const COMMIT: Duration = Duration::from_secs(5);
 
-/// Commands that were committed.
+/// The result of committed commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
     /// The entry's index.
@@ -33,7 +33,6 @@ pub struct Done {
     pub outcomes: Vec<Outcome>,
 }
 
-/// Why commands were not committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProposeError {
     /// Another lead leads; nothing was proposed.
@@ -48,7 +47,6 @@ pub enum ProposeError {
     /// The entry may or may not be committed later.
     #[error("no majority of the leads confirmed the change in time: it may still happen")]
     Unknown,
-    /// The lead is stopping.
     #[error("the lead is stopping")]
     Stopped,
 }
@@ -65,9 +63,9 @@ pub struct Proposer {
     jobs: mpsc::Sender<Job>,
 }
 
-/// What takes a batch and says what came of it: Raft, or a test's log.
+/// Commits batches: Raft, or a fake in tests.
 pub trait Log: Send + Sync + 'static {
-    /// Commits one entry.
+    /// Commits one entry, and returns its index and outcomes.
     fn commit(
         &self,
         batch: Batch,
@@ -90,9 +88,9 @@ impl Log for Group {
 }
 
 impl Proposer {
-    /// A proposer, and the task that it needs.
+    /// Returns the proposer and the task to spawn for it.
     ///
-    /// `stamp` says the time of an entry, and is told whether everything that was proposed before it is applied here.
+    /// `stamp` returns an entry's timestamp. Its argument is whether all earlier proposals are applied on this lead.
     pub fn new(
         log: Arc<impl Log>,
         stamp: impl Fn(bool) -> u64 + Send + Sync,
@@ -115,12 +113,12 @@ impl Proposer {
     }
 }
 
-/// What waits to become an entry.
+/// The jobs for the next entry.
 #[derive(Default)]
 struct Waiting {
     jobs: Vec<Job>,
     size: BatchSize,
-    /// When the first came.
+    /// Arrival time of the first job.
     since: Option<Instant>,
 }
 
@@ -131,7 +129,8 @@ impl Waiting {
         self.jobs.push(job);
     }
 
-    /// When it becomes an entry, if nothing else happens; `in_flight` are the askers of those that are.
+    /// The time to propose this batch, or `None` if it must wait. `in_flight` has the caller count of each entry in
+    /// flight.
     fn due(&self, in_flight: &[usize]) -> Option<Instant> {
         let is_full = self.size.is_full();
         let is_due = match in_flight {
@@ -152,7 +151,7 @@ async fn run(
     let mut waiting = Waiting::default();
     let mut in_flight = FuturesUnordered::new();
     let mut askers: Vec<usize> = Vec::new();
-    // Whether the last one that ended is applied, and with it all before it.
+    // Whether the entry that finished last is applied, and with it all earlier ones.
     let mut is_applied = true;
     loop {
         let due = waiting.due(&askers);
@@ -177,7 +176,7 @@ async fn run(
     }
 }
 
-/// Commits one entry and tells the askers; how many they were, and whether it is committed.
+/// Commits one entry and replies to its callers. Returns their number, and whether the entry is known to be committed.
 async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<Job>) -> (usize, bool) {
     let count = jobs.len();
     let mut commands = Vec::new();
@@ -197,7 +196,7 @@ async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<Job>) -> (usize, bool
     let is_committed = committed.is_ok();
     let committed = committed.map(|(index, outcomes)| Done { index, outcomes });
     for (reply, own) in share(waiting, committed) {
-        // An asker that went away needs no answer.
+        // The caller may have stopped waiting.
         let _ = reply.send(own);
     }
     (count, is_committed)
@@ -215,9 +214,9 @@ mod tests {
 
     use super::*;
 
-    /// Commits when it is let; refuses every command that forgets a cluster.
+    /// Commits when the test allows it, and refuses every `ForgetCluster`.
     struct FakeLog {
-        /// How many entries came.
+        /// Number of entries proposed.
         asked: AtomicU64,
         let_through: Semaphore,
         sizes: Mutex<Vec<usize>>,

@@ -1,8 +1,8 @@
 //! Recovery from the permanent loss of a majority: one lead's data become a group of their own.
 //!
-//! It is offline and cannot be undone. All that is in this lead's log is taken for committed (what was acknowledged
-//! is there, if this lead was in the majority that acknowledged it), the membership becomes this lead alone, and the
-//! incarnation is raised, so that agents and nodes take what it says for newer than anything before.
+//! Recovery runs offline and cannot be undone. It treats this lead's whole log as committed, so an acknowledged change
+//! survives if this lead was in the majority that acknowledged it. The lead becomes the only member. The incarnation is
+//! raised, so that agents and nodes treat its state as newer than any before.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -20,12 +20,11 @@ use crate::{
     world::{DataDir, FILE},
 };
 
-/// What a lead's data hold.
+/// A summary of the surviving lead's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survivor {
-    /// The lead.
     pub name: String,
-    /// Its number in the group.
+    /// Its member id.
     pub id: u64,
     /// The term of the last entry in its log.
     pub term: u64,
@@ -37,25 +36,21 @@ pub struct Survivor {
     pub members: Vec<String>,
 }
 
-/// Why a lead's data do not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The database cannot be read or written.
     #[error("failed to open the data in {}: stop the lead first", dir.display())]
     Disk {
-        /// The folder.
         dir: PathBuf,
-        /// Why.
         #[source]
         source: DiskError,
     },
-    /// They are not what the lead wrote.
+    /// The data on disk are corrupt.
     #[error(transparent)]
     Damaged(Damaged),
     /// There is nothing to recover.
     #[error("{} holds no data of a lead that was in a group", dir.display())]
     Nothing {
-        /// The folder.
         dir: PathBuf,
     },
 }
@@ -77,10 +72,10 @@ impl std::fmt::Debug for Recovery {
 }
 
 impl Recovery {
-    /// Reads the data in `dir`; nothing is changed but the layout of an older version's.
+    /// Reads the data in `dir`. Changes nothing, except for migrating an older layout.
     ///
     /// # Errors
-    /// When the lead runs, or the data are not a lead's.
+    /// The lead is running, or the data are damaged or not a lead's.
     pub fn open(dir: PathBuf) -> Result<Self, RecoverError> {
         let nothing = || RecoverError::Nothing { dir: dir.clone() };
         if !dir.join(FILE).exists() {
@@ -127,7 +122,6 @@ impl Recovery {
         })
     }
 
-    /// What the data hold.
     #[must_use]
     pub fn survivor(&self) -> &Survivor {
         &self.survivor
@@ -136,7 +130,7 @@ impl Recovery {
     /// Makes the lead a group of its own, in a higher incarnation.
     ///
     /// # Errors
-    /// When the disk fails; nothing is changed then.
+    /// The disk fails. Nothing is changed in that case.
     pub fn run(self) -> Result<Survivor, RecoverError> {
         let name = &self.survivor.name;
         self.replica.write(|base| base.recover(name));
@@ -164,7 +158,8 @@ impl Recovery {
             snapshot_id: format!("recovered-{}", self.last),
         };
         let data = self.replica.read(Packed::of)?;
-        // In its old term it may have sent what it has not: nothing else may get that place.
+        // Start a new term. In the old one this lead may have sent entries that it never flushed, and their log ids
+        // must not be reused.
         let voted: Option<Vote> = self.disk.get("vote")?;
         let term = voted.map_or(0, |vote| vote.leader_id().term);
         let vote = Vote::new(term.max(self.last.leader_id.term) + 1, id);

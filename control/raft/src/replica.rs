@@ -1,6 +1,6 @@
-//! This lead's copy of the Knowledge Base, and who waits for it to change.
+//! This lead's copy of the Knowledge Base, with change notification.
 //!
-//! One writer (the state machine) and many readers, none of which holds it across an await.
+//! It has one writer, the state machine, and many readers. None holds the lock across an await.
 
 use std::{
     fmt,
@@ -13,14 +13,14 @@ use tokio::sync::watch;
 
 use crate::log_time::LogTime;
 
-/// How far a lead's time of day may be ahead of the log's before the log follows: an entry's way to the disks, and more.
+/// Log time jumps to the wall clock only if that is ahead by more than this, which exceeds an entry's time to reach the
+/// disks.
 const APART_MS: u64 = 100;
 
 /// The Knowledge Base as far as this lead has applied its log.
 pub struct Replica {
     base: RwLock<KnowledgeBase>,
     applied: watch::Sender<u64>,
-    /// What time it is in the log.
     pub time: LogTime,
     observer: Box<dyn Fn(&KnowledgeBase) + Send + Sync>,
 }
@@ -48,13 +48,13 @@ impl Replica {
         }
     }
 
-    /// Reads the Knowledge Base; writers wait meanwhile, so `read` is short.
+    /// Reads the Knowledge Base. `read` blocks the writer, so it must be short.
     pub fn read<R>(&self, read: impl FnOnce(&KnowledgeBase) -> R) -> R {
-        // `apply` is total, so a poisoned lock can only come from a reader, which changes nothing.
+        // Ignoring poison is safe because `apply` is total and readers change nothing.
         read(&self.base.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Changes the Knowledge Base; the readers hear of it by [`Replica::advance`].
+    /// Changes the Knowledge Base. [`Replica::advance`] notifies the readers.
     pub fn write<R>(&self, write: impl FnOnce(&mut KnowledgeBase) -> R) -> R {
         let mut base = self.base.write().unwrap_or_else(PoisonError::into_inner);
         let written = write(&mut base);
@@ -64,8 +64,8 @@ impl Replica {
         written
     }
 
-    /// The time for the next entry, where the time of day is `wall_ms`. The log follows a clock that was set forward where no fence
-    /// is waited for; only who `knows_all` that was proposed before can say so.
+    /// The timestamp of the next entry. Log time jumps forward to `wall_ms` only if no fence is pending, which is
+    /// certain only if all earlier proposals are applied (`knows_all`).
     pub fn stamp_ms(&self, wall_ms: u64, knows_all: bool) -> u64 {
         let now_ms = self.time.now_ms(wall_ms);
         let follows = knows_all
@@ -79,17 +79,17 @@ impl Replica {
         self.applied.send_replace(index);
     }
 
-    /// Index of the last entry that is applied.
+    /// Index of the last applied entry.
     pub fn applied(&self) -> u64 {
         *self.applied.borrow()
     }
 
-    /// Sees each new applied index, the newest only.
+    /// Watches the applied index. A slow receiver sees only the newest.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Waits until the log is applied up to `index`; false when `limit` passes before.
+    /// Waits until the log is applied up to `index`. Returns `false` if `limit` passes first.
     pub async fn reach(&self, index: u64, limit: Duration) -> bool {
         let mut applied = self.applied.subscribe();
         let reached = applied.wait_for(|applied| *applied >= index);

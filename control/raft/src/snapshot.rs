@@ -1,4 +1,5 @@
-//! The snapshot on disk: packed ([`packed`]), and in parts, so that the log waits for one of them at the most.
+//! The snapshot on disk. It is compressed ([`packed`]) and written in parts, so that a log write waits for at most one
+//! part.
 //!
 //! ```text
 //!  parts          | 3 4 5 6 |                  the snapshot: `snapshot_parts` says which, `snapshot_meta` of what
@@ -6,7 +7,7 @@
 //!                           | 7 8 9 10 |       it takes the place of the other in one write; then that one's parts go
 //! ```
 //!
-//! What is beyond `snapshot_parts` is of one that a crash cut short, and is written over.
+//! Parts beyond `snapshot_parts` belong to a write that a crash interrupted, and are overwritten.
 
 pub(crate) mod checkpoint;
 pub(crate) mod packed;
@@ -28,26 +29,25 @@ use crate::{
 pub(crate) const META: &str = "snapshot_meta";
 pub(crate) const PARTS: &str = "snapshot_parts";
 
-/// Bytes of a part: with its key and seal it fills a page of redb's, which are powers of two.
+/// Part size in bytes. With its key and checksum a part fills one redb page, whose size is a power of two.
 pub(crate) const PART: usize = (512 << 10) - 64;
 
-/// The snapshot on disk, as far as others must know it.
+/// The status of the snapshot on disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StoredSnapshot {
     /// The last entry in it.
     pub(crate) last: Option<LogId>,
-    /// Whether another lead's was ever on its way here.
+    /// Whether this lead has begun to receive any snapshot since startup.
     pub(crate) is_incoming: bool,
-    /// Whether one could not be installed.
+    /// Whether an installation has failed.
     pub(crate) has_failed: bool,
 }
 
-/// Where the snapshot is.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotStore {
     pub(crate) disk: Disk,
     pub(crate) stored: watch::Sender<StoredSnapshot>,
-    /// Held by whoever puts one there.
+    /// Serializes snapshot writes.
     turn: Arc<Mutex<()>>,
 }
 
@@ -60,8 +60,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Puts a snapshot there, unless a later one is: while one was made here another lead's may have come, and the log begins
-    /// behind that one.
+    /// Stores a snapshot unless a later one is stored. A peer's snapshot may have arrived while this one was built, and
+    /// the log then starts after the peer's.
     pub(crate) async fn put(&self, meta: &SnapshotMeta, data: &Packed) -> Result<(), DiskError> {
         let _turn = self.turn.lock().await;
         if self.stored.borrow().last > meta.last_log_id {
@@ -71,7 +71,7 @@ impl SnapshotStore {
         for part in place.parts(data) {
             let began = Instant::now();
             self.disk.write(vec![part]).await?;
-            // The log has its turn for as long.
+            // Leave the disk to the log for an equal time.
             sleep(began.elapsed()).await;
         }
         self.disk.write(place.take(meta)?).await?;
@@ -80,7 +80,7 @@ impl SnapshotStore {
     }
 }
 
-/// The snapshot on disk, unpacked.
+/// Reads and decompresses the snapshot.
 pub(crate) fn read(disk: &Disk) -> Result<Option<(SnapshotMeta, Vec<u8>)>, DiskError> {
     let stored = disk.at_once(|sight| {
         let parts: Option<Range<u64>> = sight.get(PARTS)?;
@@ -98,7 +98,7 @@ pub(crate) fn read(disk: &Disk) -> Result<Option<(SnapshotMeta, Vec<u8>)>, DiskE
     stored.map(unpacked).transpose()
 }
 
-/// The writes that put a snapshot there, for what runs alone.
+/// The writes that store a snapshot in one transaction, for offline use.
 pub(crate) fn writes(
     disk: &Disk,
     meta: &SnapshotMeta,
@@ -111,11 +111,11 @@ pub(crate) fn writes(
     Ok(writes)
 }
 
-/// The parts that a snapshot becomes.
+/// The part numbers of a snapshot.
 struct Span(Range<u64>);
 
 impl Span {
-    /// Behind those of the snapshot that is there.
+    /// Allocates the numbers after those of the current snapshot.
     fn next(disk: &Disk, data: &Packed) -> Result<Self, DiskError> {
         let there: Option<Range<u64>> = disk.get(PARTS)?;
         let from = there.map_or(0, |there| there.end);

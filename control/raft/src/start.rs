@@ -17,14 +17,14 @@ use crate::{
     snapshot::{self, transfer::CHUNK},
 };
 
-/// When the log is compacted.
+/// Thresholds for log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
     /// Entries between two snapshots.
     pub every: u64,
-    /// Entries that stay in the log behind a snapshot, for leads that were away for a moment.
+    /// Entries kept in the log although a snapshot covers them, for followers that were briefly away.
     pub keep: u64,
-    /// So large the log may be, bytes, however few entries that are.
+    /// Size limit of the log, however few entries it has.
     pub bytes: u64,
 }
 
@@ -47,15 +47,11 @@ pub(crate) fn members(peers: &BTreeMap<String, SocketAddr>) -> BTreeMap<u64, Mem
         .collect()
 }
 
-/// Why the Raft group did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The database cannot be opened.
     #[error("failed to open the log in {dir}")]
     Disk {
-        /// The data folder.
         dir: String,
-        /// Why.
         #[source]
         source: DiskError,
     },
@@ -70,47 +66,41 @@ pub enum StartError {
         /// `--election`.
         lease_ms: u64,
     },
-    /// The data is of another lead.
+    /// The data belong to another lead.
     #[error(
         "{dir} holds the data of lead {found:?}, not of {name:?}: start with the right --data, or with --name {found}"
     )]
     OtherLead {
-        /// The data folder.
         dir: String,
-        /// Whose data it is.
+        /// The name stored in the data.
         found: String,
-        /// Who was started.
+        /// The name that this lead was started with.
         name: String,
     },
-    /// A first start without its group.
+    /// A first start, with no group to form or join.
     #[error(
         "{dir} holds no data: a lead that joins needs --join NAME=IP:PORT of a lead of the group, the first leads --mesh FILE and one --peer NAME=IP:PORT per lead, this one ({name}) among them"
     )]
     NoGroup {
-        /// The data folder.
         dir: String,
-        /// Who was started.
+        /// The name that this lead was started with.
         name: String,
     },
-    /// The group waits for this lead somewhere else.
+    /// The membership has a different address for this lead.
     #[error(
         "the group knows lead {name} at {known}, not at {advertised}: start it with --advertise {known}, or weft lead remove {name} and add it again"
     )]
     OtherSeat {
-        /// This lead.
         name: String,
-        /// Where the group looks for it.
+        /// The address in the membership.
         known: SocketAddr,
-        /// Where it says that it is.
         advertised: SocketAddr,
     },
-    /// There was no room left for what it had to write.
     #[error(transparent)]
     Full(Full),
-    /// What is on its disk is not what it wrote.
+    /// The data on disk are corrupt.
     #[error(transparent)]
     Damaged(Damaged),
-    /// Raft itself refused.
     #[error("raft did not start: {0}")]
     Raft(String),
 }
@@ -124,7 +114,7 @@ impl From<Cause> for StartError {
     }
 }
 
-/// What a lead brings into the group.
+/// The parameters of [`start()`].
 pub struct Start<'a> {
     pub name: &'a str,
     pub storage: Arc<dyn Storage>,
@@ -137,21 +127,21 @@ pub struct Start<'a> {
     pub join: Option<Boxed<'a, Result<u64, StartError>>>,
 }
 
-/// A lead's part in the group.
+/// Handles on a running member.
 pub struct Started {
     pub group: Group,
     pub id: u64,
     pub election: Election,
     pub server: Server,
-    /// Whether its disk is full, or damaged.
+    /// Signals a full or damaged disk.
     pub trouble: FailureSignal,
-    /// What its state is at entries that every lead comes by.
+    /// State hashes to compare with the peers'.
     pub checks: CheckpointLog,
-    /// Where it is written that this is not what the group agreed on.
+    /// Marks the data as unusable if the state diverges from the group's.
     pub condemned: Quarantine,
 }
 
-/// Starts this lead's part of the group; the smallest name forms it.
+/// Starts this lead's member of the group. In a new group, the lead with the smallest name initializes it.
 pub async fn start(
     start: Start<'_>,
     network: Network,
@@ -235,7 +225,7 @@ pub async fn start(
         voter,
         id,
     };
-    // It ends with the log.
+    // The task ends when the log closes.
     tokio::spawn(keep_small(raft.clone(), weighed, start.compaction.bytes));
     let group = Group::new(raft, began_at);
     Ok(Started {
@@ -249,14 +239,14 @@ pub async fn start(
     })
 }
 
-/// The members, as far as damaged data say.
+/// Reads the last membership that is still readable in possibly damaged data.
 pub fn members_in(storage: Arc<dyn Storage>) -> BTreeMap<String, SocketAddr> {
     let Ok(disk) = Disk::open(storage) else {
         return BTreeMap::new();
     };
     let meta: Option<SnapshotMeta> = disk.get(snapshot::META).ok().flatten();
     let mut last = meta.map(|meta| meta.last_membership.membership().clone());
-    // Up to where it is damaged.
+    // Scan up to the first damaged entry.
     let _ = disk.each_entry(.., |_, entry| {
         let entry: Entry = decode(entry)?;
         if let EntryPayload::Membership(membership) = entry.payload {
@@ -312,21 +302,23 @@ fn config(timers: Timers, compaction: Compaction) -> Result<Config, StartError> 
     let longest = timers.longest_heartbeat().as_millis();
     let config = Config {
         cluster_name: "weft".to_owned(),
-        // Its own heartbeats are off, so that this is only the most that a message may take; less is up to the link.
+        // openraft's heartbeats are off, so this is only the upper bound on a message's timeout. The link may set a
+        // shorter one.
         heartbeat_interval: u64::try_from(longest).unwrap_or(u64::MAX),
         enable_heartbeat: false,
-        // openraft's vote lease is its longest timeout, the least that a voter waits; its own elections are off.
+        // openraft's elections are off, but it uses the maximum as its vote lease: the least time that a voter waits.
         election_timeout_min: lease_ms - 1,
         election_timeout_max: lease_ms,
         enable_elect: false,
         snapshot_max_chunk_size: CHUNK,
-        // The log reader has its own limit, of bytes; where logs are compared it sees all of them.
+        // The log reader limits messages by bytes, and needs the whole range for probing.
         max_payload_entries: u64::from(u32::MAX),
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.every),
         max_in_snapshot_log_to_keep: compaction.keep,
         ..Config::default()
     };
-    // Not validated: it wants timeouts above the heartbeat, neither of which it times here.
+    // Skip `validate`: it requires election timeouts above the heartbeat interval, but openraft runs neither timer
+    // here.
     Ok(config)
 }

@@ -1,4 +1,4 @@
-//! openraft's own suite over our log, vote, state machine and snapshots.
+//! Storage tests of the log, vote, state machine and snapshots, including openraft's conformance suite.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -47,7 +47,7 @@ impl Wire for Unplugged {
     }
 }
 
-/// Member 3, with an empty log, no election timer and no way to its peers.
+/// Member 3, with an empty log, no election timer and no connection to its peers.
 pub(crate) async fn follower() -> (tempfile::TempDir, Started) {
     let dir = tempfile::tempdir().unwrap();
     let settings = Start {
@@ -236,7 +236,7 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
         std::iter::once(first).chain(rest)
     };
     let mut said = Vec::new();
-    // One is asked for its snapshot late, one in time, and one starts again in between.
+    // One lead takes its snapshot late, one on time, and one restarts in between.
     for asked_after in [13, 10, 4] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::open(folder(&dir)).unwrap();
@@ -257,7 +257,7 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
         }
         let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
         let (meta, known) = (snapshot.meta, checks.known());
-        // Who gets it has the same.
+        // A lead that installs the snapshot records the same checkpoint.
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::open(folder(&dir)).unwrap();
         let checks = CheckpointLog::new(5, "");
@@ -318,7 +318,7 @@ async fn entries_stay_until_the_snapshot_that_takes_their_place_is_on_disk() {
     purge.await.unwrap();
     assert!(disk.entries::<Entry>(..).unwrap().is_empty());
 
-    // One that cannot come any more is not waited for.
+    // A purge does not wait for a snapshot that can no longer arrive.
     let beyond = LogId::new(last.leader_id, 9);
     let mut purge = Box::pin(log.purge(beyond));
     assert!(futures::poll!(&mut purge).is_pending());

@@ -1,4 +1,4 @@
-//! What a lead finds around it: a disk, a way to the other leads, the time of day, threads.
+//! A lead's environment, which the simulation replaces: disk, network, wall clock and threads.
 //!
 //! ```text
 //!  Running --+-- Storage   a folder of the machine's     | what a simulation calls a disk
@@ -7,8 +7,8 @@
 //!            '-- WorkerPool     threads of their own           | in turn with everything else
 //! ```
 //!
-//! Timers and the monotonic clock are tokio's, which a simulation stops by itself. What goes over these seams
-//! (pages of redb, requests to a door) is the same on both sides.
+//! Timers and the monotonic clock are tokio's, which the simulation pauses. The same redb pages and HTTP requests cross
+//! these interfaces in production and in the simulation.
 
 use std::{
     fmt,
@@ -30,32 +30,31 @@ use tokio::sync::oneshot;
 
 use crate::{DiskError, Flaw, Space, examine};
 
-/// Why a request got no answer: whatever the connection says.
+/// The transport error of a request that got no response.
 pub type DialError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A boxed future.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Where the database lies, and how its writes are waited for; shown as the place that it is.
+/// Holds the database and runs its blocking work. `Display` shows its location.
 pub trait Storage: fmt::Debug + fmt::Display + Send + Sync {
-    /// Opens the database, making it where it is missing.
+    /// Opens the database, creating it if it is missing.
     ///
     /// # Errors
-    /// When it cannot be made, or is not a sound database.
+    /// The database cannot be created, or is corrupt.
     fn open(&self, builder: &Builder) -> Result<Database, DiskError>;
 
-    /// Runs work that waits for the disk.
+    /// Runs work that blocks on the disk.
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> Boxed<'static, ()>;
 
-    /// Where files may lie beside the database; `None`: nowhere.
+    /// The directory for files beside the database, if there is one.
     fn folder(&self) -> Option<&Path> {
         None
     }
 
-    /// How much room there is; unless it says, more than anybody writes.
+    /// Free and total space. Unlimited by default.
     ///
     /// # Errors
-    /// When it cannot be found out.
+    /// The file system cannot be queried.
     fn space(&self) -> io::Result<Space> {
         Ok(Space {
             free: u64::MAX,
@@ -64,9 +63,9 @@ pub trait Storage: fmt::Debug + fmt::Display + Send + Sync {
     }
 }
 
-/// The way to the other leads.
+/// The transport to the other leads.
 pub trait Wire: fmt::Debug + Send + Sync {
-    /// Sends a request to the door of lead `name` and reads the whole answer.
+    /// Sends a request to lead `name` and reads the whole response.
     fn exchange(
         &self,
         name: &str,
@@ -75,24 +74,22 @@ pub trait Wire: fmt::Debug + Send + Sync {
     ) -> Boxed<'_, Result<(StatusCode, Bytes), DialError>>;
 }
 
-/// The time of day, milliseconds since the Unix epoch.
+/// The wall clock, in milliseconds since the Unix epoch.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> u64 + Send + Sync>);
 
 impl Clock {
-    /// A clock that shows what `now_ms` says.
     pub fn new(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self(Arc::new(now_ms))
     }
 
-    /// What it shows.
     pub fn now_ms(&self) -> u64 {
         (self.0)()
     }
 }
 
 impl Default for Clock {
-    /// The system's.
+    /// The system clock.
     fn default() -> Self {
         Self::new(|| {
             let since = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -109,20 +106,19 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// What is worked out at one go.
+/// A job for the [`WorkerPool`].
 pub type Work = Box<dyn FnOnce() + Send>;
 
-/// Where something is worked out that takes long: beside what must be answered meanwhile.
+/// Runs long computations without blocking the handling of requests.
 #[derive(Clone)]
 pub struct WorkerPool(Arc<dyn Fn(Work) -> Boxed<'static, ()> + Send + Sync>);
 
 impl WorkerPool {
-    /// Where `run` does it.
     pub fn new(run: impl Fn(Work) -> Boxed<'static, ()> + Send + Sync + 'static) -> Self {
         Self(Arc::new(run))
     }
 
-    /// Nowhere else: everything waits until it is done, so that it always takes its turn alike.
+    /// Runs each job inline and blocks until it is done, which keeps scheduling deterministic.
     #[must_use]
     pub fn in_turn() -> Self {
         Self::new(|work| {
@@ -131,14 +127,14 @@ impl WorkerPool {
         })
     }
 
-    /// What comes of `work`; nothing when it panicked.
+    /// Runs `work` and returns its result, or `None` if it panicked.
     pub async fn work<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Option<R> {
         let (reply, result) = oneshot::channel();
         let work = Box::new(move || {
-            // Who asked may be gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(work());
         });
         (self.0)(work).await;
@@ -147,11 +143,11 @@ impl WorkerPool {
 }
 
 impl Default for WorkerPool {
-    /// Threads of their own.
+    /// Uses tokio's blocking threads.
     fn default() -> Self {
         Self::new(|work| {
             Box::pin(async {
-                // Work that died has not answered, which is how its asker knows.
+                // A job that panics drops its reply channel, which tells the caller.
                 let _ = tokio::task::spawn_blocking(work).await;
             })
         })
@@ -164,23 +160,18 @@ impl fmt::Debug for WorkerPool {
     }
 }
 
-/// All of it.
 #[derive(Clone, Debug)]
 pub struct World {
-    /// The disk.
     pub storage: Arc<dyn Storage>,
-    /// The network.
     pub wire: Arc<dyn Wire>,
-    /// The clock.
     pub clock: Clock,
-    /// Where it works out what takes long.
     pub aside: WorkerPool,
 }
 
-/// The database's name.
+/// The database's file name.
 pub const FILE: &str = "lead.redb";
 
-/// A folder of the machine's, with the database `lead.redb`.
+/// A local directory that holds `lead.redb`.
 #[derive(Clone, Debug)]
 pub struct DataDir(pub PathBuf);
 
@@ -190,7 +181,7 @@ impl fmt::Display for DataDir {
     }
 }
 
-/// Makes an empty database, or none: what has its name was whole once.
+/// Creates an empty database atomically, so a file with the final name was once complete.
 fn make(dir: &Path, builder: &Builder) -> Result<(), DiskError> {
     let early = dir.join(format!("{FILE}.new"));
     let made = || {
@@ -214,9 +205,9 @@ impl Storage for DataDir {
         }
         let open = || {
             let file = File::options().read(true).write(true).open(path)?;
-            // Goals have secrets in them.
+            // Goals contain secrets.
             file.set_permissions(Permissions::from_mode(0o600))?;
-            // Where another process has it, redb says so.
+            // If another process holds the lock, redb reports that below.
             let looked_at = file.try_lock().is_ok().then(|| file.try_clone());
             Ok((looked_at.transpose()?, file.metadata()?.len(), file))
         };
@@ -232,7 +223,7 @@ impl Storage for DataDir {
 
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> Boxed<'static, ()> {
         Box::pin(async {
-            // Work that died has not answered, which is how its asker knows.
+            // A job that panics drops its reply channel, which tells the caller.
             let _ = tokio::task::spawn_blocking(work).await;
         })
     }
@@ -242,7 +233,7 @@ impl Storage for DataDir {
     }
 
     fn space(&self) -> io::Result<Space> {
-        // The folder is made later; where it will be there is something.
+        // The directory may not exist yet, so use its nearest existing ancestor.
         let here = |path: &&Path| path.exists();
         let found = self.0.ancestors().find(here).unwrap_or(Path::new("."));
         let stat = rustix::fs::statvfs(found)?;
@@ -266,7 +257,7 @@ mod tests {
             drop(folder.open(&Builder::new()).unwrap());
             let mode = fs::metadata(&path).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
-            // As an earlier version made it.
+            // The mode that an earlier version used.
             fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         }
     }

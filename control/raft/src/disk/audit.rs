@@ -1,4 +1,4 @@
-//! Whether a lead's data hang together, looked at once before it starts.
+//! The consistency check of a lead's data, run once at startup.
 //!
 //! ```text
 //!  snapshot  |-------------------------|
@@ -8,7 +8,7 @@
 //!  vote      not of an earlier term than the last entry
 //! ```
 //!
-//! What is not so was acknowledged once and is gone, so that the lead may not vote or acknowledge as the one that it was.
+//! A violation means that acknowledged data are lost, so the lead must not vote or acknowledge under its old id.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ struct Head {
     payload: Payload,
 }
 
-/// As openraft's `EntryPayload` is written.
+/// Mirrors the encoding of openraft's `EntryPayload`.
 #[derive(Deserialize)]
 enum Payload {
     Blank,
@@ -37,25 +37,25 @@ enum Payload {
     Membership(Membership),
 }
 
-/// What is known of the log once it was looked at.
+/// Facts that the audit collects while it scans the log.
 #[derive(Debug, Default)]
 pub(crate) struct LogSummary {
-    /// Who the members are, from which entry on.
+    /// The memberships in the log, by entry index.
     pub(crate) memberships: BTreeMap<u64, Membership>,
     pub(crate) weight: LogSize,
 }
 
-/// The log as far as it was looked at.
+/// The position of a scan through the log.
 #[derive(Debug)]
 struct LogScan {
-    /// The index that comes next.
+    /// The next expected index.
     next: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
 }
 
 impl LogScan {
-    /// Behind what was purged.
+    /// Starts after the last purged entry.
     fn new(purged: Option<LogId>) -> Self {
         Self {
             next: purged.map_or(0, |purged| purged.index + 1),
@@ -91,7 +91,7 @@ impl LogScan {
     }
 
     fn ends(&self, end: u64, vote: Option<Vote>) -> Result<(), Flaw> {
-        // What was purged may lie beyond: a snapshot took the place of all.
+        // The purge point may lie beyond `end` if a snapshot replaced the whole log.
         let is_empty = self.last == self.purged;
         if self.next < end || (self.next > end && !is_empty) {
             let entry = |next: u64| format!("its end before entry {next}");
@@ -110,7 +110,7 @@ impl LogScan {
     }
 }
 
-/// Reads everything that Raft depends on.
+/// Reads and verifies every record that Raft depends on.
 pub(crate) fn audit(disk: &Disk) -> Result<LogSummary, DiskError> {
     let mut known = LogSummary::default();
     disk.check(|| {

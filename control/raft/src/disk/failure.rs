@@ -1,4 +1,4 @@
-//! What ends a lead: its disk is full, or does not hold what was written there.
+//! Disk failures that stop a lead: the disk is full, or the data are damaged.
 
 use std::{fmt, io, sync::Arc};
 
@@ -11,7 +11,6 @@ use crate::{
     world::{FILE, Storage},
 };
 
-/// The disk is full.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the disk is full: {dir} had {} left when {} were to be written; make room on its file system, or move the folder to a larger one \
@@ -20,16 +19,16 @@ use crate::{
     rounded(*.bytes)
 )]
 pub struct Full {
-    /// The data folder.
     pub dir: String,
-    /// What could not be written, bytes.
+    /// Size of the failed write.
     pub bytes: u64,
-    /// What was left, bytes.
+    /// Free space in bytes.
     pub free: u64,
 }
 
 impl Full {
-    /// What `error` says of the room in `storage`, where `bytes` were to be written; `None` where it is about something else.
+    /// Returns `None` unless `error` means a full disk or an exceeded quota. `bytes` is the size of the attempted
+    /// write.
     pub(crate) fn of(error: &DiskError, storage: &dyn Storage, bytes: usize) -> Option<Self> {
         let error = match error {
             DiskError::Folder(error) => error,
@@ -48,15 +47,13 @@ impl Full {
     }
 }
 
-/// A record that is not what was written there.
+/// A record that differs from what was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{record}: expected {expected}, found {found}")]
 pub struct Flaw {
-    /// Which.
     pub record: String,
-    /// What was written, as far as that is known.
+    /// The written value, as far as it is known.
     pub expected: String,
-    /// What is there.
     pub found: String,
 }
 
@@ -73,23 +70,21 @@ impl Flaw {
         }
     }
 
-    /// The database as a whole.
+    /// A flaw in the database as a whole.
     pub fn database(found: impl fmt::Display) -> Self {
         Self::new("the database", "what was written", found)
     }
 }
 
-/// The data are not what the lead wrote.
+/// A [`Flaw`] and the data directory that has it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{dir}/{FILE} is damaged: {flaw}; it is left as it is")]
 pub struct Damaged {
-    /// The data folder.
     pub dir: String,
-    /// What is wrong.
     pub flaw: Flaw,
 }
 
-/// Why a lead cannot go on.
+/// The disk failure that stops a lead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     Full(Full),
@@ -97,7 +92,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// What `error` means for the lead on `storage`, where `bytes` were to be written; `None` where it is about something else.
+    /// Returns `None` unless `error` means a full or damaged disk. `bytes` is the size of the attempted write.
     pub(crate) fn of(error: &DiskError, storage: &dyn Storage, bytes: usize) -> Option<Self> {
         match error {
             DiskError::Damaged(flaw) => Some(Self::Damaged(Damaged {
@@ -109,17 +104,16 @@ impl Cause {
     }
 }
 
-/// The first thing that went wrong, if one did: openraft keeps of an error only its text.
+/// Holds the first disk failure, because openraft keeps only the text of an error.
 #[derive(Clone, Debug, Default)]
 pub struct FailureSignal(Arc<watch::Sender<Option<Cause>>>);
 
 impl FailureSignal {
-    /// What it was.
     pub fn cause(&self) -> Option<Cause> {
         self.0.borrow().clone()
     }
 
-    /// Returns with it when it happens.
+    /// Waits for the first failure.
     pub async fn comes(&self) -> Cause {
         let mut cause = self.0.subscribe();
         let came = cause.wait_for(Option::is_some).await;
@@ -136,7 +130,7 @@ impl FailureSignal {
     }
 }
 
-/// A lead's data, as what must not be used any more.
+/// Marks a lead's data as unfit for further use.
 #[derive(Clone, Debug)]
 pub struct Quarantine(Disk);
 
@@ -145,9 +139,9 @@ impl Quarantine {
         Self(disk)
     }
 
-    /// Ends this lead, which does not start again with these data.
+    /// Stores the flaw and stops this lead, which then refuses to start on these data.
     pub async fn note(&self, flaw: Flaw) {
-        // What is found while it ends is no other reason.
+        // The lead is already stopping, and the first cause stands.
         if self.0.trouble().cause().is_some() {
             return;
         }
@@ -158,7 +152,7 @@ impl Quarantine {
         if let Err(error) = written {
             tracing::error!(%error, "what is wrong with the data is not written down");
         }
-        // This ends it, written down or not.
+        // Stops the lead even if the flaw could not be stored.
         let _ = self.0.check(|| Err(flaw.into()));
     }
 }

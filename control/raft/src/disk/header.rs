@@ -1,7 +1,7 @@
-//! Whether a database is sound, before redb writes to it; and which of two commits counts, which redb believes a single bit.
+//! Verifies a database before redb writes to it, and guards the single bit by which redb picks its current commit.
 //!
-//! redb's header (redb's docs/design.md, format 3) holds the last two commits and a bit that says which counts. The bit is flipped
-//! once the newer is on the disk; flipped by itself it would take an acknowledged commit back.
+//! redb's header (redb's docs/design.md, format 3) holds the last two commits and a bit that selects the primary one.
+//! redb flips the bit once the newer commit is durable. A spurious flip would roll back an acknowledged commit.
 
 use std::{
     io,
@@ -12,19 +12,19 @@ use redb::{Builder, StorageBackend, StorageError};
 
 use crate::disk::DiskError;
 
-/// How much of the file it is.
+/// Header size in bytes.
 const SIZE: usize = 320;
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
-/// The byte with the flags.
+/// Offset of the flags byte.
 const FLAGS: usize = 9;
-/// The second of the two counts.
+/// Flag: the second commit slot is the primary.
 const SECOND: u8 = 1;
-/// The one that counts was on the disk before it did, and redb does not look at the other.
+/// Flag: the primary commit was durable before it became primary, so redb ignores the other slot.
 const TWO_PHASES: u8 = 4;
-/// The numbers of the two commits.
+/// Offsets of the two commits' transaction ids.
 const NUMBERS: [usize; 2] = [64 + 104, 192 + 104];
 
-/// The flags by which redb takes the newer of the two commits, if all of it is there; `None` where the newer counts.
+/// Returns the flags that make redb use the newer commit if that is complete, or `None` if no change is needed.
 fn either(header: &[u8; SIZE]) -> Option<u8> {
     let flags = header[FLAGS];
     let number = |at: usize| {
@@ -41,13 +41,13 @@ fn either(header: &[u8; SIZE]) -> Option<u8> {
     (is_sure && is_older).then_some(flags & !TWO_PHASES)
 }
 
-/// Finds out whether the database in `file` is sound before anything is written to it; what is not is left as it is.
+/// Verifies the database in `file` before anything is written to it. A corrupt file is left untouched.
 ///
-/// Where the older commit counts, redb is let look at both: a crash between the two phases left it so, or the bit is wrong. A
-/// damaged one that counts is not made up for by the other.
+/// If the older commit is the primary, redb is made to consider both: either a crash came between the two phases, or
+/// the bit is wrong. A damaged primary never falls back to the other commit.
 ///
 /// # Errors
-/// When it is not sound, or cannot be read.
+/// The database is corrupt or unreadable.
 pub fn examine(file: Arc<dyn StorageBackend>, builder: &Builder) -> Result<(), DiskError> {
     let length = file.len().map_err(StorageError::from)?;
     if length == 0 {
@@ -69,7 +69,7 @@ pub fn examine(file: Arc<dyn StorageBackend>, builder: &Builder) -> Result<(), D
     Ok(())
 }
 
-/// A file of which nothing is changed: what is written is only seen here.
+/// An overlay that keeps writes in memory and never changes the file.
 #[derive(Debug)]
 struct DryRunFile {
     file: Arc<dyn StorageBackend>,

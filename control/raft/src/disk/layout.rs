@@ -21,7 +21,7 @@ pub(super) type Migration = fn(&WriteTransaction) -> Result<(), DiskError>;
 /// Step `n` turns layout `OLDEST + n` into the next.
 pub(super) const MIGRATIONS: &[Migration] = &[];
 
-/// Makes the tables of an empty database, or migrates an older one.
+/// Creates the tables of an empty database, or migrates an older one.
 pub(super) fn prepare(database: &Database, migrations: &[Migration]) -> Result<(), DiskError> {
     let current = OLDEST + migrations.len() as u32;
     let steps = match read(database, current)? {

@@ -1,21 +1,18 @@
-//! The seal of what is on disk: a CRC-32 over its table, its key and itself, behind it. A value under another's key, or of an
-//! older write of the same page, is seen as well as one that changed.
+//! Record checksums. Each value is followed by its seal: a CRC-32 over its table, its key and the value. This detects a
+//! changed value as well as an intact one under the wrong key, such as a leftover from an earlier use of the page.
 
 use std::fmt;
 
 use crate::disk::failure::Flaw;
 
-/// Bytes of a seal.
+/// Checksum size in bytes.
 const SIZE: usize = 4;
 
-/// Where a value lies.
+/// A record's table and key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RecordKey<'a> {
-    /// In the log, by index.
     Entry(u64),
-    /// In the snapshot, by number.
     Part(u64),
-    /// Beside them, by name.
     Value(&'a str),
 }
 
@@ -51,14 +48,14 @@ impl RecordKey<'_> {
         hasher.finalize()
     }
 
-    /// `value` with its seal.
+    /// Appends the checksum to `value`.
     pub(crate) fn seal(self, mut value: Vec<u8>) -> Vec<u8> {
         let crc = self.crc(&value);
         value.extend_from_slice(&crc.to_le_bytes());
         value
     }
 
-    /// What was sealed for this place.
+    /// Verifies the checksum against this key and returns the value without it.
     pub(crate) fn open(self, sealed: &[u8]) -> Result<&[u8], Flaw> {
         let Some((value, seal)) = sealed.split_last_chunk::<SIZE>() else {
             let found = format!("{} bytes", sealed.len());

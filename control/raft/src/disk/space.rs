@@ -5,37 +5,35 @@ use std::fmt;
 use control_core::goal::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The reserve where nobody says another, bytes: hours of a busy mesh's log, and a snapshot.
+/// The default reserve in bytes: hours of a busy mesh's log, plus a snapshot.
 const USUAL: u64 = 256 << 20;
-/// On a small file system the reserve is one part in so many.
+/// The default reserve is at most the file system's size divided by this.
 const PART: u64 = 20;
 
-/// A file system, as far as a lead may use it.
+/// Size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that can still be written.
+    /// Counts only space that the lead may use.
     pub free: u64,
-    /// Bytes that it holds.
     pub total: u64,
 }
 
-/// How much room a lead has on its disk.
+/// Free space on a lead's disk, compared with its reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReserve {
     /// Bytes that can still be written.
     pub free: u64,
-    /// Bytes that are not for changes.
+    /// Bytes that changes may not use.
     pub reserve: u64,
-    /// Whether there is too little.
     pub is_short: bool,
 }
 
 impl DiskReserve {
-    /// Looks at `space`, after `before`; `wanted` is the operator's reserve.
+    /// Evaluates `space`. `before` is the previous result, and `wanted` the reserve that the operator set.
     pub fn look(before: Option<Self>, space: Space, wanted: Option<u64>) -> Self {
         let Space { free, total } = space;
         let reserve = wanted.unwrap_or_else(|| USUAL.min(total / PART));
-        // What frees a little from time to time must not open and close the door each time.
+        // Hysteresis: freeing a little space now and then must not make the state flap.
         let enough = match before.is_some_and(|it| it.is_short) {
             true => reserve.saturating_add(reserve / 4),
             false => reserve,
@@ -47,13 +45,13 @@ impl DiskReserve {
         }
     }
 
-    /// Whether a lead can start: what it writes while it does finds room. One that ended because a write did not would
-    /// otherwise end again and again.
+    /// Whether there is space for the writes at startup. Without this check, a lead that stopped on a full disk would
+    /// crash in a loop.
     pub fn can_start(self) -> bool {
         self.free >= self.least()
     }
 
-    /// The least to start with, bytes.
+    /// Free bytes needed to start.
     pub fn least(self) -> u64 {
         self.reserve / 8
     }
@@ -67,7 +65,7 @@ impl fmt::Display for DiskReserve {
     }
 }
 
-/// An amount that a person can read.
+/// Rounds a byte count for display.
 pub fn rounded(bytes: u64) -> Bytes {
     Bytes::new(bytes).rounded()
 }

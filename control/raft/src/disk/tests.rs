@@ -1,4 +1,4 @@
-//! A disk that fills.
+//! Tests on a disk that fills up.
 
 use std::{
     fmt,
@@ -13,7 +13,7 @@ use crate::{Space, disk::failure::Full, world::Boxed};
 mod damage;
 mod records;
 
-/// A disk that a test fills.
+/// An in-memory disk that a test can declare full.
 #[derive(Clone, Debug, Default)]
 struct Filling {
     data: Arc<InMemoryBackend>,
@@ -84,7 +84,7 @@ async fn a_write_that_finds_no_room_is_remembered_and_what_was_written_before_is
     assert_eq!(disk.trouble().cause(), None);
     storage.is_full.store(true, Ordering::Relaxed);
     disk.write(append(2, 3 << 20)).await.unwrap_err();
-    // What comes after it fails because of it, and says nothing new.
+    // Later writes fail as a consequence and do not replace the cause.
     disk.write(append(2, 10)).await.unwrap_err();
     let Some(Cause::Full(full)) = disk.trouble().cause() else {
         panic!("it is full");

@@ -1,14 +1,17 @@
-//! Elections with a pre-vote round (D. Ongaro, "Consensus: Bridging Theory and Practice", 9.6), which openraft 0.9
-//! has not.
+//! The election timer and the pre-vote round (D. Ongaro, "Consensus: Bridging Theory and Practice", 9.6).
+//!
+//! openraft 0.9 has no pre-vote, and that of 0.10.2 can replace the round here. The timer and [`crate::lease`] must
+//! stay, because they follow the measured round trips: 0.10.2 fixes its election timer and leader lease at startup, and
+//! refuses writes outside that lease.
 //!
 //! ```text
 //!  silent for a lease + rank * stagger --> PreVote to every voter --majority of yes--> openraft's election
 //! ```
 //!
-//! openraft's own timer is off: whoever raises the term unseats the leader, so a lead that was cut off, or that
-//! hears nobody while all hear it, would come back and cost an election. A voter says yes only when it hears no
-//! leader itself and the candidate's log is not behind its own. The rank is the place of a lead's id among the
-//! voters: candidates stand one after the other instead of against each other, and no random number is needed.
+//! openraft's own timer is off. Raising the term deposes the leader, so a lead that was partitioned, or that can send
+//! but not receive, would force an election. A voter grants a pre-vote only if it hears no leader itself and the
+//! candidate's log is not behind its own. A lead's rank is the position of its id among the voters. Candidates stand in
+//! order of rank, which avoids split votes without random numbers.
 
 use std::time::Duration;
 
@@ -24,49 +27,47 @@ use crate::{
     net::{Network, addressed},
 };
 
-/// Would you vote for me?
+/// Asks whether the receiver would vote for the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PreVote {
     /// The end of the candidate's log.
     pub last: Option<LogId>,
 }
 
-/// Where a lead is canvassed.
+/// Path of pre-vote requests.
 pub const PRE_VOTE: &str = "/raft/v1/canvass";
 
-/// What a voter knows when it is asked.
+/// The state from which a voter decides on a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct VoterState {
     /// The end of its log.
     last: Option<LogId>,
-    /// For how long it has heard no leader, or as the leader no majority; `None` is "never since it started".
+    /// Time since it last heard from a leader or, as the leader, from a majority. `None` means never since startup.
     silent: Option<Duration>,
 }
 
-/// Whether a voter says yes.
 fn says_yes(own: VoterState, canvass: PreVote, lease: Duration) -> bool {
     own.silent.is_none_or(|silent| silent >= lease) && canvass.last >= own.last
 }
 
-/// How many of so many voters decide.
 fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The place of lead `own` among the voters that stand when `leader` is not heard any more: that one does not.
+/// The rank of lead `own` among the candidates. The silent `leader` is skipped, since it is not expected to stand.
 fn place(own: u64, leader: Option<u64>, voters: impl Iterator<Item = u64>) -> Option<u32> {
     let mut standing = voters.filter(|id| *id == own || Some(*id) != leader);
     let place = standing.position(|id| id == own)?;
     u32::try_from(place).ok()
 }
 
-/// How long a candidate waits from now: the rest of the lease and of what it promised, and its place in the queue.
+/// A candidate's delay: until both the lease and its own promise (`bound`) have expired, plus one stagger per rank.
 fn wait(silent: Option<Duration>, bound: Duration, rank: u32, tempo: Timeouts) -> Duration {
     let rest = tempo.lease.saturating_sub(silent.unwrap_or(tempo.lease));
     rest.max(bound) + tempo.stagger * rank
 }
 
-/// This lead's part in the elections.
+/// Runs this lead's election timer and answers pre-votes.
 #[derive(Clone)]
 pub struct Election {
     pub(crate) raft: Raft,
@@ -78,7 +79,7 @@ pub struct Election {
 }
 
 impl Election {
-    /// Answers a candidate.
+    /// Whether this lead grants the pre-vote.
     pub(crate) async fn answer(&self, canvass: PreVote) -> bool {
         match self.standing().await {
             Some(standing) if self.voter.is_bound_for().await.is_zero() => {
@@ -88,7 +89,7 @@ impl Election {
         }
     }
 
-    /// Stands for election whenever no leader is heard; ends when Raft does.
+    /// Stands for election whenever no leader is heard. Returns when Raft stops.
     pub async fn run(self) {
         while let Some(standing) = self.standing().await {
             let rank = self.rank();
@@ -99,7 +100,7 @@ impl Election {
                 sleep(self.pace.stagger()).await;
                 continue;
             }
-            // Asking took a while.
+            // Check again: the pre-vote took time.
             match self.voter.elect(self.is_silent()).await {
                 // The next attempt waits a lease: asking for votes counts as hearing a candidate.
                 Ok(true) => tracing::info!("standing for election"),
@@ -117,14 +118,15 @@ impl Election {
         }
     }
 
-    /// Whether no leader is heard here.
+    /// Whether no leader has been heard for a whole lease.
     async fn is_silent(&self) -> bool {
         let standing = self.standing().await;
         let silent = standing.map(|it| it.silent.unwrap_or(Duration::MAX));
         silent.is_some_and(|silent| silent >= self.pace.lease())
     }
 
-    /// How long this lead votes for nobody else because it was elected a moment ago, or follows what it promised before.
+    /// Remaining time in which this lead votes for no other, because it was just elected or an earlier promise still
+    /// runs.
     pub async fn is_bound_for(&self) -> Duration {
         let elected = self
             .raft
@@ -137,9 +139,9 @@ impl Election {
         rest.max(self.voter.is_bound_for().await)
     }
 
-    /// What this lead knows now; `None` when Raft or its disk has ended.
+    /// Returns `None` if Raft has stopped or the disk has failed.
     async fn standing(&self) -> Option<VoterState> {
-        // What touches the vote: a leader's messages, and a candidate that was voted for.
+        // A leader's message refreshes the vote's timestamp, and so does granting a vote.
         let seen = self.raft.with_raft_state(|state| {
             let leads = state.server_state == ServerState::Leader;
             (leads, state.vote_last_modified())
@@ -156,7 +158,7 @@ impl Election {
         Some(VoterState { last, silent })
     }
 
-    /// This lead's place among the voters that stand; `None` where it is none, there is no group yet, or it leads.
+    /// This lead's rank among the candidates. `None` if it is not a voter, has no group yet, or is the leader.
     fn rank(&self) -> Option<u32> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -173,7 +175,8 @@ impl Election {
         self.canvass(last, others, majority(voters) - 1).await
     }
 
-    /// As [`Election::is_wanted`], when the leader `giver` gives way: its vote is certain, and its answer would not say so.
+    /// Like [`Election::is_wanted`], during a handover from `giver`. Its vote is certain but it would refuse a
+    /// pre-vote, so it is counted without being asked.
     pub(crate) async fn can_win(&self, giver: u64) -> bool {
         let (voters, others) = self.voters();
         let (givers, others): (Vec<_>, Vec<_>) =
@@ -188,7 +191,7 @@ impl Election {
         self.canvass(last, others, missing).await
     }
 
-    /// Whether at least `wanted` of these would vote for this lead; known as soon as so many said so.
+    /// Whether at least `wanted` of `others` grant a pre-vote. Returns as soon as enough have.
     async fn canvass(
         &self,
         last: Option<LogId>,
@@ -198,7 +201,7 @@ impl Election {
         let canvass = PreVote { last };
         let limit = self.pace.heartbeat();
         let asked = others.iter().map(|(id, member)| async {
-            // One that answered for another, too, would be counted twice.
+            // Address by id: a lead that also answered for another member would count twice.
             let path = addressed(PRE_VOTE, *id);
             let answer = self.network.post(member, &path, &canvass, limit);
             matches!(answer.await, Ok(true))
@@ -214,7 +217,7 @@ impl Election {
         true
     }
 
-    /// How many voters there are, and those beside this lead.
+    /// Returns the number of voters, and the voters other than this lead.
     fn voters(&self) -> (usize, Vec<(u64, Member)>) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

@@ -1,4 +1,7 @@
-//! Handing the lead over without waiting for anybody to miss it.
+//! Leadership transfer: elects a successor, the heir, without waiting for an election timeout.
+//!
+//! openraft 0.9 has no leadership transfer, and that of 0.10.2 can replace the round here. The voters' promises
+//! ([`crate::lease`]) must stay: they follow the measured round trips, while 0.10.2 fixes its lease at startup.
 //!
 //! ```text
 //!  leader: takes no more changes --> those that wait are written --> an heir has its whole log --> no more
@@ -7,8 +10,7 @@
 //!          others when their lease is over
 //! ```
 //!
-//! openraft 0.9 has no leadership transfer. The pause is one round trip with up to three leads, and with more the
-//! rest of a lease.
+//! Changes pause for one round trip with up to three leads, and for the rest of a lease with more.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
@@ -24,20 +26,20 @@ use crate::{
     net::{Network, addressed},
 };
 
-/// Where an heir is told to stand.
+/// Path of the request that tells the successor to stand for election.
 pub const STAND: &str = "/raft/v1/stand";
 
-/// How often the leader looks whether an heir has its whole log.
+/// Polling interval while the heir catches up or waits for a majority.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// So many leases an heir has to get the whole log.
+/// Time for an heir to catch up, in leases.
 const CATCHES_UP: u32 = 1;
-/// So many leases the heir stands.
+/// Time for which the heir keeps standing, in leases.
 const STANDS: u32 = 2;
-/// So many leases later somebody leads, the heir or another one.
+/// Time for the heir or any other lead to be elected, in leases.
 const ELECTS: u32 = STANDS + 1;
 
-/// Stand for election: who sends this gives way.
+/// The outgoing leader's request that the receiver stand for election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stand {
     /// The leader's id.
@@ -45,24 +47,24 @@ pub(crate) struct Stand {
     term: u64,
 }
 
-/// What a leader needs to hand over.
+/// The leader's side of a leadership transfer.
 pub struct HandOver<'a> {
     pub group: &'a Group,
     pub network: &'a Network,
     pub pace: &'a Pace,
     pub id: u64,
-    /// The term that it leads in.
+    /// The outgoing leader's term.
     pub term: u64,
-    /// The members that answer.
+    /// The members that respond.
     pub alive: BTreeSet<u64>,
 }
 
 impl HandOver<'_> {
-    /// So many leases a hand-over takes at most.
+    /// Maximum duration of a handover, in leases.
     pub const LEASES: u32 = CATCHES_UP + ELECTS;
 
-    /// Hands over to a voter that has the whole log; the name of who leads then, mostly that one, or `None` when no other
-    /// does. The caller sees to it that no change is proposed meanwhile.
+    /// Hands over to a voter that has the whole log. Returns the name of the new leader, usually that voter, or `None`
+    /// if no other lead took over. The caller must ensure that no change is proposed meanwhile.
     pub async fn run(&self) -> Option<String> {
         let heir = timeout(CATCHES_UP * self.pace.lease(), self.heir()).await;
         let (id, heir) = heir.ok()?;
@@ -92,7 +94,7 @@ impl HandOver<'_> {
         }
     }
 
-    /// Tells the heir to stand; who is elected next, which another election may decide.
+    /// Tells the heir to stand and returns the next leader, which a competing election may decide.
     async fn unseat(&self, id: u64, heir: &Member) -> Option<u64> {
         let term = self.term;
         let stand = Stand {
@@ -121,25 +123,27 @@ impl HandOver<'_> {
     }
 }
 
-/// Who leads in a term after `term`.
+/// The current leader, if its term is later than `term`.
 fn elected_after(term: u64, metrics: &RaftMetrics<u64, Member>) -> Option<u64> {
     metrics
         .current_leader
         .filter(|_| metrics.current_term > term)
 }
 
-/// Whether a lead that stands since `term` leads; `None` while that is open.
+/// Whether lead `id` has won an election after `term`. `None` while that is undecided.
 fn outcome(term: u64, id: u64, metrics: &RaftMetrics<u64, Member>) -> Option<bool> {
     let leads = metrics.state == ServerState::Leader;
-    // GroupStatus raises the term, too, but makes nobody a leader.
+    // A higher term alone decides nothing: a candidacy also raises it.
     let lost = elected_after(term, metrics).is_some_and(|leader| leader != id);
     (leads || lost).then_some(leads)
 }
 
 impl Election {
-    /// Stands as soon as it can win, and again until a lead is elected or two leases are over; whether this one leads. It
-    /// waits twice as long for each candidacy as for the one before: standing again gives up the votes that are still on
-    /// their way. GroupStatus in vain is worse: who voted follows nobody whom the others elect meanwhile.
+    /// Stands as soon as this lead can win, and retries until a leader is elected or two leases have passed. Returns
+    /// whether this lead won.
+    ///
+    /// Each attempt waits twice as long as the previous one, because standing again discards the votes in flight. A
+    /// hopeless candidacy is worse: a lead that voted in it will not follow a leader that the others elect meanwhile.
     pub(crate) async fn stand(&self, stand: Stand) -> bool {
         let end = Instant::now() + STANDS * self.pace.lease();
         let mut metrics = self.raft.metrics();
@@ -159,7 +163,7 @@ impl Election {
                 sleep(LOOK).await;
                 continue;
             }
-            // Asking took a while.
+            // Check again: the pre-vote took time.
             if let Some(leads) = outcome(&metrics.borrow()) {
                 return leads;
             }

@@ -1,4 +1,4 @@
-//! The timers in force on this lead, shared by all who wait.
+//! This lead's current timeouts, which follow the measured round trips, and its heartbeat loop.
 
 use std::{
     net::SocketAddr,
@@ -20,37 +20,37 @@ use crate::{
     },
 };
 
-/// Where a lead is asked how far the others are.
+/// Path of the probe that measures round trips between leads.
 pub const PULSE: &str = "/raft/v1/pulse";
 
-/// What a lead answers there, at once: neither Raft nor the disk has a part in it.
+/// The response to a probe. It is immediate: neither Raft nor the disk is involved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse {
-    /// Who answers. Who can be asked this keeps the promises that a leader asks for ([`crate::lease`]).
+    /// The responder's id. Any lead that answers probes also keeps the lease promises that a leader asks for.
     pub id: u64,
-    /// Its longest way to another lead and back, microseconds.
+    /// The responder's longest round trip to a peer.
     #[serde(default)]
     pub rtt_us: Option<u64>,
-    /// Its time of day, milliseconds since the Unix epoch; an older lead does not say.
+    /// The responder's wall clock, since the Unix epoch. Older leads omit it.
     #[serde(default)]
     pub time_ms: Option<u64>,
 }
 
-/// What a lead says of how it keeps pace with the others.
+/// A lead's measured round trip and current timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaceReport {
-    /// Its longest way to another lead and back, microseconds; `None` where none is measured yet.
+    /// The longest round trip to a peer. `None` before the first measurement.
     pub rtt_us: Option<u64>,
-    /// Between two heartbeats of its own, milliseconds.
+    /// The heartbeat interval.
     pub heartbeat_ms: u64,
-    /// How long it believes in a silent leader, milliseconds.
+    /// Time for which the lead trusts a silent leader.
     pub lease_ms: u64,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     ways: RoundTrips,
-    /// The round trip that the timers go by.
+    /// The round trip from which the timeouts are derived.
     trip: Duration,
 }
 
@@ -61,7 +61,6 @@ struct Shared {
     is_hushed: AtomicBool,
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub struct Pace(Arc<Shared>);
 
@@ -78,38 +77,35 @@ impl Pace {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The least that the timers can be.
+    /// The configured minimums.
     pub fn base(&self) -> Timers {
         self.0.base
     }
 
-    /// The timers now.
+    /// The current timeouts.
     pub fn tempo(&self) -> Timeouts {
         self.0.base.at(self.inner().trip)
     }
 
-    /// [`Timeouts::heartbeat`] now.
     pub fn heartbeat(&self) -> Duration {
         self.tempo().heartbeat
     }
 
-    /// [`Timeouts::lease`] now.
     pub fn lease(&self) -> Duration {
         self.tempo().lease
     }
 
-    /// [`Timeouts::stagger`] now.
     pub fn stagger(&self) -> Duration {
         self.tempo().stagger
     }
 
-    /// The longest way of this lead's own to another one and back, microseconds.
+    /// The longest round trip that this lead has measured itself.
     fn rtt_us(&self) -> Option<u64> {
         let own = self.inner().ways.own();
         own.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// What this lead, `id`, answers who asks for its pulse.
+    /// Builds this lead's response to a probe.
     pub fn pulse(&self, id: u64, time_ms: u64) -> Pulse {
         Pulse {
             time_ms: Some(time_ms),
@@ -118,7 +114,6 @@ impl Pace {
         }
     }
 
-    /// What this lead says of itself.
     pub fn told(&self) -> PaceReport {
         let Timeouts {
             heartbeat, lease, ..
@@ -131,7 +126,7 @@ impl Pace {
         }
     }
 
-    /// The lead at `to` gave its pulse after `took`, or did not.
+    /// Records a probe of the lead at `to` and adapts the timeouts. `pulse` is `None` if the probe failed.
     pub fn note(&self, to: SocketAddr, took: Duration, pulse: Option<Pulse>) {
         let now = Instant::now();
         let mut inner = self.inner();
@@ -155,23 +150,24 @@ impl Pace {
         }
     }
 
-    /// Forgets the ways to others than these.
+    /// Drops the measurements of all peers except `leads`.
     pub fn keep(&self, leads: &[SocketAddr]) {
         self.inner().ways.keep(leads);
     }
 
-    /// Whether the ways are measured well enough to go by.
+    /// Whether every responding peer has enough samples to rely on.
     pub fn is_known(&self) -> bool {
         self.inner().ways.are_known()
     }
 
-    /// No heartbeats, until what this returns is dropped.
+    /// Suspends heartbeats until the guard is dropped.
     pub(crate) fn hush(&self) -> Hush<'_> {
         self.0.is_hushed.store(true, Ordering::Relaxed);
         Hush(self)
     }
 
-    /// Sends this lead's heartbeats while it leads; ends when Raft does. openraft's own interval is fixed.
+    /// Sends heartbeats while this lead is the leader, because openraft's own interval is fixed. Returns when Raft
+    /// stops.
     pub async fn beat(self, group: Group) {
         loop {
             if !self.0.is_hushed.load(Ordering::Relaxed)

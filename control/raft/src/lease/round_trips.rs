@@ -1,7 +1,7 @@
-//! How long messages take to the other leads and back.
+//! Round-trip times to the other leads.
 //!
-//! Of each way the median of the last few counts, so that one message that had to wait changes nothing; of all ways the
-//! longest does. What other leads measured counts, too: the leader has to wait for those that elect the next one.
+//! Each peer's value is the median of its last few samples, so one delayed message changes nothing. The longest value
+//! sets the timeouts. The peers' own measurements count too: the leader has to wait for those that elect the next one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,17 +11,17 @@ use std::{
 
 use tokio::time::Instant;
 
-/// So many of a way are kept: two of them may be wrong.
+/// Samples kept per peer. The median tolerates two outliers.
 const KEPT: usize = 5;
-/// How long what another lead said counts.
+/// Lifetime of a round trip reported by a peer.
 const SAID: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 struct PeerTrips {
     trips: VecDeque<Duration>,
-    /// Whether the last message was answered: the first on a new connection takes longer.
+    /// Whether the last probe was answered. If not, the next sample is discarded: a new connection takes longer.
     is_open: bool,
-    /// The longest of the other lead's own ways.
+    /// The longest round trip that the peer reported, and the time of the report.
     said: Option<(Duration, Instant)>,
 }
 
@@ -33,12 +33,11 @@ impl PeerTrips {
     }
 }
 
-/// The ways to the other leads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RoundTrips(BTreeMap<SocketAddr, PeerTrips>);
 
 impl RoundTrips {
-    /// The lead at `to` answered after `took`, and said what its own longest way takes.
+    /// Records a response after `took`. `said` is the peer's own longest round trip.
     pub(crate) fn answered(
         &mut self,
         to: SocketAddr,
@@ -56,28 +55,28 @@ impl RoundTrips {
         way.said = said.map(|said| (said, now));
     }
 
-    /// It did not answer: how long it would have taken is not known.
+    /// Records a failed probe, which yields no sample.
     pub(crate) fn failed(&mut self, to: SocketAddr) {
         self.0.entry(to).or_default().is_open = false;
     }
 
-    /// Forgets the ways to others than these.
+    /// Drops the measurements of all peers except `leads`.
     pub(crate) fn keep(&mut self, leads: &[SocketAddr]) {
         self.0.retain(|to, _| leads.contains(to));
     }
 
-    /// Whether each way that is open has been measured often enough to be believed.
+    /// Whether every responding peer has enough samples to rely on.
     pub(crate) fn are_known(&self) -> bool {
         let mut open = self.0.values().filter(|way| way.is_open);
         open.all(|way| way.trips.len() > KEPT / 2)
     }
 
-    /// The longest of this lead's own ways.
+    /// The longest round trip that this lead has measured itself.
     pub(crate) fn own(&self) -> Option<Duration> {
         self.0.values().filter_map(PeerTrips::median).max()
     }
 
-    /// The longest way that this lead or another that it hears knows of.
+    /// The longest round trip measured here or recently reported by a peer.
     pub(crate) fn longest(&self, now: Instant) -> Option<Duration> {
         let said = self.0.values().filter_map(|way| way.said);
         let said = said.filter(|(_, at)| now.saturating_duration_since(*at) <= SAID);
@@ -101,7 +100,7 @@ mod tests {
     fn an_outlier_changes_nothing_and_a_new_way_is_followed() {
         let now = Instant::now();
         let mut ways = RoundTrips::default();
-        // The first has to connect.
+        // The first sample includes connection setup.
         ways.answered(to(1), ms(400), None, now);
         assert_eq!(ways.own(), None);
         for (took, want) in [

@@ -1,4 +1,4 @@
-//! Leaders, voters that die and come back, messages that take their time: never two leaders with a lease.
+//! Lease safety under voter restarts and message delays: two leaders never hold a lease at once.
 
 use proptest::prelude::*;
 
@@ -61,22 +61,22 @@ fn a_lease_is_what_a_majority_grants_to_this_leader() {
     assert!(!grants.are_held(first, 1, &three, now));
 }
 
-/// What happens next, some time after what happened before.
+/// A generated step of the scenario.
 #[derive(Clone, Debug)]
 enum Event {
-    /// The leader asks a voter for a lease, and both ways take so long.
+    /// The leader asks a voter for a lease. `there` and `back` are the one-way delays.
     Ask {
         voter: usize,
         lease: u64,
         there: u64,
         back: u64,
     },
-    /// A voter dies and is there again.
+    /// A voter crashes and restarts.
     Restart { voter: usize },
 }
 
 fn event() -> impl Strategy<Value = (u64, Event)> {
-    // The leader measures whatever it likes.
+    // The lease is independent of the real delays.
     let ask = (0..2_usize, 750..6_000_u64, 0..800_u64, 0..800_u64);
     let ask = ask.prop_map(|(voter, lease, there, back)| Event::Ask {
         voter,
@@ -88,7 +88,7 @@ fn event() -> impl Strategy<Value = (u64, Event)> {
     (0..700_u64, prop_oneof![6 => ask, 1 => restart])
 }
 
-/// What voters and the leader do at a moment, milliseconds.
+/// A scheduled action of a voter or the leader. Times are in milliseconds.
 #[derive(Clone, Debug)]
 enum Moment {
     Arrives {
@@ -106,7 +106,7 @@ enum Moment {
     },
 }
 
-/// A voter, and what is on its disk.
+/// A voter and the lease duration on its disk.
 struct Voter {
     promise: Promise,
     disk: Duration,
@@ -156,14 +156,14 @@ proptest! {
                     others[voter].promise = Promise::again(disk, now);
                 }
             }
-            // From now until the next moment a candidate may ask them, and two of three elect it.
+            // A candidate may ask for votes at any time before the next action, and needs two of three.
             let end = moments.first_key_value().map_or(at + 7_000, |((at, _), _)| *at);
             for time in at..=end {
                 let now = start + ms(time);
                 let is_free = |voter: &&Voter| voter.promise.left(now).is_zero();
                 let is_held = grants.are_held(vote, 1, &voters, now);
                 held += u32::from(is_held);
-                // It votes for itself, or a third lead asks one of them: both are needed beside the leader's own.
+                // Without the leader's vote, a candidate needs both other voters, itself included.
                 let elected = others.iter().filter(is_free).count() == 2;
                 prop_assert!(!(is_held && elected), "at {time}: both");
             }

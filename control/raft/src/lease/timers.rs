@@ -1,38 +1,38 @@
-//! How long the leads wait for each other, and how that follows the network.
+//! Derives the heartbeat interval and the lease from the measured round trip.
 //!
 //! ```text
 //!  round trips --RoundTrips--> the largest --follow--> the one to go by --Timers::at--> Timeouts
 //! ```
 //!
-//! A heartbeat is at least three round trips, a lease three heartbeats: what answers at all then answers in time, and one
-//! lost heartbeat costs no election. What was asked for (`--heartbeat`, `--election`) is the least of each.
+//! A heartbeat interval is at least three round trips, so a live peer responds in time. A lease is at least three
+//! intervals, so one lost heartbeat causes no election. `--heartbeat` and `--election` set the minimum of each.
 
 use std::time::Duration;
 
-/// A heartbeat lasts so many round trips.
+/// Minimum round trips per heartbeat interval.
 const TRIPS: u32 = 3;
-/// A lease lasts so many heartbeats.
+/// Minimum heartbeat intervals per lease.
 const HEARTBEATS: u32 = 3;
-/// The longest round trip that the timers follow, a geostationary satellite's: who takes longer is as good as away, and
-/// must not keep the others waiting.
+/// The longest round trip that the timers follow, that of a geostationary satellite. A slower peer is as good as
+/// unreachable and must not keep the others waiting.
 const LONGEST: Duration = Duration::from_millis(600);
-/// The round trip to go by is a multiple of this: jitter is no news.
+/// Round trips are rounded up to a multiple of this, to ignore jitter.
 const STEP: Duration = Duration::from_millis(10);
 
-/// How long the group waits at least before it thinks that something is wrong.
+/// The configured minimum timeouts.
 ///
-/// A lead grants the leader a lease with every message. When it heard nothing for that long it stands for election, each
-/// lead a while after those that come before it. Where round trips ask for more, both last longer.
+/// A follower grants the leader a lease with every message. After a lease of silence it stands for election, delayed by
+/// its rank. Long round trips extend both timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timers {
-    /// Between two heartbeats, and the limit of one, milliseconds.
+    /// The heartbeat interval, which is also a heartbeat's timeout.
     pub heartbeat_ms: u64,
-    /// How long a lead believes in a silent leader, milliseconds; at least three heartbeats.
+    /// Time for which a follower trusts a silent leader: at least three heartbeat intervals.
     pub lease_ms: u64,
 }
 
 impl Default for Timers {
-    /// For leads a LAN apart: a lost leader is replaced within 0.75 to 1 s.
+    /// Suits leads on one LAN: a lost leader is replaced within 0.75 to 1 s.
     fn default() -> Self {
         Self {
             heartbeat_ms: 250,
@@ -42,41 +42,40 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// How long a lead believes in a silent leader at least.
     pub fn lease(self) -> Duration {
         Duration::from_millis(self.lease_ms)
     }
 
-    /// The timers where the largest round trip is `trip`.
+    /// The timeouts for a longest round trip of `trip`.
     pub fn at(self, trip: Duration) -> Timeouts {
         let trip = trip.min(LONGEST);
         let heartbeat = Duration::from_millis(self.heartbeat_ms).max(TRIPS * trip);
         Timeouts {
             heartbeat,
             lease: self.lease().max(HEARTBEATS * heartbeat),
-            // A canvass and a vote take a round trip each.
+            // The pre-vote and the vote take one round trip each.
             stagger: Duration::from_millis(self.heartbeat_ms / 2).max(2 * trip),
         }
     }
 
-    /// The longest heartbeat of them all.
+    /// The upper bound of the heartbeat interval.
     pub(crate) fn longest_heartbeat(self) -> Duration {
         self.at(LONGEST).heartbeat
     }
 }
 
-/// The timers in force.
+/// The timeouts in effect for a given round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Between two heartbeats, and the limit of one.
+    /// The heartbeat interval, which is also a heartbeat's timeout.
     pub heartbeat: Duration,
-    /// How long a lead believes in a silent leader: the soonest that another can be elected.
+    /// Time for which a follower trusts a silent leader. No other can be elected sooner.
     pub lease: Duration,
-    /// Between two candidates.
+    /// Delay between candidates of consecutive ranks.
     pub stagger: Duration,
 }
 
-/// The round trip to go by after `now`, when the largest one is `measured`: more at once, less only when a quarter is gone.
+/// Moves the effective round trip `now` to `measured`. It rises at once, but falls only by a quarter or more.
 pub(crate) fn follow(now: Duration, measured: Duration) -> Duration {
     let steps = measured.min(LONGEST).as_micros().div_ceil(STEP.as_micros());
     let next = STEP * u32::try_from(steps).unwrap_or(u32::MAX);
@@ -106,7 +105,7 @@ mod tests {
             (100, 300, 900, 200),
             (300, 900, 2_700, 600),
             (600, 1_800, 5_400, 1_200),
-            // A lead behind such a link is away.
+            // A lead behind such a link counts as unreachable.
             (60_000, 1_800, 5_400, 1_200),
         ] {
             let tempo = base.at(ms(trip));
@@ -161,7 +160,7 @@ mod tests {
                 prop_assert!(tempo.lease >= 3 * tempo.heartbeat);
                 prop_assert!(tempo.lease >= base.lease());
                 prop_assert!(tempo.stagger >= 2 * trip.min(LONGEST));
-                // It does not stay long when the way gets short.
+                // The effective round trip falls when the measured one does.
                 prop_assert!(now <= (trip.min(LONGEST) + STEP) * 4 / 3);
             }
         }

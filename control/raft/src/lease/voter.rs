@@ -1,7 +1,7 @@
-//! This lead as a voter: it takes a leader's messages and keeps what it promises by them ([`crate::lease`]).
+//! The voter's side of the lease: accepts the leader's messages and keeps the promises they ask for ([`crate::lease`]).
 //!
-//! A message and its promise are one step, and so are the question whether this lead is free and its vote: whatever comes
-//! between would be a vote against a promise.
+//! Accepting a message and giving its promise are one atomic step. So are checking for a promise and voting.
+//! Interleaving the two could cast a vote against a promise.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,25 +21,23 @@ use crate::{
     log::writer::UnflushedLog,
 };
 
-/// Where the longest lease is that was promised, milliseconds.
+/// Key of the upper bound on a promise's duration, in milliseconds.
 pub(crate) const PROMISE: &str = "promise";
 
-/// See the module.
 #[derive(Clone)]
 pub(crate) struct Voter {
     raft: Raft,
     disk: Disk,
-    /// What it has not written yet.
     unflushed: UnflushedLog,
-    /// What every lead waits for a leader that does not say how long.
+    /// The minimum lease, also used if the leader names none.
     least: Duration,
     promise: Arc<Mutex<Promise>>,
-    /// Shared by messages, held alone by votes.
+    /// Appends hold it shared, votes exclusively.
     turn: Arc<RwLock<()>>,
 }
 
 impl Voter {
-    /// The voter on `disk`, which `is_fresh` when it never voted.
+    /// Restores the promise from `disk`. `is_fresh` means that this lead has never voted.
     pub(crate) fn new(
         raft: Raft,
         (disk, unflushed): (Disk, UnflushedLog),
@@ -61,7 +59,7 @@ impl Voter {
         })
     }
 
-    /// For how long it votes for nobody.
+    /// Remaining time in which this lead grants no vote.
     pub(crate) async fn is_bound_for(&self) -> Duration {
         self.promise.lock().await.left(Instant::now())
     }
@@ -78,7 +76,8 @@ impl Voter {
         Ok(())
     }
 
-    /// Takes entries or a heartbeat of a leader that asks for a lease, or does not say for which.
+    /// Handles entries or a heartbeat, and promises the lease `asked`. Reports success only once the entries are on
+    /// disk.
     pub(crate) async fn append(
         &self,
         message: AppendEntriesRequest<Types>,
@@ -86,12 +85,12 @@ impl Voter {
     ) -> Result<Result<AppendEntriesResponse<u64>, RaftError<u64>>, DiskError> {
         let lease = asked.unwrap_or(self.least).max(self.least);
         let _turn = self.turn.read().await;
-        // A leader whose term is over gets no promise: it would keep this lead from electing the next one.
+        // A leader of a past term gets no promise: that would keep this lead from electing the next one.
         let known = self.raft.metrics().borrow().vote;
         if message.vote >= known
             && let Err(error) = self.give(lease).await
         {
-            // As when Raft itself cannot write: the database takes nothing any more until it is opened again.
+            // Stop as Raft does on a failed write: the database accepts no more writes until it is reopened.
             tracing::error!(%error, "a promise cannot be written");
             let _ = self.raft.shutdown().await;
             return Err(error);
@@ -106,7 +105,7 @@ impl Voter {
         Ok(answer)
     }
 
-    /// Votes for a candidate, unless it promised not to.
+    /// Handles a vote request, and refuses it while a promise runs.
     pub(crate) async fn vote(
         &self,
         request: VoteRequest<u64>,
@@ -119,7 +118,7 @@ impl Voter {
         Ok(VoteResponse::new(own, None, false))
     }
 
-    /// Stands for election if it `may`, which includes that it votes for itself.
+    /// Stands for election if `may` holds and no promise runs, since a candidate votes for itself.
     pub(crate) async fn elect(&self, may: impl Future<Output = bool>) -> Result<bool, Fatal<u64>> {
         let _turn = self.turn.write().await;
         let may = self.is_bound_for().await.is_zero() && may.await;

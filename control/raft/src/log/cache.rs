@@ -1,5 +1,5 @@
-//! The last entries of the log in memory, as they are on disk, or soon will be: each is sent to every lead and applied within
-//! milliseconds of being written, and need not be read and decoded for each of these.
+//! An in-memory cache of the log's tail, including unflushed entries. Each entry is sent to every peer and applied
+//! within milliseconds of its append, and the cache saves a read and a decode each time.
 
 use std::{
     collections::BTreeMap,
@@ -8,10 +8,10 @@ use std::{
 
 use crate::Entry;
 
-/// How many bytes of encoded entries are kept at the most.
+/// Cache capacity in bytes of encoded entries.
 const LIMIT: usize = 8 << 20;
 
-/// How many bytes of encoded entries are read at once; one entry always is.
+/// Limits the encoded bytes of one read. The first entry is always admitted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ByteBudget {
     left: usize,
@@ -19,7 +19,6 @@ pub(crate) struct ByteBudget {
 }
 
 impl ByteBudget {
-    /// For so many bytes.
     pub(crate) fn new(bytes: usize) -> Self {
         Self {
             left: bytes,
@@ -27,12 +26,11 @@ impl ByteBudget {
         }
     }
 
-    /// For every entry.
     pub(crate) fn unlimited() -> Self {
         Self::new(usize::MAX)
     }
 
-    /// Whether an entry of `size` bytes still has room.
+    /// Charges an entry of `size` bytes and returns whether it is admitted.
     pub(crate) fn takes(&mut self, size: usize) -> bool {
         let fits = self.left.checked_sub(size);
         let is_first = std::mem::take(&mut self.is_empty);
@@ -41,19 +39,19 @@ impl ByteBudget {
     }
 }
 
-/// Consecutive entries, the newest of the log.
+/// The newest entries of the log, without gaps.
 #[derive(Debug, Default)]
 pub(crate) struct EntryCache {
-    /// By index, with the size on disk.
+    /// Each entry with its encoded size, by index.
     entries: BTreeMap<u64, (Entry, usize)>,
     size: usize,
 }
 
 impl EntryCache {
-    /// An entry was written, behind all others.
+    /// Adds `entry` as the new end of the log.
     pub(crate) fn push(&mut self, entry: Entry, size: usize) {
         let index = entry.log_id.index;
-        // After a gap what came before it is no part of the log's end any more.
+        // Entries before a gap no longer belong to the tail.
         if index == 0 || !self.entries.contains_key(&(index - 1)) {
             self.truncate_from(0);
         }
@@ -62,7 +60,7 @@ impl EntryCache {
         self.entries.insert(index, (entry, size));
     }
 
-    /// Lets the oldest go where they are too many; not those from `unwritten` on, which are nowhere else.
+    /// Evicts the oldest entries down to the limit. Keeps those from `unwritten` on, which are not on disk yet.
     pub(crate) fn shrink(&mut self, unwritten: Option<u64>) {
         while self.size > LIMIT
             && let Some(oldest) = self.entries.first_entry()
@@ -73,20 +71,20 @@ impl EntryCache {
         }
     }
 
-    /// This entry and all after it are gone.
+    /// Removes entry `index` and all after it.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         let gone = self.entries.split_off(&index);
         self.size -= gone.values().map(|(_, size)| size).sum::<usize>();
     }
 
-    /// This entry and all before it are gone.
+    /// Removes entry `index` and all before it.
     pub(crate) fn purge_to(&mut self, index: u64) {
         let kept = self.entries.split_off(&index.saturating_add(1));
         self.size = kept.values().map(|(_, size)| size).sum();
         self.entries = kept;
     }
 
-    /// The entries of `range`, as far as `room` goes; `None` where not all of them are here.
+    /// Returns the longest prefix of `range` that the budget admits, or `None` unless the whole range is cached.
     pub(crate) fn range(
         &self,
         range: &impl RangeBounds<u64>,
@@ -105,7 +103,7 @@ impl EntryCache {
         if first >= end {
             return Some(Vec::new());
         }
-        // They have no gaps, so the first and the last stand for all.
+        // The cache has no gaps, so checking both ends is enough.
         let (first, last) = (first, end - 1);
         if !self.entries.contains_key(&first) || !self.entries.contains_key(&last) {
             return None;

@@ -1,4 +1,4 @@
-//! Keeps the log small where entries are large: openraft compacts it by their number alone.
+//! Compacts the log by size in bytes. openraft compacts only by the number of entries.
 //!
 //! ```text
 //!  log        | 1 MB | 9 MB | 40 MB | 200 MB | 9 MB |      more than `most`, 256 MB
@@ -12,39 +12,39 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{LogId, Raft};
 
-/// How long a snapshot, or a purge, may take until it is asked for again.
+/// Time to wait for a snapshot or a purge before requesting it again.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// How much the entries of the log are, as they are written.
+/// The encoded size of the log's entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSize {
-    /// Index and bytes, one entry after the other.
+    /// Index and bytes of each entry, in log order.
     entries: VecDeque<(u64, u64)>,
     bytes: u64,
 }
 
 impl LogSize {
-    /// One more entry.
     pub(crate) fn push(&mut self, index: u64, size: usize) {
         self.entries.push_back((index, size as u64));
         self.bytes += size as u64;
     }
 
-    /// This entry and all after it are gone.
+    /// Removes entry `index` and all after it.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         while let Some((_, size)) = self.entries.pop_back_if(|(at, _)| *at >= index) {
             self.bytes -= size;
         }
     }
 
-    /// This entry and all before it are gone.
+    /// Removes entry `index` and all before it.
     pub(crate) fn purge_to(&mut self, index: u64) {
         while let Some((_, size)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
             self.bytes -= size;
         }
     }
 
-    /// Where there are more than `most` bytes: the last entry to go, so that no more than half of them are left.
+    /// If the log exceeds `most` bytes, returns the last entry to purge so that at most half of `most` remains. The
+    /// newest entry always stays.
     fn excess(&self, most: u64) -> Option<u64> {
         if self.bytes <= most {
             return None;
@@ -63,7 +63,7 @@ fn index(id: Option<LogId>) -> Option<u64> {
     id.map(|id| id.index)
 }
 
-/// Keeps the log at `most` bytes, until it ends.
+/// Compacts the log whenever it exceeds `most` bytes. Returns when the log closes or Raft stops.
 pub(crate) async fn keep_small(raft: Raft, mut weight: watch::Receiver<LogSize>, most: u64) {
     let mut metrics = raft.metrics();
     loop {

@@ -1,8 +1,11 @@
-//! The log as it is read for one of the other leads.
+//! The log reader of a replication stream, which first probes for the point where the follower's log matches.
 //!
-//! A new leader does not know what the others have, and openraft 0.9 begins with the oldest entry that is still in the log: that
-//! may be tens of megabytes that they have, in front of the first change. So a stream begins with a few entries, far apart at the
-//! beginning and close together at the end, and the [link](crate::net::link) asks behind which of them the other's log agrees:
+//! A new leader does not know its followers' logs, and openraft 0.9 starts at the oldest entry that it retains, so the
+//! first change may wait behind tens of megabytes that they already have. The probing of openraft 0.10.2 can replace
+//! this module and the link's comparison, provided that conflict hints are added to the wire format.
+//!
+//! A stream's first read returns only a few entries, the rungs: sparse at the start and dense at the end. The
+//! [link](crate::net::link) asks the follower which of them it has:
 //!
 //! ```text
 //!  start ............ rung ..... rung .. rung rung rung | end
@@ -15,11 +18,11 @@ use openraft::{OptionalSend, RaftLogReader, StorageError};
 
 use crate::{Entry, Types, log::LogStore};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct ProbingReader {
     log: LogStore,
-    /// The first entry that was asked for: what follows is asked for once it is there.
+    /// Start index of the first read. Reads from there return rungs, and openraft moves on once the follower has that
+    /// entry.
     first: Option<u64>,
 }
 
@@ -29,7 +32,7 @@ impl ProbingReader {
     }
 }
 
-/// The entries of `start..end` behind which logs are compared.
+/// The indexes in `start..end` at which the logs are compared.
 fn rungs(start: u64, end: u64) -> Vec<u64> {
     let back = iter::successors(Some(1_u64), |back| back.checked_mul(2));
     let before = back.map_while(|back| end.checked_sub(back).filter(|at| *at > start));
@@ -39,7 +42,7 @@ fn rungs(start: u64, end: u64) -> Vec<u64> {
     rungs
 }
 
-/// Whether these are [`rungs`] with others between them.
+/// Whether `entries` have gaps, which marks them as [`rungs`].
 pub(crate) fn are_rungs(entries: &[Entry]) -> bool {
     let mut pairs = entries.windows(2);
     pairs.any(|pair| pair[0].log_id.index + 1 < pair[1].log_id.index)

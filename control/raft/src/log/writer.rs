@@ -1,21 +1,25 @@
-//! Entries with which Raft goes on while this lead's disk still writes them. A leader sends them to the others (D. Ongaro,
-//! "Consensus: Bridging Theory and Practice", 10.2.1), so that a change waits for the slowest of the disks that it needs, and not
-//! for one after the other; who follows applies meanwhile what is committed.
+//! The log's write queue, which lets Raft proceed while this lead's disk still writes. A leader replicates entries in
+//! parallel with its own write (D. Ongaro, "Consensus: Bridging Theory and Practice", 10.2.1), so a change waits for
+//! the slowest disk that it needs, not for each in turn. A follower applies committed entries meanwhile.
+//!
+//! openraft 0.9 waits for each append to be flushed, so the log reports the flush early and this module holds back the
+//! responses instead. The flush callbacks of openraft 0.10.2 can replace that gating, but not the write queue.
 //!
 //! ```text
 //!  append --> in memory, Raft goes on --> to the others --> on their disks --> answered --.
 //!        `--> one write after the other -------------------> on this disk ----------------+--> counts
 //! ```
 //!
-//! openraft takes what was appended for written. So that this is true of all that follows from it:
+//! openraft treats an appended entry as durable. Four rules make that safe:
 //!
-//! - an answer to entries, or to a heartbeat behind them, counts once they are on this disk ([`UnflushedLog::reach`]): nothing is
-//!   committed before, because a quorum needs such an answer; a leader that is one by itself writes first
-//!   ([`Quorums::need_others`]);
-//! - who follows says that it has them when it has ([`UnflushedLog::settle`]);
-//! - a leader whose disk hangs falls silent ([`UnflushedLog::is_late`]), so that another leads: nothing is committed without it;
-//! - a leader that is started again may have sent more than it finds: it does not go on in its term, in which it would give
-//!   the same place to something else ([`crate::log`]).
+//! - A follower's response to entries, or to a heartbeat after them, counts only once they are on the leader's disk
+//!   ([`UnflushedLog::reach`]). Nothing commits earlier, because a quorum needs such a response. A leader that is a
+//!   quorum by itself flushes first ([`Quorums::need_others`]).
+//! - A follower acknowledges entries only once they are on its disk ([`UnflushedLog::settle`]).
+//! - A leader whose disk hangs can commit nothing, so it stops sending and another takes over
+//!   ([`UnflushedLog::is_late`]).
+//! - A restarted leader may have sent more than it finds on its disk. It does not resume its term, in which it would
+//!   reuse those log ids for different entries ([`crate::log`]).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,12 +36,11 @@ use crate::{
     disk::{Disk, DiskError, Write},
 };
 
-/// What is on its way to the disk.
 #[derive(Clone, Debug, Default)]
 struct Waiting {
-    /// The first entry of each write that nobody waited for, and since when it waits, oldest first.
+    /// First index and queueing time of each background write, oldest first.
     first: VecDeque<(u64, Instant)>,
-    /// Whether a write failed: what waits then never gets there.
+    /// After a failed write, the pending ones never reach the disk.
     has_failed: bool,
 }
 
@@ -47,27 +50,26 @@ impl Waiting {
     }
 }
 
-/// See the module.
+/// Tracks the entries that are appended but not yet durable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnflushedLog(watch::Sender<Waiting>);
 
-/// This leader's disk hangs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this lead's own disk takes longer than a lease")]
 pub(crate) struct Late;
 
-/// A write of the log failed, and with it all that were to follow.
+/// A log write failed, and so do all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the log could not be written")]
 pub(crate) struct Failed;
 
 impl UnflushedLog {
-    /// The first entry that is not on this disk; `None` when all are.
+    /// Index of the first unflushed entry, if any.
     pub(crate) fn first(&self) -> Option<u64> {
         self.0.borrow().first()
     }
 
-    /// Whether something waits for the disk longer than `limit`.
+    /// Whether a background write has been pending for longer than `limit`.
     pub(crate) fn is_late(&self, limit: Duration) -> bool {
         let waiting = self.0.borrow();
         let oldest = waiting.first.front();
@@ -95,11 +97,11 @@ impl UnflushedLog {
         }
     }
 
-    /// Waits until a write that nobody waited for has failed.
+    /// Waits until a background write has failed.
     pub(crate) async fn fail(&self) -> Failed {
         let mut waiting = self.0.subscribe();
         let failed = waiting.wait_for(|it| it.has_failed && !it.first.is_empty());
-        // The sender is this.
+        // Cannot fail: `self` holds the sender.
         let _ = failed.await;
         Failed
     }
@@ -107,16 +109,17 @@ impl UnflushedLog {
 
 struct Job {
     writes: Vec<Write>,
-    /// Who waits for it; of what nobody waits for, the first entry is in [`Waiting`].
+    /// `None` for a background write, which [`PendingWrites`] tracks instead.
     written: Option<oneshot::Sender<Result<(), DiskError>>>,
 }
 
-/// The log's writes, in the order in which they were asked for.
+/// Performs the log's writes in the order of submission.
 #[derive(Clone, Debug)]
 pub(crate) struct LogWriter(mpsc::UnboundedSender<Job>);
 
 impl LogWriter {
-    /// A writer on `disk`, and the task that it needs, which ends behind the last write when nobody has the writer any more.
+    /// Returns the writer and the task to spawn for it. The task ends once all writers are dropped and the queue is
+    /// empty.
     pub(crate) fn new(
         disk: Disk,
         unflushed: UnflushedLog,
@@ -125,7 +128,7 @@ impl LogWriter {
         (Self(jobs), run(disk, unflushed, queue))
     }
 
-    /// Carries out `writes` in one transaction; on disk when it returns.
+    /// Commits `writes` in one transaction and returns once it is durable.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), DiskError> {
         let (done, written) = oneshot::channel();
         let job = Job {
@@ -136,7 +139,7 @@ impl LogWriter {
         written.await.map_err(|_| DiskError::Task)?
     }
 
-    /// Leaves `writes`, of entries from `first` on, to themselves.
+    /// Queues a background write of the entries from `first` on.
     pub(crate) fn leave(
         &self,
         unflushed: &UnflushedLog,
@@ -162,7 +165,7 @@ async fn run(disk: Disk, unflushed: UnflushedLog, mut queue: mpsc::UnboundedRece
     while let Some(Job { writes, written }) = queue.recv().await {
         let has_failed = unflushed.0.borrow().has_failed;
         let result = match has_failed {
-            // Behind what is missing there must be nothing.
+            // Writing after a failed write would leave a gap.
             true => Err(DiskError::Earlier),
             false => disk.write(writes).await,
         };
@@ -181,30 +184,30 @@ async fn run(disk: Disk, unflushed: UnflushedLog, mut queue: mpsc::UnboundedRece
             is_left || failed
         });
         if let Some(written) = written {
-            // Who waited may be gone.
+            // The caller may have stopped waiting.
             let _ = written.send(result);
         }
     }
 }
 
-/// By what memberships the log goes, from which entry on: whether a leader needs others to commit anything.
+/// Records for each membership, by entry index, whether this lead needs other voters to commit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quorums(BTreeMap<u64, bool>);
 
 impl Quorums {
-    /// From entry `index` on this is the membership, as lead `own` sees it.
+    /// Records the membership that applies from entry `index` on. `own` is this lead's id.
     pub(crate) fn note(&mut self, index: u64, membership: &Membership, own: u64) {
         let mut sets = membership.get_joint_config().iter();
         let needs_others = sets.any(|voters| voters.iter().any(|id| *id != own));
         self.0.insert(index, needs_others);
     }
 
-    /// This entry and all after it are gone.
+    /// Forgets the memberships from entry `index` on.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         self.0.split_off(&index);
     }
 
-    /// Whether a leader's own voice commits nothing; not where that is not known.
+    /// Whether the latest membership has a voter other than this lead. `false` if none is known.
     pub(crate) fn need_others(&self) -> bool {
         self.0.values().next_back().is_some_and(|it| *it)
     }

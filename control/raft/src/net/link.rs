@@ -1,8 +1,9 @@
-//! One lead, as openraft talks to it.
+//! openraft's connection to one peer.
 //!
-//! An AppendEntries is given up after a heartbeat interval; openraft sends it anew, and no heartbeat meanwhile. What takes longer
-//! would never be acknowledged: followers that read it and answer too late take its sender for their leader for ever, and
-//! whom others elect fares the same. So entries are sent by a task of their own, which goes on:
+//! An AppendEntries call times out after one heartbeat interval. openraft then sends it again, with no heartbeat in
+//! between. A slower transfer would never be acknowledged: followers that receive it and respond too late keep
+//! following its sender forever, and any other leader would fare the same. So a separate task sends the entries and
+//! outlives the call:
 //!
 //! ```text
 //!  openraft: append(prev, entries) --> on their way, once
@@ -11,10 +12,11 @@
 //!            <-- Success
 //! ```
 //!
-//! A stream begins with entries that have gaps between them ([`crate::log::reader`]): they are not sent, but compared.
+//! A stream starts with entries that have gaps ([`crate::log::reader`]). The link uses them to compare logs instead of
+//! sending them.
 //!
-//! openraft takes an answer for one to what it asked last, given since then. An answer to what was asked before counts only
-//! with a heartbeat at its end, which says the same of now.
+//! openraft assumes that a response belongs to its latest request and was given after that request. A response to an
+//! earlier call therefore counts only once a fresh heartbeat at the same log position confirms it.
 
 use std::{future::pending, time::Duration};
 
@@ -42,21 +44,21 @@ use crate::{
     snapshot::transfer::SnapshotSender,
 };
 
-/// Where entries and heartbeats go.
+/// Path of entries and heartbeats.
 pub const APPEND: &str = "/raft/v1/append";
 pub(crate) const VOTE: &str = "/raft/v1/vote";
 pub(crate) const SNAPSHOT: &str = "/raft/v1/snapshot";
 
-/// How soon an unreachable lead is tried again.
+/// Back-off before retrying an unreachable peer.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// How long an empty part of a snapshot may take: several writes of a slow disk.
+/// Timeout of a snapshot chunk, before adding its transfer time: several writes of a slow disk.
 const PART: Duration = Duration::from_secs(2);
 
 type Message = AppendEntriesRequest<Types>;
 type Answer = Result<AppendEntriesResponse<u64>, Failure<Infallible>>;
 
-/// Entries that were sent.
+/// Entries that were sent, and whose result openraft has not seen yet.
 #[derive(Debug)]
 struct InFlight {
     vote: Vote,
@@ -68,20 +70,20 @@ struct InFlight {
 #[derive(Debug)]
 enum Stage {
     UnderWay(AbortOnDropHandle<Answer>),
-    /// Here the logs are compared again: the follower said this of what ends there.
+    /// The follower has responded about the log up to `at`. A heartbeat at that position must confirm it.
     Answered {
         at: Option<LogId>,
     },
 }
 
 impl InFlight {
-    /// Whether what comes of these answers `message`, too: behind one entry a leader's log is always the same.
+    /// Whether this transfer's result also answers `message`. Under one vote, the entries after a given one never
+    /// change.
     fn serves(&self, message: &Message) -> bool {
         (self.vote, self.prev) == (message.vote, message.prev_log_id)
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub struct Link {
     peer: Peer,
@@ -100,7 +102,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Link {
-    /// Asks behind which of these entries the follower's log agrees, all at once; it gets the first where that is none.
+    /// Probes the follower's log at all of these entries in parallel. Sends the first entry if none matches.
     async fn compare(&mut self, message: Message, limit: Duration) -> Answer {
         let last = message.entries.last().map(|entry| entry.log_id);
         let asked = message.entries.iter().map(|entry| {
@@ -143,7 +145,7 @@ impl Link {
         }
     }
 
-    /// Sends entries, or waits for those that are on their way; it may be given up and called again.
+    /// Sends entries, or waits for those in flight. It is safe to cancel and call again.
     async fn append(&mut self, message: Message, limit: Duration) -> Answer {
         let Some(last) = message.entries.last().map(|entry| entry.log_id) else {
             return beat(&self.peer, &message, limit).await;
@@ -194,7 +196,7 @@ impl Link {
                 }
             }
         };
-        // Given up from here on, only this is asked again.
+        // If the call is cancelled from here on, only the heartbeat is repeated.
         sent.stage = Stage::Answered { at };
         let answer = beat(&self.peer, &heartbeat(at), limit).await?;
         self.sent = None;
@@ -208,12 +210,10 @@ impl Link {
     }
 }
 
-/// This lead no longer leads.
 #[derive(Debug, thiserror::Error)]
 #[error("another leads since")]
 struct Deposed;
 
-/// A follower no longer has what it acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error("it has lost what it acknowledged")]
 struct Lost;
@@ -222,7 +222,7 @@ fn failure(error: &(impl std::error::Error + 'static)) -> Failure<Infallible> {
     RPCError::Network(NetworkError::new(error))
 }
 
-/// Sends entries in a task of its own.
+/// Sends entries in a separate task.
 fn send(peer: Peer, message: Message, limit: Duration) -> AbortOnDropHandle<Answer> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         let body = encode(&message).map_err(|error| failure(&error))?;
@@ -237,20 +237,21 @@ async fn beat(peer: &Peer, heartbeat: &Message, limit: Duration) -> Answer {
     peer.append(APPEND, body, said(heartbeat), limit).await
 }
 
-/// Whose message it is, and the last entry that a yes to it acknowledges.
+/// The sender's vote, and the last entry that a successful response acknowledges.
 fn said(message: &Message) -> (Vote, Option<LogId>) {
     let last = message.entries.last().map(|entry| entry.log_id);
     (message.vote, last.or(message.prev_log_id))
 }
 
-/// A heartbeat while entries are on their way, when half of a call is over; what openraft is told, if anything is to be.
+/// Sends a heartbeat after half of `limit`, while entries are in flight. Returns the response for openraft, or stays
+/// pending if there is none to give.
 async fn meanwhile(peer: &Peer, heartbeat: Message, limit: Duration) -> AppendEntriesResponse<u64> {
     sleep(limit / 2).await;
     match beat(peer, &heartbeat, limit).await {
         Ok(AppendEntriesResponse::Success) if heartbeat.prev_log_id.is_some() => {
             AppendEntriesResponse::PartialSuccess(heartbeat.prev_log_id)
         }
-        // openraft takes no success without an entry, and asks again by itself.
+        // openraft accepts no partial success without an entry. It retries after the timeout.
         Ok(AppendEntriesResponse::Success) | Err(_) => pending().await,
         Ok(answer) => answer,
     }
@@ -259,7 +260,7 @@ async fn meanwhile(peer: &Peer, heartbeat: Message, limit: Duration) -> AppendEn
 impl RaftNetwork<Types> for Link {
     async fn append_entries(&mut self, message: Message, option: RPCOption) -> Answer {
         let limit = self.peer.heartbeat().min(option.hard_ttl());
-        // openraft lets a stream go on whose leader has another's entries in its log by now.
+        // openraft keeps a stream running even after a later leader's entries have entered the local log.
         let later = |entry: &Entry| entry.log_id.leader_id > *message.vote.leader_id();
         if message.entries.iter().any(later) {
             return Err(failure(&Deposed));
@@ -281,7 +282,7 @@ impl RaftNetwork<Types> for Link {
         message: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
-        // Behind the last part the whole is installed.
+        // The last chunk also waits for the installation of the whole snapshot.
         let size = match message.done {
             true => usize::try_from(message.offset).unwrap_or(usize::MAX),
             false => 0,

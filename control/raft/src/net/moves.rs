@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Where leads are now, by name and by where they were.
+/// The current address of each moved lead, by name and former address.
 #[derive(Clone, Debug, Default)]
 pub struct Moves(Arc<Mutex<BTreeMap<(String, SocketAddr), SocketAddr>>>);
 
@@ -15,7 +15,7 @@ impl Moves {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a lead is that is known to be at `address`.
+    /// The current address of a lead that is recorded at `address`.
     pub fn now(&self, name: &str, address: SocketAddr) -> SocketAddr {
         let moves = self.lock();
         if moves.is_empty() {
@@ -25,7 +25,7 @@ impl Moves {
         known.copied().unwrap_or(address)
     }
 
-    /// Notes that a lead is at `now`, wherever it was.
+    /// Redirects `known` and all other former addresses of the lead to `now`.
     pub fn note(&self, name: &str, known: SocketAddr, now: SocketAddr) {
         let mut moves = self.lock();
         moves.insert((name.to_owned(), known), now);
@@ -51,7 +51,7 @@ mod tests {
         moves.note("a", at(2), at(3));
         assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(3); 3]);
         assert_eq!(moves.now("b", at(1)), at(1));
-        // It is back.
+        // The lead returns to its first address.
         moves.note("a", at(3), at(1));
         assert_eq!([1, 2, 3].map(|port| moves.now("a", at(port))), [at(1); 3]);
     }

@@ -1,12 +1,12 @@
-//! What the Knowledge Base is at entries that every lead comes by, so that leads can find out whether it is the same.
+//! Hashes of the Knowledge Base at fixed log indexes, which leads compare to detect divergence.
 //!
 //! ```text
 //!  entries  0 ......... N-1 | N ......... 2N-1 | 2N ...      N: entries between two snapshots
 //!                        '-- a checkpoint   '-- another
 //! ```
 //!
-//! A snapshot is always of a checkpoint, whenever it is asked for, so that the state is copied and encoded as often as before;
-//! the state is known by the SHA-256 of it. Applying an entry costs nothing more.
+//! A snapshot captures the checkpoint passed last, even if it is requested later. The SHA-256 of its encoding
+//! identifies the state, so checkpoints need no copy or encoding of their own and add no cost per entry.
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -14,24 +14,25 @@ use tokio::sync::watch;
 use super::packed::sha256;
 use crate::{LogId, encode};
 
-/// How many checkpoints a lead remembers: another may be so many behind.
+/// Number of checkpoints kept, which limits how far a peer may lag and still be compared.
 const KEPT: usize = 8;
 
-/// The Knowledge Base at one entry.
+/// The hash of the Knowledge Base at one entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// The entry, the last that is in it.
+    /// The last entry included.
     pub index: u64,
-    /// SHA-256 of that entry's id and of the state, hexadecimal digits.
+    /// SHA-256 of that entry's id and the state's hash, in hex.
     pub hash: String,
 }
 
-/// What a lead says of its last checkpoints.
+/// A lead's recent checkpoints, as reported to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoints {
-    /// What the state and its encoding follow from: of leads with other sources nothing is compared (`build.rs`).
+    /// Identifies the source code that determines the state and its encoding (the lead's `build.rs`). Leads with
+    /// different shapes are not compared.
     pub shape: String,
-    /// The newest last.
+    /// Oldest first.
     pub last: Vec<Checkpoint>,
 }
 
@@ -43,16 +44,15 @@ impl Checkpoints {
     }
 }
 
-/// Where a lead's checkpoints are, and what they are.
+/// Schedules and records this lead's checkpoints.
 #[derive(Clone, Debug)]
 pub struct CheckpointLog {
-    /// Entries between two.
+    /// Entries between two checkpoints.
     every: u64,
     known: watch::Sender<Checkpoints>,
 }
 
 impl CheckpointLog {
-    /// One after each `every` entries.
     pub fn new(every: u64, shape: &str) -> Self {
         Self {
             every,
@@ -63,12 +63,12 @@ impl CheckpointLog {
         }
     }
 
-    /// Whether the state with entry `index` is one.
+    /// Whether the state after entry `index` is a checkpoint.
     pub(crate) fn is_at(&self, index: u64) -> bool {
         (index + 1).is_multiple_of(self.every)
     }
 
-    /// Notes the state with entry `last`, by the hash of what this program encodes.
+    /// Records the state after entry `last`, if that is a checkpoint. `hash` must be of this program's own encoding.
     pub(crate) fn note(&self, last: LogId, hash: &str) {
         let Ok(name) = encode(&last) else {
             return;
@@ -89,12 +89,10 @@ impl CheckpointLog {
         });
     }
 
-    /// What is known of them.
     pub fn known(&self) -> Checkpoints {
         self.known.borrow().clone()
     }
 
-    /// Sees each new one.
     pub fn watch(&self) -> watch::Receiver<Checkpoints> {
         self.known.subscribe()
     }

@@ -1,6 +1,6 @@
-//! A snapshot as it lies on disk: an LZ4 frame, a tenth of what it says.
+//! A snapshot's format on disk: an LZ4 frame, about a tenth of the encoded size.
 //!
-//! It is packed while it is encoded, so that a lead never holds all of it: that is as large as the Knowledge Base.
+//! Compression runs during encoding, to avoid holding the whole encoding, which is as large as the Knowledge Base.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -10,25 +10,24 @@ use serde::Serialize;
 
 use crate::{codec, disk::DiskError};
 
-/// Bytes that are hashed and packed at once: the encoder writes a few at a time.
+/// Bytes buffered for hashing and compression, because the encoder writes only a few at a time.
 const GULP: usize = 64 << 10;
 
-/// A snapshot, packed.
 #[derive(Debug)]
 pub(crate) struct Packed {
-    /// The frame.
+    /// The LZ4 frame.
     pub(crate) bytes: Vec<u8>,
-    /// SHA-256 of what is in it, hexadecimal digits.
+    /// SHA-256 of the uncompressed bytes, in hex.
     pub(crate) hash: String,
 }
 
 impl Packed {
-    /// Encodes `value`.
+    /// Encodes and compresses `value`.
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, DiskError> {
         Self::written(|out| Ok(codec::write(out, value)?))
     }
 
-    /// Of what was encoded before.
+    /// Compresses bytes that are already encoded.
     pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Self, DiskError> {
         Self::written(|out| out.write_all(bytes).map_err(DiskError::Pack))
     }
@@ -36,7 +35,7 @@ impl Packed {
     fn written(
         write: impl FnOnce(&mut BufWriter<Packer>) -> Result<(), DiskError>,
     ) -> Result<Self, DiskError> {
-        // By itself the block would depend on how much is written first.
+        // By default the block size would depend on the size of the first write.
         let info = FrameInfo::new()
             .block_mode(BlockMode::Linked)
             .block_size(BlockSize::Max256KB);
@@ -87,7 +86,7 @@ fn hex(digest: Digest) -> String {
         .collect()
 }
 
-/// What is in a frame.
+/// Decompresses an LZ4 frame.
 pub(crate) fn unpack(frame: &[u8]) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     FrameDecoder::new(frame).read_to_end(&mut bytes)?;
@@ -100,7 +99,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::encode;
 
-    /// Bytes that cannot be packed.
+    /// Incompressible bytes.
     pub(crate) fn noise(seed: u64, size: usize) -> Vec<u8> {
         let mut state = seed;
         let mut next = || {

@@ -14,7 +14,7 @@ use crate::{
     world::{Boxed, Storage},
 };
 
-/// A disk in memory, where writes fail after some.
+/// An in-memory disk that fails after a set number of writes.
 #[derive(Debug, Default)]
 struct Breaking(AtomicUsize);
 
@@ -68,7 +68,7 @@ async fn a_snapshot_is_there_whole_wherever_the_write_of_the_next_one_breaks_off
                 break;
             }
             broken += 1;
-            // It is the next one where only what it takes the place of is left.
+            // The new snapshot is in effect if only the removal of the old parts failed.
             let is_next = writes > packed.bytes.len().div_ceil(PART);
             let want = if is_next { Some(&next) } else { there.as_ref() };
             assert!(found.as_ref() == want, "{index} after {writes} writes");

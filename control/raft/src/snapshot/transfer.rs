@@ -1,4 +1,4 @@
-//! A snapshot on its way to another lead: in parts, and on from where it broke off.
+//! Resumable transfer of a snapshot to a peer, in chunks.
 //!
 //! ```text
 //!  leader: part at 0 --> has it      follower: parts of this snapshot, by its id, one behind the other
@@ -8,7 +8,7 @@
 //!          the last  --> its hash is right, and it is installed
 //! ```
 //!
-//! A snapshot's id holds the SHA-256 of its bytes, so that the same id is the same bytes, whoever sends them.
+//! A snapshot's id contains the SHA-256 of its bytes, so equal ids mean equal bytes, whichever lead sends them.
 
 use std::{
     cmp::Ordering,
@@ -33,28 +33,29 @@ use tokio::time::sleep;
 use super::packed::sha256;
 use crate::{Raft, SnapshotMeta, Types, Vote};
 
-/// A part of a snapshot, bytes; with its encoding it gets there within the limit where entries do, too ([`crate::net::link`]).
+/// Chunk size in bytes. An encoded chunk meets its timeout on any link on which entries meet theirs
+/// ([`crate::net::link`]).
 pub(crate) const CHUNK: u64 = 96 << 10;
-/// How often a part is sent before openraft is told, which sends the snapshot again a moment later.
+/// Attempts per chunk before the error goes to openraft, which retries the snapshot shortly afterwards.
 const TRIES: u32 = 5;
-/// How long before it is sent again.
+/// Delay between attempts.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Before the hash in an id.
+/// Precedes the hash in a snapshot id.
 const HASH: &str = " sha256 ";
 
-/// The id of the snapshot up to the entry that `of` names, by the hash of its bytes.
+/// Builds a snapshot id from the name of its last entry and the hash of its bytes.
 pub(crate) fn id(of: &str, hash: &str) -> String {
     format!("{of}{HASH}{hash}")
 }
 
-/// Whether `data` are those that the id was given; one of an older lead says nothing.
+/// Whether `data` match the hash in `id`. An id without a hash always passes.
 fn is_whole(id: &str, data: &[u8]) -> bool {
     id.rsplit_once(HASH)
         .is_none_or(|(_, hash)| hash == sha256(data))
 }
 
-/// How far the last snapshot got that was sent to each member.
+/// The id and resume offset of the last snapshot sent to each member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SentOffsets(Arc<Mutex<BTreeMap<u64, (String, u64)>>>);
 
@@ -71,7 +72,6 @@ impl SentOffsets {
     }
 }
 
-/// Where a snapshot goes.
 pub(crate) struct SnapshotSender<'a, N> {
     pub(crate) network: &'a mut N,
     pub(crate) to: u64,
@@ -82,7 +82,7 @@ pub(crate) struct SnapshotSender<'a, N> {
 type Streamed = Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>>;
 
 impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
-    /// Sends a snapshot, from where it broke off the last time; what is under way is dropped with `cancel`.
+    /// Sends a snapshot, resuming an interrupted transfer. `cancel` aborts the chunk in flight.
     pub(crate) async fn send(
         self,
         vote: Vote,
@@ -128,7 +128,7 @@ impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
                         if failures >= TRIES {
                             return Err(NetworkError::new(&it).into());
                         }
-                        // An older lead says 0.
+                        // An older lead always expects offset 0.
                         offset = it.expect.offset.min(length);
                     }
                     RaftError::Fatal(source) => {
@@ -155,7 +155,7 @@ impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
     }
 }
 
-/// The snapshot that another lead sends, as far as it is here.
+/// Reassembles a snapshot from a peer's chunks.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotReceiver(tokio::sync::Mutex<Parts>);
 
@@ -165,14 +165,14 @@ struct Parts {
     data: Vec<u8>,
 }
 
-/// What a part does to what is here.
+/// The receiver's decision on a chunk.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// It belongs behind what is here.
+    /// The chunk continues the current snapshot.
     Takes,
-    /// It begins another snapshot.
+    /// The chunk starts another snapshot.
     Begins,
-    /// It does not fit: the next one is to be from there on.
+    /// The chunk does not fit. The sender must resume at this offset.
     Expects(u64),
 }
 
@@ -187,7 +187,7 @@ impl Parts {
         }
     }
 
-    /// What came twice is taken once.
+    /// Stores a chunk at `offset`. A duplicate overwrites its first copy.
     fn take(&mut self, offset: u64, part: &[u8]) {
         self.data
             .truncate(usize::try_from(offset).unwrap_or(usize::MAX));
@@ -213,7 +213,7 @@ fn mismatch(
 }
 
 impl SnapshotReceiver {
-    /// Takes a part, and installs the snapshot behind the last one.
+    /// Accepts a chunk, and installs the snapshot after the last one.
     pub(crate) async fn take(&self, raft: &Raft, message: InstallSnapshotRequest<Types>) -> Answer {
         let InstallSnapshotRequest {
             vote,
@@ -235,7 +235,7 @@ impl SnapshotReceiver {
                     id: meta.snapshot_id.clone(),
                     data: Vec::new(),
                 };
-                // What the log may lose for it has to wait from now on.
+                // From now on, a purge of the log waits until its snapshot is on disk.
                 let begun = raft.begin_receiving_snapshot().await;
                 begun.map_err(fatal)?;
             }
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(parts.step("a", 4), Step::Expects(3));
         assert_eq!(parts.step("a", 3), Step::Takes);
         parts.take(3, b"def");
-        // Its answer was lost.
+        // The response was lost, so the chunk arrives again.
         assert_eq!(parts.step("a", 3), Step::Takes);
         parts.take(3, b"def");
         assert_eq!(parts.data, b"abcdef");

@@ -1,13 +1,13 @@
-//! A file that is not what was written: it is refused, or holds exactly what it held.
+//! A corrupted file is either refused or yields exactly its original contents.
 
 use super::*;
 
-/// What a disk writes whole.
+/// The disk's unit of writing, in bytes.
 const PAGE: usize = 4096;
-/// redb's header: the commits, and which of them counts.
+/// Size of redb's header: two commit slots and the bit that selects one.
 const HEADER: usize = 320;
 
-/// The next of a row of numbers without a pattern (splitmix64).
+/// The next pseudo-random number (splitmix64).
 pub(crate) fn random(state: &mut u64) -> usize {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut it = *state;
@@ -35,7 +35,7 @@ fn state(disk: &Disk) -> Result<State, DiskError> {
     Ok((disk.get("vote")?, disk.entries(..)?))
 }
 
-/// What the lead had on its disk, and the disk: as it is while it runs, and after a clean end.
+/// Returns the stored state and two disk images: one of a running lead, one after a clean shutdown.
 fn written() -> (State, [Vec<u8>; 2]) {
     let storage = Filling::default();
     let disk = Disk::open(Arc::new(storage.clone())).unwrap();
@@ -56,7 +56,7 @@ fn written() -> (State, [Vec<u8>; 2]) {
     (state, [killed, bytes(&storage.data)])
 }
 
-/// Whether damaged bytes are refused; they must hold the same otherwise.
+/// Whether the damaged image is refused. Asserts that it yields `want` otherwise.
 fn is_refused(damaged: &[u8], want: &State, how: &str) -> bool {
     let disk = of(damaged);
     let found = Disk::open(Arc::new(disk.clone())).and_then(|disk| state(&disk));

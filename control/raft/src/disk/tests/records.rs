@@ -1,4 +1,4 @@
-//! A sound database with a record that is not what the lead wrote: every one is found before the lead starts, and named.
+//! Corrupt records in a valid redb file: the audit finds and names each before the lead starts.
 
 use openraft::EntryPayload;
 use redb::TableDefinition;
@@ -45,12 +45,12 @@ fn rows() -> Vec<(u64, Vec<u8>)> {
         .into()
 }
 
-/// A snapshot's only one.
+/// The only part of a small snapshot.
 fn part() -> Vec<u8> {
     Packed::of_bytes(b"data").unwrap().bytes
 }
 
-/// Entries 4 to 8 behind a snapshot up to 5.
+/// Entries 4 to 8, and a snapshot up to entry 5.
 fn sound() -> Disk {
     let disk = Disk::open(Arc::new(Filling::default())).unwrap();
     let values = values().into_iter();
@@ -64,7 +64,7 @@ fn sound() -> Disk {
     disk
 }
 
-/// Changes the tables as they are.
+/// Edits the raw tables, bypassing the checksums.
 fn change(
     disk: &Disk,
     change: impl FnOnce(&mut Table<'_, u64, &'static [u8]>, &mut Table<'_, &'static str, &'static [u8]>),
@@ -78,7 +78,7 @@ fn change(
     transaction.commit().unwrap();
 }
 
-/// What is found, once it is looked for; the lead's end is known from then on.
+/// Runs the audit, asserts that it raises the failure signal, and returns the message.
 fn found(disk: &Disk) -> String {
     let error = audit(disk).unwrap_err();
     let Some(Cause::Damaged(damaged)) = disk.trouble().cause() else {
@@ -89,7 +89,7 @@ fn found(disk: &Disk) -> String {
     text
 }
 
-/// What can become of the bytes of a record.
+/// Corrupted variants of a record.
 fn damages(sealed: &[u8], seed: &mut u64) -> Vec<Vec<u8>> {
     let mut all = vec![Vec::new(), vec![0; sealed.len()], sealed[1..].to_vec()];
     for _ in 0..20 {
@@ -114,7 +114,7 @@ fn every_record_that_changed_is_found_and_named() {
     });
     assert_eq!((entries.len(), others.len()), (5, 7));
     for (at, (index, sealed)) in entries.iter().enumerate() {
-        // A right entry at a wrong index, too.
+        // Also a valid entry at the wrong index.
         let other = entries[(at + 1) % entries.len()].1.clone();
         for bytes in damages(sealed, &mut seed).into_iter().chain([other]) {
             let disk = sound();
@@ -324,7 +324,7 @@ fn a_log_that_is_cut_at_both_ends_is_sound() {
     disk.write_once(vec![Write::Append(vec![row(2, 7)])])
         .unwrap();
     audit(&disk).unwrap();
-    // A snapshot takes the place of all, and of more than was there.
+    // A snapshot replaces the whole log and reaches beyond its end.
     let meta = SnapshotMeta {
         last_log_id: Some(id(2, 20)),
         last_membership: StoredMembership::default(),

@@ -1,4 +1,4 @@
-//! A disk that writes when it is let.
+//! Tests on a disk that completes a write only when the test allows it.
 
 use std::{
     collections::BTreeSet,
@@ -100,7 +100,7 @@ impl Bench {
         }
     }
 
-    /// The log of a lead in a group of `voters` that votes `vote`.
+    /// The log of a lead that has saved `vote`, in a group of `voters`.
     async fn log(&self, voters: &[&[u64]], vote: Vote) -> LogStore {
         let mut quorums = Quorums::default();
         quorums.note(0, &members(voters), OWN);
@@ -147,7 +147,7 @@ async fn a_leader_goes_on_while_its_disk_writes_and_nothing_counts_before() {
     assert!(poll!(&mut all).is_pending());
     assert!(bench.unflushed.is_late(Duration::ZERO));
     assert!(!bench.unflushed.is_late(Duration::from_secs(3_600)));
-    // What comes later waits for what came earlier.
+    // A later write waits for the earlier ones.
     let vote = Vote::new(6, 2);
     let mut voted = Box::pin(log.save_vote(&vote));
     assert!(poll!(&mut voted).is_pending());
@@ -174,10 +174,10 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
     for (voters, vote, entry, may) in [
         (all, leads, entry(5, 1), true),
         (joint, leads, entry(5, 1), true),
-        // A quorum of its own.
+        // The leader is a quorum by itself.
         (&[&[1][..]][..], leads, entry(5, 1), false),
         (&[], leads, entry(5, 1), false),
-        // It follows, and answers when it has them.
+        // A follower proceeds, and acknowledges after the flush.
         (all, Vote::new_committed(5, 2), of_second.clone(), true),
         (
             &[&[1, 2][..]][..],
@@ -185,10 +185,10 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
             of_second,
             true,
         ),
-        // Of another than who leads.
+        // The entry is not from an established current leader.
         (all, Vote::new_committed(5, 2), entry(5, 1), false),
         (all, Vote::new(5, OWN), entry(5, 1), false),
-        // Of an earlier term of its own, from who leads now.
+        // The entry is from an earlier term of the current leader.
         (all, leads, entry(4, 1), false),
         (all, leads, membership(1), false),
     ] {
@@ -196,7 +196,7 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
         let mut log = bench.log(voters, vote).await;
         let case = format!("{voters:?} {vote} {entry:?}");
         let mut appended = Box::pin(log.blocking_append([entry]));
-        // The writer takes it meanwhile.
+        // Let the writer task run.
         tokio::task::yield_now().await;
         assert_eq!(poll!(&mut appended).is_ready(), may, "{case}");
         assert_eq!(bench.written(), Vec::<u64>::new(), "{case}");

@@ -1,4 +1,4 @@
-//! A follower that takes its time.
+//! Tests against a slow follower.
 
 use std::{
     net::SocketAddr,
@@ -27,7 +27,7 @@ fn log(index: u64) -> LogId {
     log_id(3, 1, index)
 }
 
-/// The entries behind `prev` up to `last`, so large that they may take seconds.
+/// The entries after `prev` up to `last`, large enough to be allowed seconds of transfer time.
 fn message(prev: Option<u64>, last: u64) -> Message {
     let first = prev.map_or(0, |prev| prev + 1);
     let large = Command::RevokeCertificate {
@@ -51,15 +51,14 @@ fn message(prev: Option<u64>, last: u64) -> Message {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 struct Slow {
-    /// How long entries take to get there, and into its log.
+    /// Time for entries to arrive and be written.
     takes: Duration,
     /// Whether it forgets what it wrote.
     forgets: AtomicBool,
     last: Mutex<Option<LogId>>,
-    /// Of every message: the entry before it, and how many there are in it.
+    /// The previous index and the entry count of every message received.
     seen: Mutex<Vec<(Option<u64>, usize)>>,
 }
 
@@ -119,7 +118,7 @@ fn link(follower: &Arc<Slow>) -> Link {
     }
 }
 
-/// Asks as openraft has it; `None` where the call was given up.
+/// Calls the link with a timeout, as openraft does. Returns `None` if that expires.
 async fn ask(link: &mut Link, message: &Message) -> Option<Answer> {
     timeout(LIMIT, link.append(message.clone(), LIMIT))
         .await
@@ -145,7 +144,7 @@ async fn entries_go_once_and_heartbeats_pass_them() {
     assert!(calls > 2);
     let mut want = vec![(Some(7), 0); calls - 1];
     want.insert(0, (Some(7), 2));
-    // Said again of now.
+    // The heartbeat that confirms the late response.
     want.push((Some(9), 0));
     assert_eq!(follower.seen(), want);
 }
@@ -241,7 +240,7 @@ async fn entries_of_another_place_take_the_place_of_those_under_way() {
     let entries: Vec<_> = seen.filter(|(_, count)| *count > 0).collect();
     assert_eq!(entries, [(Some(7), 2), (Some(9), 2), (Some(9), 2)]);
     sleep(Duration::from_secs(5)).await;
-    // Who waits for them no more takes them back.
+    // Superseded transfers are aborted.
     assert_eq!(*follower.last.lock().unwrap(), Some(log(11)));
 }
 
@@ -274,7 +273,7 @@ async fn a_stream_begins_where_the_logs_agree() {
         (Some(40), Success, 0),
         (Some(30), PartialSuccess(Some(log(24))), 0),
         (Some(8), PartialSuccess(Some(log(8))), 0),
-        // Just in front of all of them, and further back.
+        // The follower's log ends just before the first rung, or earlier still.
         (Some(7), PartialSuccess(Some(log(8))), 1),
         (Some(6), Conflict, 1),
     ] {

@@ -1,4 +1,4 @@
-//! One follower and its peers' messages, spelt out: their form is a promise to leads of other versions.
+//! Tests of one follower with literal peer messages, whose format leads of other versions rely on.
 
 use control_core::base::KnowledgeBase;
 use serde_json::{Value, json};
