@@ -9,17 +9,17 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Initial buffer size in bytes, enough for a change or two. An empty buffer would be reallocated ten times for a
 /// batch.
-const ROOM: usize = 2 << 10;
+const INITIAL_CAPACITY: usize = 2 << 10;
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = Vec::with_capacity(ROOM);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     write(&mut bytes, value)?;
     Ok(bytes)
 }
 
 /// Returns the number of bytes that [`encode`] would produce.
 pub fn size<T: Serialize>(value: &T) -> Result<usize, rmp_serde::encode::Error> {
-    let mut count = Count(0);
+    let mut count = ByteCounter(0);
     write(&mut count, value)?;
     Ok(count.0)
 }
@@ -35,9 +35,9 @@ pub(crate) fn write<T: Serialize>(
     value.serialize(&mut serializer)
 }
 
-struct Count(usize);
+struct ByteCounter(usize);
 
-impl io::Write for Count {
+impl io::Write for ByteCounter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 += bytes.len();
         Ok(bytes.len())

@@ -67,9 +67,7 @@ pub enum DiskError {
     Damaged(#[from] Flaw),
     /// A newer program wrote it.
     #[error("its layout is {found}, which a newer weft wrote: start that one")]
-    Newer {
-        found: u32,
-    },
+    Newer { found: u32 },
     #[error("an earlier write failed")]
     Earlier,
     /// The writing task died.
@@ -263,11 +261,11 @@ impl Disk {
         read: impl FnOnce(&ReadView) -> Result<R, DiskError>,
     ) -> Result<R, DiskError> {
         let begin = || Ok(ReadView(self.database.begin_read()?));
-        self.noted(begin().and_then(|sight| read(&sight)), 0)
+        self.noted(begin().and_then(|view| read(&view)), 0)
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, DiskError> {
-        self.at_once(|sight| sight.get(key))
+        self.at_once(|view| view.get(key))
     }
 
     pub(crate) fn entries<T: DeserializeOwned>(

@@ -94,7 +94,7 @@ pub fn share<T, E: Clone>(
     committed: Result<Done, E>,
 ) -> impl Iterator<Item = (T, Result<Done, E>)> {
     let mut left = committed.map(|Done { index, outcomes }| (index, outcomes.into_iter()));
-    waiting.into_iter().map(move |(count, asker)| {
+    waiting.into_iter().map(move |(count, caller)| {
         let part = match &mut left {
             Ok((index, outcomes)) => Ok(Done {
                 index: *index,
@@ -102,7 +102,7 @@ pub fn share<T, E: Clone>(
             }),
             Err(error) => Err(error.clone()),
         };
-        (asker, part)
+        (caller, part)
     })
 }
 

@@ -127,7 +127,7 @@ impl Group {
     /// Time since this lead last heard from a leader or, as the leader, from a majority. `None` means never since
     /// startup.
     pub async fn unheard(&self) -> Option<Duration> {
-        if self.see(|standing| standing.is_alone()) {
+        if self.see(|status| status.is_alone()) {
             return Some(Duration::ZERO);
         }
         let heard = self.raft.with_raft_state(|state| {
@@ -136,7 +136,7 @@ impl Group {
         });
         match heard.await.ok()? {
             (true, _) => {
-                let ms = self.see(|standing| standing.metrics.millis_since_quorum_ack);
+                let ms = self.see(|status| status.metrics.millis_since_quorum_ack);
                 ms.map(Duration::from_millis)
             }
             (false, heard) => heard.map(|at| Instant::now().saturating_duration_since(at)),

@@ -88,7 +88,7 @@ impl Promise {
 }
 
 #[derive(Debug, Default)]
-struct Granted {
+struct GrantTable {
     /// The leader's vote that the grants belong to.
     vote: Vote,
     /// Expiry of each voter's grant.
@@ -97,10 +97,10 @@ struct Granted {
 
 /// The leases that voters have granted to this lead as the leader.
 #[derive(Clone, Debug, Default)]
-pub struct Grants(Arc<Mutex<Granted>>);
+pub struct Grants(Arc<Mutex<GrantTable>>);
 
 impl Grants {
-    fn granted(&self) -> MutexGuard<'_, Granted> {
+    fn granted(&self) -> MutexGuard<'_, GrantTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -108,7 +108,7 @@ impl Grants {
     pub(crate) fn note(&self, vote: Vote, by: u64, until: Instant) {
         let mut granted = self.granted();
         if vote > granted.vote {
-            *granted = Granted {
+            *granted = GrantTable {
                 vote,
                 until: BTreeMap::new(),
             };

@@ -49,7 +49,7 @@ pub(crate) struct LogStore {
     /// This lead's id.
     own: u64,
     /// Decides whether an append may complete before it is durable.
-    standing: Arc<Mutex<LeaderState>>,
+    leader_state: Arc<Mutex<LeaderState>>,
     /// The last committed entry, written with the next append. Losing it is safe, and a separate write would cost as
     /// much as the entry itself.
     committed: Arc<Mutex<Option<LogId>>>,
@@ -66,7 +66,7 @@ struct LeaderState {
 
 /// The lead that owns a log, and the log's initial state.
 #[derive(Debug, Default)]
-pub(crate) struct Owner {
+pub(crate) struct LogOwner {
     pub(crate) id: u64,
     pub(crate) unflushed: UnflushedLog,
     /// If no membership is known, a leader flushes every entry before sending it.
@@ -75,8 +75,8 @@ pub(crate) struct Owner {
 }
 
 impl LogStore {
-    pub(crate) fn new(disk: Disk, machine: &Machine, owner: Owner) -> Self {
-        let Owner {
+    pub(crate) fn new(disk: Disk, machine: &Machine, owner: LogOwner) -> Self {
+        let LogOwner {
             id,
             unflushed,
             quorums,
@@ -92,7 +92,7 @@ impl LogStore {
             unflushed,
             recent: Arc::default(),
             own: id,
-            standing: Arc::new(Mutex::new(LeaderState {
+            leader_state: Arc::new(Mutex::new(LeaderState {
                 quorums,
                 ..LeaderState::default()
             })),
@@ -117,8 +117,10 @@ impl LogStore {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn standing(&self) -> MutexGuard<'_, LeaderState> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leader_state(&self) -> MutexGuard<'_, LeaderState> {
+        self.leader_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn read(
@@ -148,15 +150,15 @@ impl LogStore {
     /// current term, and this lead must be a follower or a leader that cannot commit alone. A membership entry is
     /// always flushed first, so that the disk shows which membership governs the log.
     fn may_be_ahead(&self, entries: &[Entry]) -> bool {
-        let standing = self.standing();
-        let vote = standing.vote;
+        let leader_state = self.leader_state();
+        let vote = leader_state.vote;
         let leads = vote.leader_id().voted_for() == Some(self.own);
         let is_of_term = |entry: &Entry| {
             let is_membership = matches!(entry.payload, EntryPayload::Membership(_));
             !is_membership && entry.log_id.leader_id == *vote.leader_id()
         };
         vote.is_committed()
-            && (!leads || standing.quorums.need_others())
+            && (!leads || leader_state.quorums.need_others())
             && entries.iter().all(is_of_term)
     }
 
@@ -228,7 +230,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<()> {
-        self.standing().vote = *vote;
+        self.leader_state().vote = *vote;
         let vote = put("vote", vote).map_err(vote_failed)?;
         self.writer.write(vec![vote]).await.map_err(vote_failed)
     }
@@ -240,13 +242,13 @@ impl RaftLogStorage<Types> for LogStore {
             .disk
             .get("vote")
             .map_err(|error| StorageIOError::read_vote(&error))?;
-        let needs_others = self.standing().quorums.need_others();
+        let needs_others = self.leader_state().quorums.need_others();
         let once = |vote: Vote| match vote.leader_id().voted_for() == Some(self.own) {
             true if needs_others => Vote::new(vote.leader_id().term, self.own),
             _ => vote,
         };
         let vote = vote.map(once);
-        self.standing().vote = vote.unwrap_or_default();
+        self.leader_state().vote = vote.unwrap_or_default();
         Ok(vote)
     }
 
@@ -291,13 +293,15 @@ impl RaftLogStorage<Types> for LogStore {
         }
         let first = entries.first().map(|entry| entry.log_id.index);
         let written = match first.filter(|_| self.may_be_ahead(&entries)) {
-            Some(first) => self.writer.leave(&self.unflushed, first, writes),
+            Some(first) => self
+                .writer
+                .write_in_background(&self.unflushed, first, writes),
             None => self.writer.write(writes).await,
         };
         if written.is_ok() {
             for entry in &entries {
                 if let EntryPayload::Membership(membership) = &entry.payload {
-                    let quorums = &mut self.standing().quorums;
+                    let quorums = &mut self.leader_state().quorums;
                     quorums.note(entry.log_id.index, membership, self.own);
                 }
             }
@@ -313,7 +317,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<()> {
         self.recent().truncate_from(log_id.index);
-        self.standing().quorums.truncate_from(log_id.index);
+        self.leader_state().quorums.truncate_from(log_id.index);
         self.weight
             .send_modify(|weight| weight.truncate_from(log_id.index));
         self.writer

@@ -18,7 +18,8 @@ use crate::{
     disk::{Disk, DiskError},
     replica::Replica,
     snapshot::{
-        self, SnapshotStore, StoredSnapshot, checkpoint::CheckpointLog, packed::Packed, transfer,
+        self, SnapshotStore, StoredSnapshot, checkpoint::CheckpointLog, packed::PackedSnapshot,
+        transfer,
     },
 };
 
@@ -88,7 +89,7 @@ impl Machine {
             .filter(|last| self.checks.is_at(last.index))
         {
             // Encode it again for the hash: `data` may come from another version.
-            self.checks.note(last, &Packed::of(&base)?.hash);
+            self.checks.note(last, &PackedSnapshot::of(&base)?.hash);
         }
         self.passed = None;
         self.applied = meta.last_log_id;
@@ -105,7 +106,7 @@ impl Machine {
         data: Vec<u8>,
     ) -> std::result::Result<(), DiskError> {
         self.become_snapshot(meta, &data)?;
-        let pack = move || Packed::of_bytes(&data);
+        let pack = move || PackedSnapshot::of_bytes(&data);
         let packed = self.store.disk.beside(pack).await?;
         self.store.put(meta, &packed).await
     }
@@ -180,7 +181,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let (base, checks) = (self.base.clone(), self.checks.clone());
         let last = self.meta.last_log_id;
         let encoded = self.store.disk.beside(move || {
-            let packed = Packed::of(&*base)?;
+            let packed = PackedSnapshot::of(&*base)?;
             if let Some(last) = last {
                 checks.note(last, &packed.hash);
             }

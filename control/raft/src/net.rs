@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 use crate::{
     DialError, Grants, LogId, Member, Pace, Vote, decode, encode,
-    log::writer::{Late, UnflushedLog},
+    log::writer::{DiskStallError, UnflushedLog},
     net::moves::Moves,
     snapshot::transfer::SentOffsets,
     world::Wire,
@@ -270,7 +270,7 @@ impl Peer {
     ) -> Result<AppendEntriesResponse<u64>, Failure<Infallible>> {
         let (sent, lease) = (Instant::now(), self.network.pace.lease());
         if self.network.unflushed.is_late(lease) {
-            return Err(RPCError::Unreachable(Unreachable::new(&Late)));
+            return Err(RPCError::Unreachable(Unreachable::new(&DiskStallError)));
         }
         let answer = self.send(path, body, limit, Some(lease)).await?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {

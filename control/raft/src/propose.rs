@@ -51,7 +51,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-struct Job {
+struct ProposalJob {
     commands: Vec<Command>,
     size: BatchSize,
     reply: oneshot::Sender<Result<Done, ProposeError>>,
@@ -60,7 +60,7 @@ struct Job {
 /// The queue in front of the log.
 #[derive(Clone, Debug)]
 pub struct Proposer {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<ProposalJob>,
 }
 
 /// Commits batches: Raft, or a fake in tests.
@@ -102,7 +102,7 @@ impl Proposer {
     /// Proposes `commands`, in one entry, in order.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Done, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        let job = Job {
+        let job = ProposalJob {
             size: BatchSize::of(&commands),
             commands,
             reply,
@@ -115,15 +115,15 @@ impl Proposer {
 
 /// The jobs for the next entry.
 #[derive(Default)]
-struct Waiting {
-    jobs: Vec<Job>,
+struct PendingBatch {
+    jobs: Vec<ProposalJob>,
     size: BatchSize,
     /// Arrival time of the first job.
     since: Option<Instant>,
 }
 
-impl Waiting {
-    fn push(&mut self, job: Job) {
+impl PendingBatch {
+    fn push(&mut self, job: ProposalJob) {
         self.since.get_or_insert_with(Instant::now);
         self.size += job.size;
         self.jobs.push(job);
@@ -146,21 +146,21 @@ impl Waiting {
 async fn run(
     log: Arc<impl Log>,
     stamp: impl Fn(bool) -> u64 + Send + Sync,
-    mut queue: mpsc::Receiver<Job>,
+    mut queue: mpsc::Receiver<ProposalJob>,
 ) {
-    let mut waiting = Waiting::default();
+    let mut waiting = PendingBatch::default();
     let mut in_flight = FuturesUnordered::new();
-    let mut askers: Vec<usize> = Vec::new();
+    let mut callers: Vec<usize> = Vec::new();
     // Whether the entry that finished last is applied, and with it all earlier ones.
     let mut is_applied = true;
     loop {
-        let due = waiting.due(&askers);
+        let due = waiting.due(&callers);
         tokio::select! {
             biased;
             Some((count, committed)) = in_flight.next() => {
                 is_applied = committed;
-                let at = askers.iter().position(|it| *it == count);
-                at.map(|at| askers.swap_remove(at));
+                let at = callers.iter().position(|it| *it == count);
+                at.map(|at| callers.swap_remove(at));
             }
             job = queue.recv(), if !waiting.size.is_full() => match job {
                 Some(job) => waiting.push(job),
@@ -168,8 +168,8 @@ async fn run(
             },
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 let jobs = mem::take(&mut waiting).jobs;
-                let log_time_ms = stamp(is_applied && askers.is_empty());
-                askers.push(jobs.len());
+                let log_time_ms = stamp(is_applied && callers.is_empty());
+                callers.push(jobs.len());
                 in_flight.push(carry(&*log, log_time_ms, jobs));
             }
         }
@@ -177,7 +177,7 @@ async fn run(
 }
 
 /// Commits one entry and replies to its callers. Returns their number, and whether the entry is known to be committed.
-async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<Job>) -> (usize, bool) {
+async fn carry(log: &impl Log, log_time_ms: u64, jobs: Vec<ProposalJob>) -> (usize, bool) {
     let count = jobs.len();
     let mut commands = Vec::new();
     let mut waiting = Vec::new();

@@ -16,7 +16,7 @@ use crate::{
     },
     machine::Machine,
     replica::Replica,
-    snapshot::{self, packed::Packed},
+    snapshot::{self, packed::PackedSnapshot},
     world::{DataDir, FILE},
 };
 
@@ -50,9 +50,7 @@ pub enum RecoverError {
     Damaged(Damaged),
     /// There is nothing to recover.
     #[error("{} holds no data of a lead that was in a group", dir.display())]
-    Nothing {
-        dir: PathBuf,
-    },
+    Nothing { dir: PathBuf },
 }
 
 /// A stopped lead's data, read up to the end of its log.
@@ -157,7 +155,7 @@ impl Recovery {
             last_membership: StoredMembership::new(Some(self.last), membership),
             snapshot_id: format!("recovered-{}", self.last),
         };
-        let data = self.replica.read(Packed::of)?;
+        let data = self.replica.read(PackedSnapshot::of)?;
         // Start a new term. In the old one this lead may have sent entries that it never flushed, and their log ids
         // must not be reused.
         let voted: Option<Vote> = self.disk.get("vote")?;

@@ -23,7 +23,7 @@ use tokio::{
 use crate::{
     LogId, SnapshotMeta,
     disk::{Disk, DiskError, Write, failure::Flaw, put},
-    snapshot::packed::{Packed, unpack},
+    snapshot::packed::{PackedSnapshot, unpack},
 };
 
 pub(crate) const META: &str = "snapshot_meta";
@@ -62,12 +62,16 @@ impl SnapshotStore {
 
     /// Stores a snapshot unless a later one is stored. A peer's snapshot may have arrived while this one was built, and
     /// the log then starts after the peer's.
-    pub(crate) async fn put(&self, meta: &SnapshotMeta, data: &Packed) -> Result<(), DiskError> {
+    pub(crate) async fn put(
+        &self,
+        meta: &SnapshotMeta,
+        data: &PackedSnapshot,
+    ) -> Result<(), DiskError> {
         let _turn = self.turn.lock().await;
         if self.stored.borrow().last > meta.last_log_id {
             return Ok(());
         }
-        let place = Span::next(&self.disk, data)?;
+        let place = PartRange::next(&self.disk, data)?;
         for part in place.parts(data) {
             let began = Instant::now();
             self.disk.write(vec![part]).await?;
@@ -82,10 +86,10 @@ impl SnapshotStore {
 
 /// Reads and decompresses the snapshot.
 pub(crate) fn read(disk: &Disk) -> Result<Option<(SnapshotMeta, Vec<u8>)>, DiskError> {
-    let stored = disk.at_once(|sight| {
-        let parts: Option<Range<u64>> = sight.get(PARTS)?;
-        match (sight.get(META)?, parts) {
-            (Some(meta), Some(parts)) => Ok(Some((meta, sight.parts(parts)?))),
+    let stored = disk.at_once(|view| {
+        let parts: Option<Range<u64>> = view.get(PARTS)?;
+        match (view.get(META)?, parts) {
+            (Some(meta), Some(parts)) => Ok(Some((meta, view.parts(parts)?))),
             (None, None) => Ok(None),
             (Some(_), None) => Err(Flaw::new(PARTS, "there", "missing").into()),
             (None, Some(_)) => Err(Flaw::new(META, "there", "missing").into()),
@@ -102,9 +106,9 @@ pub(crate) fn read(disk: &Disk) -> Result<Option<(SnapshotMeta, Vec<u8>)>, DiskE
 pub(crate) fn writes(
     disk: &Disk,
     meta: &SnapshotMeta,
-    data: &Packed,
+    data: &PackedSnapshot,
 ) -> Result<Vec<Write>, DiskError> {
-    let place = Span::next(disk, data)?;
+    let place = PartRange::next(disk, data)?;
     let mut writes: Vec<_> = place.parts(data).collect();
     writes.extend(place.take(meta)?);
     writes.extend(place.clear());
@@ -112,17 +116,17 @@ pub(crate) fn writes(
 }
 
 /// The part numbers of a snapshot.
-struct Span(Range<u64>);
+struct PartRange(Range<u64>);
 
-impl Span {
+impl PartRange {
     /// Allocates the numbers after those of the current snapshot.
-    fn next(disk: &Disk, data: &Packed) -> Result<Self, DiskError> {
+    fn next(disk: &Disk, data: &PackedSnapshot) -> Result<Self, DiskError> {
         let there: Option<Range<u64>> = disk.get(PARTS)?;
         let from = there.map_or(0, |there| there.end);
         Ok(Self(from..from + data.bytes.len().div_ceil(PART) as u64))
     }
 
-    fn parts<'a>(&self, data: &'a Packed) -> impl Iterator<Item = Write> + use<'a> {
+    fn parts<'a>(&self, data: &'a PackedSnapshot) -> impl Iterator<Item = Write> + use<'a> {
         let parts = self.0.clone().zip(data.bytes.chunks(PART));
         parts.map(|(number, part)| Write::Part(number, part.to_vec()))
     }

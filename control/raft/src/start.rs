@@ -13,7 +13,7 @@ use crate::{
         audit::{LogSummary, audit},
     },
     lease::voter::Voter,
-    log::{LogStore, Owner, compact::keep_small, writer::Quorums},
+    log::{LogOwner, LogStore, compact::keep_small, writer::Quorums},
     snapshot::{self, transfer::CHUNK},
 };
 
@@ -190,7 +190,7 @@ pub async fn start(
     for (index, membership) in &memberships {
         quorums.note(*index, membership, id);
     }
-    let owner = Owner {
+    let owner = LogOwner {
         id,
         unflushed: network.unflushed.clone(),
         quorums,

@@ -18,7 +18,7 @@ use openraft::{
 use super::*;
 use crate::{
     disk::{Disk, audit::audit},
-    log::{LogStore, Owner, compact::LogSize},
+    log::{LogOwner, LogStore, compact::LogSize},
     start::{members, own_id},
 };
 
@@ -34,9 +34,9 @@ pub(crate) fn blank(log_id: LogId) -> Entry {
 }
 
 #[derive(Debug)]
-struct Unplugged;
+struct DisconnectedWire;
 
-impl Wire for Unplugged {
+impl Wire for DisconnectedWire {
     fn exchange(
         &self,
         _: &str,
@@ -58,7 +58,7 @@ pub(crate) async fn follower() -> (tempfile::TempDir, Started) {
         peers: &BTreeMap::new(),
         join: Some(Box::pin(async { Ok(3) })),
     };
-    let network = Network::new(Arc::new(Unplugged), Pace::new(Timers::default()));
+    let network = Network::new(Arc::new(DisconnectedWire), Pace::new(Timers::default()));
     let started = start(settings, network, Arc::default()).await.unwrap();
     (dir, started)
 }
@@ -67,9 +67,9 @@ fn folder(dir: &tempfile::TempDir) -> Arc<DataDir> {
     Arc::new(DataDir(dir.path().to_owned()))
 }
 
-struct OnDisk;
+struct DiskStoreBuilder;
 
-impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
+impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for DiskStoreBuilder {
     async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<u64>> {
         let failed = |error: DiskError| StorageIOError::read(&error);
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
@@ -77,7 +77,7 @@ impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
         let machine = Machine::load(disk.clone(), Arc::default()).map_err(failed)?;
         Ok((
             dir,
-            LogStore::new(disk, &machine, Owner::default()),
+            LogStore::new(disk, &machine, LogOwner::default()),
             machine,
         ))
     }
@@ -85,7 +85,7 @@ impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
 
 #[test]
 fn the_storage_passes_openrafts_suite() {
-    Suite::test_all(OnDisk).unwrap();
+    Suite::test_all(DiskStoreBuilder).unwrap();
 }
 
 #[test]
@@ -305,7 +305,7 @@ async fn entries_stay_until_the_snapshot_that_takes_their_place_is_on_disk() {
 
     let disk = Disk::open(folder(&here)).unwrap();
     let mut machine = Machine::load(disk.clone(), Arc::default()).unwrap();
-    let mut log = LogStore::new(disk.clone(), &machine, Owner::default());
+    let mut log = LogStore::new(disk.clone(), &machine, LogOwner::default());
     let first = encode(&entry(1, Vec::new())).unwrap();
     let rows = vec![(1, first)];
     disk.write(vec![disk::Write::Append(rows)]).await.unwrap();
@@ -331,7 +331,7 @@ async fn what_was_committed_by_a_snapshot_that_never_came_is_asked_for_again() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::open(folder(&dir)).unwrap();
     let machine = Machine::load(disk.clone(), Arc::default()).unwrap();
-    let mut log = LogStore::new(disk.clone(), &machine, Owner::default());
+    let mut log = LogStore::new(disk.clone(), &machine, LogOwner::default());
     let own = entry(1, Vec::new());
     let rows = vec![(1, encode(&own).unwrap())];
     disk.write(vec![disk::Write::Append(rows)]).await.unwrap();
@@ -353,7 +353,7 @@ async fn a_log_weighs_the_same_after_a_restart() {
     let disk = Disk::open(folder(&dir)).unwrap();
     disk.write_identity(1, "a").unwrap();
     let machine = Machine::load(disk.clone(), Arc::default()).unwrap();
-    let mut log = LogStore::new(disk.clone(), &machine, Owner::default());
+    let mut log = LogStore::new(disk.clone(), &machine, LogOwner::default());
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     let entries = (0..9).map(|index| entry(index, vec![Command::Tick; index as usize]));
     log.blocking_append(entries).await.unwrap();

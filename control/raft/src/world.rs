@@ -1,10 +1,11 @@
 //! A lead's environment, which the simulation replaces: disk, network, wall clock and threads.
 //!
 //! ```text
-//!  Running --+-- Storage   a folder of the machine's     | what a simulation calls a disk
-//!            +-- Wire      HTTP/2 over TLS to their doors | what a simulation calls a network
-//!            +-- Clock     the system's                   | one that jumps
-//!            '-- WorkerPool     threads of their own           | in turn with everything else
+//!                          production           simulation
+//!  World --+-- Storage     a local directory    a simulated disk
+//!          +-- Wire        HTTP/2 over TLS      a simulated network
+//!          +-- Clock       the system clock     a clock that jumps
+//!          '-- WorkerPool  blocking threads     inline
 //! ```
 //!
 //! Timers and the monotonic clock are tokio's, which the simulation pauses. The same redb pages and HTTP requests cross

@@ -24,7 +24,7 @@ use crate::{
 
 /// An entry without its commands.
 #[derive(Deserialize)]
-struct Head {
+struct EntryHeader {
     log_id: LogId,
     payload: Payload,
 }
@@ -126,7 +126,7 @@ pub(crate) fn audit(disk: &Disk) -> Result<LogSummary, DiskError> {
         let end: Option<u64> = disk.get(END)?;
         let mut walk = LogScan::new(purged);
         disk.each_entry(.., |index, entry| {
-            let head: Head = decode(entry)?;
+            let head: EntryHeader = decode(entry)?;
             walk.see(index, head.log_id)?;
             if let Payload::Membership(membership) = head.payload {
                 known.memberships.insert(index, membership);

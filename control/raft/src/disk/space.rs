@@ -6,7 +6,7 @@ use control_core::goal::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The default reserve in bytes: hours of a busy mesh's log, plus a snapshot.
-const USUAL: u64 = 256 << 20;
+const DEFAULT_RESERVE: u64 = 256 << 20;
 /// The default reserve is at most the file system's size divided by this.
 const PART: u64 = 20;
 
@@ -32,7 +32,7 @@ impl DiskReserve {
     /// Evaluates `space`. `before` is the previous result, and `wanted` the reserve that the operator set.
     pub fn look(before: Option<Self>, space: Space, wanted: Option<u64>) -> Self {
         let Space { free, total } = space;
-        let reserve = wanted.unwrap_or_else(|| USUAL.min(total / PART));
+        let reserve = wanted.unwrap_or_else(|| DEFAULT_RESERVE.min(total / PART));
         // Hysteresis: freeing a little space now and then must not make the state flap.
         let enough = match before.is_some_and(|it| it.is_short) {
             true => reserve.saturating_add(reserve / 4),

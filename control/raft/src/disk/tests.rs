@@ -15,18 +15,18 @@ mod records;
 
 /// An in-memory disk that a test can declare full.
 #[derive(Clone, Debug, Default)]
-struct Filling {
+struct FillableDisk {
     data: Arc<InMemoryBackend>,
     is_full: Arc<AtomicBool>,
 }
 
-impl fmt::Display for Filling {
+impl fmt::Display for FillableDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("/data")
     }
 }
 
-impl StorageBackend for Filling {
+impl StorageBackend for FillableDisk {
     fn len(&self) -> io::Result<u64> {
         self.data.len()
     }
@@ -51,7 +51,7 @@ impl StorageBackend for Filling {
     }
 }
 
-impl Storage for Filling {
+impl Storage for FillableDisk {
     fn open(&self, builder: &Builder) -> Result<Database, DiskError> {
         header::examine(Arc::new(self.clone()), builder)?;
         Ok(builder.create_with_backend(self.clone())?)
@@ -72,7 +72,7 @@ impl Storage for Filling {
 
 #[tokio::test]
 async fn a_write_that_finds_no_room_is_remembered_and_what_was_written_before_is_there_again() {
-    let storage = Filling::default();
+    let storage = FillableDisk::default();
     let disk = Disk::open(Arc::new(storage.clone())).unwrap();
     let append = |index, size| {
         vec![Write::Append(vec![(

@@ -46,7 +46,7 @@ struct VoterState {
     silent: Option<Duration>,
 }
 
-fn says_yes(own: VoterState, canvass: PreVote, lease: Duration) -> bool {
+fn grants_pre_vote(own: VoterState, canvass: PreVote, lease: Duration) -> bool {
     own.silent.is_none_or(|silent| silent >= lease) && canvass.last >= own.last
 }
 
@@ -83,7 +83,7 @@ impl Election {
     pub(crate) async fn answer(&self, canvass: PreVote) -> bool {
         match self.standing().await {
             Some(standing) if self.voter.is_bound_for().await.is_zero() => {
-                says_yes(standing, canvass, self.pace.lease())
+                grants_pre_vote(standing, canvass, self.pace.lease())
             }
             _ => false,
         }
@@ -257,7 +257,11 @@ mod tests {
         ] {
             let own = VoterState { last, silent };
             let canvass = PreVote { last: asked };
-            assert_eq!(says_yes(own, canvass, lease), want, "{own:?} {canvass:?}");
+            assert_eq!(
+                grants_pre_vote(own, canvass, lease),
+                want,
+                "{own:?} {canvass:?}"
+            );
         }
     }
 

@@ -30,7 +30,7 @@ use crate::{
 pub const STAND: &str = "/raft/v1/stand";
 
 /// Polling interval while the heir catches up or waits for a majority.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Time for an heir to catch up, in leases.
 const CATCHES_UP: u32 = 1;
@@ -90,7 +90,7 @@ impl HandOver<'_> {
             if let Some((id, member)) = heir.and_then(|id| roll.nodes.get_key_value(&id)) {
                 return (*id, member.clone());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -160,7 +160,7 @@ impl Election {
                 return leads;
             }
             if !self.can_win(giver).await {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             // Check again: the pre-vote took time.

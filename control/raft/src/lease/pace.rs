@@ -48,32 +48,32 @@ pub struct PaceReport {
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    ways: RoundTrips,
+struct PaceState {
+    round_trips: RoundTrips,
     /// The round trip from which the timeouts are derived.
     trip: Duration,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedPace {
     base: Timers,
-    inner: Mutex<Inner>,
+    inner: Mutex<PaceState>,
     is_hushed: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
-pub struct Pace(Arc<Shared>);
+pub struct Pace(Arc<SharedPace>);
 
 impl Pace {
     pub fn new(base: Timers) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(SharedPace {
             base,
             inner: Mutex::default(),
             is_hushed: AtomicBool::new(false),
         }))
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, PaceState> {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -101,7 +101,7 @@ impl Pace {
 
     /// The longest round trip that this lead has measured itself.
     fn rtt_us(&self) -> Option<u64> {
-        let own = self.inner().ways.own();
+        let own = self.inner().round_trips.own();
         own.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX))
     }
 
@@ -133,11 +133,11 @@ impl Pace {
         match pulse {
             Some(Pulse { rtt_us, .. }) => {
                 let said = rtt_us.map(Duration::from_micros);
-                inner.ways.answered(to, took, said, now);
+                inner.round_trips.answered(to, took, said, now);
             }
-            None => inner.ways.failed(to),
+            None => inner.round_trips.failed(to),
         }
-        if let Some(longest) = inner.ways.longest(now) {
+        if let Some(longest) = inner.round_trips.longest(now) {
             let trip = follow(inner.trip, longest);
             let (before, after) = (self.0.base.at(inner.trip), self.0.base.at(trip));
             inner.trip = trip;
@@ -152,18 +152,18 @@ impl Pace {
 
     /// Drops the measurements of all peers except `leads`.
     pub fn keep(&self, leads: &[SocketAddr]) {
-        self.inner().ways.keep(leads);
+        self.inner().round_trips.keep(leads);
     }
 
     /// Whether every responding peer has enough samples to rely on.
     pub fn is_known(&self) -> bool {
-        self.inner().ways.are_known()
+        self.inner().round_trips.are_known()
     }
 
     /// Suspends heartbeats until the guard is dropped.
-    pub(crate) fn hush(&self) -> Hush<'_> {
+    pub(crate) fn hush(&self) -> HeartbeatPause<'_> {
         self.0.is_hushed.store(true, Ordering::Relaxed);
-        Hush(self)
+        HeartbeatPause(self)
     }
 
     /// Sends heartbeats while this lead is the leader, because openraft's own interval is fixed. Returns when Raft
@@ -181,9 +181,9 @@ impl Pace {
 }
 
 /// See [`Pace::hush`].
-pub(crate) struct Hush<'a>(&'a Pace);
+pub(crate) struct HeartbeatPause<'a>(&'a Pace);
 
-impl Drop for Hush<'_> {
+impl Drop for HeartbeatPause<'_> {
     fn drop(&mut self) {
         self.0.0.is_hushed.store(false, Ordering::Relaxed);
     }

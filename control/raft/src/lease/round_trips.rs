@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// Samples kept per peer. The median tolerates two outliers.
 const KEPT: usize = 5;
 /// Lifetime of a round trip reported by a peer.
-const SAID: Duration = Duration::from_secs(10);
+const REPORT_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 struct PeerTrips {
@@ -45,14 +45,14 @@ impl RoundTrips {
         said: Option<Duration>,
         now: Instant,
     ) {
-        let way = self.0.entry(to).or_default();
-        if std::mem::replace(&mut way.is_open, true) {
-            way.trips.push_back(took);
+        let peer = self.0.entry(to).or_default();
+        if std::mem::replace(&mut peer.is_open, true) {
+            peer.trips.push_back(took);
         }
-        if way.trips.len() > KEPT {
-            way.trips.pop_front();
+        if peer.trips.len() > KEPT {
+            peer.trips.pop_front();
         }
-        way.said = said.map(|said| (said, now));
+        peer.said = said.map(|said| (said, now));
     }
 
     /// Records a failed probe, which yields no sample.
@@ -67,8 +67,8 @@ impl RoundTrips {
 
     /// Whether every responding peer has enough samples to rely on.
     pub(crate) fn are_known(&self) -> bool {
-        let mut open = self.0.values().filter(|way| way.is_open);
-        open.all(|way| way.trips.len() > KEPT / 2)
+        let mut open = self.0.values().filter(|peer| peer.is_open);
+        open.all(|peer| peer.trips.len() > KEPT / 2)
     }
 
     /// The longest round trip that this lead has measured itself.
@@ -78,8 +78,8 @@ impl RoundTrips {
 
     /// The longest round trip measured here or recently reported by a peer.
     pub(crate) fn longest(&self, now: Instant) -> Option<Duration> {
-        let said = self.0.values().filter_map(|way| way.said);
-        let said = said.filter(|(_, at)| now.saturating_duration_since(*at) <= SAID);
+        let said = self.0.values().filter_map(|peer| peer.said);
+        let said = said.filter(|(_, at)| now.saturating_duration_since(*at) <= REPORT_TTL);
         said.map(|(said, _)| said).max().max(self.own())
     }
 }
@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn an_outlier_changes_nothing_and_a_new_way_is_followed() {
         let now = Instant::now();
-        let mut ways = RoundTrips::default();
+        let mut round_trips = RoundTrips::default();
         // The first sample includes connection setup.
-        ways.answered(to(1), ms(400), None, now);
-        assert_eq!(ways.own(), None);
+        round_trips.answered(to(1), ms(400), None, now);
+        assert_eq!(round_trips.own(), None);
         for (took, want) in [
             (100, 100),
             (2_000, 100),
@@ -114,26 +114,26 @@ mod tests {
             (300, 300),
             (300, 300),
         ] {
-            ways.answered(to(1), ms(took), None, now);
-            assert_eq!(ways.own(), Some(ms(want)), "after {took} ms");
+            round_trips.answered(to(1), ms(took), None, now);
+            assert_eq!(round_trips.own(), Some(ms(want)), "after {took} ms");
         }
-        ways.failed(to(1));
-        ways.answered(to(1), ms(1_200), None, now);
-        assert_eq!(ways.own(), Some(ms(300)), "it was connected anew");
+        round_trips.failed(to(1));
+        round_trips.answered(to(1), ms(1_200), None, now);
+        assert_eq!(round_trips.own(), Some(ms(300)), "it was connected anew");
     }
 
     #[test]
     fn the_longest_way_counts_whoever_measured_it_while_it_is_heard() {
         let now = Instant::now();
-        let mut ways = RoundTrips::default();
+        let mut round_trips = RoundTrips::default();
         for _ in 0..4 {
-            ways.answered(to(1), ms(10), Some(ms(200)), now);
-            ways.answered(to(2), ms(50), Some(ms(20)), now);
+            round_trips.answered(to(1), ms(10), Some(ms(200)), now);
+            round_trips.answered(to(2), ms(50), Some(ms(20)), now);
         }
-        assert_eq!(ways.own(), Some(ms(50)));
-        assert_eq!(ways.longest(now), Some(ms(200)));
-        assert_eq!(ways.longest(now + SAID + ms(1)), Some(ms(50)));
-        ways.keep(&[to(1)]);
-        assert_eq!(ways.own(), Some(ms(10)));
+        assert_eq!(round_trips.own(), Some(ms(50)));
+        assert_eq!(round_trips.longest(now), Some(ms(200)));
+        assert_eq!(round_trips.longest(now + REPORT_TTL + ms(1)), Some(ms(50)));
+        round_trips.keep(&[to(1)]);
+        assert_eq!(round_trips.own(), Some(ms(10)));
     }
 }

@@ -90,7 +90,7 @@ fn event() -> impl Strategy<Value = (u64, Event)> {
 
 /// A scheduled action of a voter or the leader. Times are in milliseconds.
 #[derive(Clone, Debug)]
-enum Moment {
+enum ScheduledAction {
     Arrives {
         voter: usize,
         lease: u64,
@@ -107,7 +107,7 @@ enum Moment {
 }
 
 /// A voter and the lease duration on its disk.
-struct Voter {
+struct ModelVoter {
     promise: Promise,
     disk: Duration,
 }
@@ -121,16 +121,16 @@ proptest! {
         let vote = Vote::new_committed(3, 1);
         let voters = [BTreeSet::from([1, 2, 3])];
         let grants = Grants::default();
-        let first = || Voter { promise: Promise::first(LEAST), disk: LEAST };
+        let first = || ModelVoter { promise: Promise::first(LEAST), disk: LEAST };
         let mut others = [first(), first()];
-        let mut moments = BTreeMap::<(u64, usize), Moment>::new();
+        let mut moments = BTreeMap::<(u64, usize), ScheduledAction>::new();
         let mut time = 0;
         for (number, (after, event)) in events.into_iter().enumerate() {
             time += after;
             let (at, moment) = match event {
                 Event::Ask { voter, lease, there, back } =>
-                    (time + there, Moment::Arrives { voter, lease, sent: time, back }),
-                Event::Restart { voter } => (time, Moment::Restart { voter }),
+                    (time + there, ScheduledAction::Arrives { voter, lease, sent: time, back }),
+                Event::Restart { voter } => (time, ScheduledAction::Restart { voter }),
             };
             moments.insert((at, number), moment);
         }
@@ -138,20 +138,20 @@ proptest! {
         while let Some(((at, number), moment)) = moments.pop_first() {
             let now = start + ms(at);
             match moment {
-                Moment::Arrives { voter, lease, sent, back } => {
-                    let Voter { promise, disk } = &mut others[voter];
+                ScheduledAction::Arrives { voter, lease, sent, back } => {
+                    let ModelVoter { promise, disk } = &mut others[voter];
                     if promise.must_write(ms(lease), now) {
                         *disk = ms(lease);
                         promise.written(ms(lease));
                     }
                     promise.give(ms(lease), now);
-                    let answered = Moment::Answered { voter, until: sent + lease };
+                    let answered = ScheduledAction::Answered { voter, until: sent + lease };
                     moments.insert((at + back, number), answered);
                 }
-                Moment::Answered { voter, until } => {
+                ScheduledAction::Answered { voter, until } => {
                     grants.note(vote, voter as u64 + 2, start + ms(until));
                 }
-                Moment::Restart { voter } => {
+                ScheduledAction::Restart { voter } => {
                     let disk = others[voter].disk;
                     others[voter].promise = Promise::again(disk, now);
                 }
@@ -160,7 +160,7 @@ proptest! {
             let end = moments.first_key_value().map_or(at + 7_000, |((at, _), _)| *at);
             for time in at..=end {
                 let now = start + ms(time);
-                let is_free = |voter: &&Voter| voter.promise.left(now).is_zero();
+                let is_free = |voter: &&ModelVoter| voter.promise.left(now).is_zero();
                 let is_held = grants.are_held(vote, 1, &voters, now);
                 held += u32::from(is_held);
                 // Without the leader's vote, a candidate needs both other voters, itself included.

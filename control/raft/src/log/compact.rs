@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::timeout};
 use crate::{LogId, Raft};
 
 /// Time to wait for a snapshot or a purge before requesting it again.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// The encoded size of the log's entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,7 +90,7 @@ pub(crate) async fn keep_small(raft: Raft, mut weight: watch::Receiver<LogSize>,
         }
         let goes_on =
             metrics.wait_for(|it| index(it.snapshot) > snapshot || index(it.purged) > purged);
-        if let Ok(Err(_)) = timeout(PATIENCE, goes_on).await {
+        if let Ok(Err(_)) = timeout(RETRY_AFTER, goes_on).await {
             return;
         }
     }

@@ -37,14 +37,14 @@ use crate::{
 };
 
 #[derive(Clone, Debug, Default)]
-struct Waiting {
+struct PendingWrites {
     /// First index and queueing time of each background write, oldest first.
     first: VecDeque<(u64, Instant)>,
     /// After a failed write, the pending ones never reach the disk.
     has_failed: bool,
 }
 
-impl Waiting {
+impl PendingWrites {
     fn first(&self) -> Option<u64> {
         self.first.front().map(|(first, _)| *first)
     }
@@ -52,16 +52,16 @@ impl Waiting {
 
 /// Tracks the entries that are appended but not yet durable.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UnflushedLog(watch::Sender<Waiting>);
+pub(crate) struct UnflushedLog(watch::Sender<PendingWrites>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this lead's own disk takes longer than a lease")]
-pub(crate) struct Late;
+pub(crate) struct DiskStallError;
 
 /// A log write failed, and so do all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the log could not be written")]
-pub(crate) struct Failed;
+pub(crate) struct LogWriteError;
 
 impl UnflushedLog {
     /// Index of the first unflushed entry, if any.
@@ -77,37 +77,37 @@ impl UnflushedLog {
     }
 
     /// Waits until entry `index` and all before it are on this disk.
-    pub(crate) async fn reach(&self, index: u64) -> Result<(), Failed> {
+    pub(crate) async fn reach(&self, index: u64) -> Result<(), LogWriteError> {
         self.until(|first| first.is_none_or(|first| first > index))
             .await
     }
 
     /// Waits until every entry is on this disk.
-    pub(crate) async fn settle(&self) -> Result<(), Failed> {
+    pub(crate) async fn settle(&self) -> Result<(), LogWriteError> {
         self.until(|first| first.is_none()).await
     }
 
-    async fn until(&self, is: impl Fn(Option<u64>) -> bool) -> Result<(), Failed> {
+    async fn until(&self, is: impl Fn(Option<u64>) -> bool) -> Result<(), LogWriteError> {
         let mut waiting = self.0.subscribe();
-        let known = |it: &Waiting| is(it.first()) || it.has_failed;
-        let known = waiting.wait_for(known).await.map_err(|_| Failed)?;
+        let known = |it: &PendingWrites| is(it.first()) || it.has_failed;
+        let known = waiting.wait_for(known).await.map_err(|_| LogWriteError)?;
         match is(known.first()) {
             true => Ok(()),
-            false => Err(Failed),
+            false => Err(LogWriteError),
         }
     }
 
     /// Waits until a background write has failed.
-    pub(crate) async fn fail(&self) -> Failed {
+    pub(crate) async fn fail(&self) -> LogWriteError {
         let mut waiting = self.0.subscribe();
         let failed = waiting.wait_for(|it| it.has_failed && !it.first.is_empty());
         // Cannot fail: `self` holds the sender.
         let _ = failed.await;
-        Failed
+        LogWriteError
     }
 }
 
-struct Job {
+struct WriteJob {
     writes: Vec<Write>,
     /// `None` for a background write, which [`PendingWrites`] tracks instead.
     written: Option<oneshot::Sender<Result<(), DiskError>>>,
@@ -115,7 +115,7 @@ struct Job {
 
 /// Performs the log's writes in the order of submission.
 #[derive(Clone, Debug)]
-pub(crate) struct LogWriter(mpsc::UnboundedSender<Job>);
+pub(crate) struct LogWriter(mpsc::UnboundedSender<WriteJob>);
 
 impl LogWriter {
     /// Returns the writer and the task to spawn for it. The task ends once all writers are dropped and the queue is
@@ -131,7 +131,7 @@ impl LogWriter {
     /// Commits `writes` in one transaction and returns once it is durable.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), DiskError> {
         let (done, written) = oneshot::channel();
-        let job = Job {
+        let job = WriteJob {
             writes,
             written: Some(done),
         };
@@ -140,7 +140,7 @@ impl LogWriter {
     }
 
     /// Queues a background write of the entries from `first` on.
-    pub(crate) fn leave(
+    pub(crate) fn write_in_background(
         &self,
         unflushed: &UnflushedLog,
         first: u64,
@@ -153,7 +153,7 @@ impl LogWriter {
         unflushed
             .0
             .send_modify(|it| it.first.push_back((first, since)));
-        let job = Job {
+        let job = WriteJob {
             writes,
             written: None,
         };
@@ -161,8 +161,8 @@ impl LogWriter {
     }
 }
 
-async fn run(disk: Disk, unflushed: UnflushedLog, mut queue: mpsc::UnboundedReceiver<Job>) {
-    while let Some(Job { writes, written }) = queue.recv().await {
+async fn run(disk: Disk, unflushed: UnflushedLog, mut queue: mpsc::UnboundedReceiver<WriteJob>) {
+    while let Some(WriteJob { writes, written }) = queue.recv().await {
         let has_failed = unflushed.0.borrow().has_failed;
         let result = match has_failed {
             // Writing after a failed write would leave a gap.

@@ -60,7 +60,7 @@ type Answer = Result<AppendEntriesResponse<u64>, Failure<Infallible>>;
 
 /// Entries that were sent, and whose result openraft has not seen yet.
 #[derive(Debug)]
-struct InFlight {
+struct InFlightAppend {
     vote: Vote,
     prev: Option<LogId>,
     last: LogId,
@@ -76,7 +76,7 @@ enum Stage {
     },
 }
 
-impl InFlight {
+impl InFlightAppend {
     /// Whether this transfer's result also answers `message`. Under one vote, the entries after a given one never
     /// change.
     fn serves(&self, message: &Message) -> bool {
@@ -87,7 +87,7 @@ impl InFlight {
 #[derive(Debug)]
 pub struct Link {
     peer: Peer,
-    sent: Option<InFlight>,
+    sent: Option<InFlightAppend>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -164,7 +164,7 @@ impl Link {
         };
         let earlier = self.sent.take().filter(|sent| sent.serves(&message));
         let is_resumed = earlier.is_some();
-        let sent = self.sent.insert(earlier.unwrap_or_else(|| InFlight {
+        let sent = self.sent.insert(earlier.unwrap_or_else(|| InFlightAppend {
             vote,
             prev,
             last,
@@ -204,7 +204,7 @@ impl Link {
             AppendEntriesResponse::Success if at < Some(last) => {
                 Ok(AppendEntriesResponse::PartialSuccess(at))
             }
-            AppendEntriesResponse::Conflict if at != prev => Err(failure(&Lost)),
+            AppendEntriesResponse::Conflict if at != prev => Err(failure(&LostEntriesError)),
             answer => Ok(answer),
         }
     }
@@ -212,11 +212,11 @@ impl Link {
 
 #[derive(Debug, thiserror::Error)]
 #[error("another leads since")]
-struct Deposed;
+struct DeposedError;
 
 #[derive(Debug, thiserror::Error)]
 #[error("it has lost what it acknowledged")]
-struct Lost;
+struct LostEntriesError;
 
 fn failure(error: &(impl std::error::Error + 'static)) -> Failure<Infallible> {
     RPCError::Network(NetworkError::new(error))
@@ -227,18 +227,20 @@ fn send(peer: Peer, message: Message, limit: Duration) -> AbortOnDropHandle<Answ
     AbortOnDropHandle::new(tokio::spawn(async move {
         let body = encode(&message).map_err(|error| failure(&error))?;
         let limit = limit + transfer_time(body.len());
-        peer.append(APPEND, body, said(&message), limit).await
+        peer.append(APPEND, body, vote_and_last(&message), limit)
+            .await
     }))
 }
 
 /// Sends a message without entries.
 async fn beat(peer: &Peer, heartbeat: &Message, limit: Duration) -> Answer {
     let body = encode(heartbeat).map_err(|error| failure(&error))?;
-    peer.append(APPEND, body, said(heartbeat), limit).await
+    peer.append(APPEND, body, vote_and_last(heartbeat), limit)
+        .await
 }
 
 /// The sender's vote, and the last entry that a successful response acknowledges.
-fn said(message: &Message) -> (Vote, Option<LogId>) {
+fn vote_and_last(message: &Message) -> (Vote, Option<LogId>) {
     let last = message.entries.last().map(|entry| entry.log_id);
     (message.vote, last.or(message.prev_log_id))
 }
@@ -263,7 +265,7 @@ impl RaftNetwork<Types> for Link {
         // openraft keeps a stream running even after a later leader's entries have entered the local log.
         let later = |entry: &Entry| entry.log_id.leader_id > *message.vote.leader_id();
         if message.entries.iter().any(later) {
-            return Err(failure(&Deposed));
+            return Err(failure(&DeposedError));
         }
         let answer = async {
             match are_rungs(&message.entries) {
@@ -300,13 +302,13 @@ impl RaftNetwork<Types> for Link {
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
         let (to, sent) = self.peer.progress();
-        let way = SnapshotSender {
+        let sender = SnapshotSender {
             network: self,
             to,
             sent,
             option,
         };
-        way.send(vote, snapshot, cancel).await
+        sender.send(vote, snapshot, cancel).await
     }
 
     async fn vote(

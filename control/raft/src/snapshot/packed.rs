@@ -11,17 +11,17 @@ use serde::Serialize;
 use crate::{codec, disk::DiskError};
 
 /// Bytes buffered for hashing and compression, because the encoder writes only a few at a time.
-const GULP: usize = 64 << 10;
+const BUFFER_SIZE: usize = 64 << 10;
 
 #[derive(Debug)]
-pub(crate) struct Packed {
+pub(crate) struct PackedSnapshot {
     /// The LZ4 frame.
     pub(crate) bytes: Vec<u8>,
     /// SHA-256 of the uncompressed bytes, in hex.
     pub(crate) hash: String,
 }
 
-impl Packed {
+impl PackedSnapshot {
     /// Encodes and compresses `value`.
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, DiskError> {
         Self::written(|out| Ok(codec::write(out, value)?))
@@ -43,7 +43,7 @@ impl Packed {
             hash: Context::new(&SHA256),
             frame: FrameEncoder::with_frame_info(info, Vec::new()),
         };
-        let mut out = BufWriter::with_capacity(GULP, packer);
+        let mut out = BufWriter::with_capacity(BUFFER_SIZE, packer);
         write(&mut out)?;
         let whole = out.into_inner().map_err(|error| error.into_error());
         let Packer { hash, frame } = whole.map_err(DiskError::Pack)?;
@@ -117,17 +117,17 @@ pub(crate) mod tests {
         for length in [0, 1, 100_000_u32] {
             let value: Vec<u32> = (0..length).map(|it| it / 100).collect();
             let encoded = encode(&value).unwrap();
-            let packed = Packed::of(&value).unwrap();
+            let packed = PackedSnapshot::of(&value).unwrap();
             assert!(unpack(&packed.bytes).unwrap() == encoded);
             assert_eq!(packed.hash, sha256(&encoded));
             assert!(packed.bytes.len() < 100 + encoded.len() / 4);
-            assert!(Packed::of_bytes(&encoded).unwrap().bytes == packed.bytes);
+            assert!(PackedSnapshot::of_bytes(&encoded).unwrap().bytes == packed.bytes);
         }
     }
 
     #[test]
     fn what_is_no_frame_is_an_error() {
-        let packed = Packed::of_bytes(b"data").unwrap().bytes;
+        let packed = PackedSnapshot::of_bytes(b"data").unwrap().bytes;
         let mut other = packed.clone();
         other[0] ^= 1;
         for other in [

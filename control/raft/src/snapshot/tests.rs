@@ -16,15 +16,15 @@ use crate::{
 
 /// An in-memory disk that fails after a set number of writes.
 #[derive(Debug, Default)]
-struct Breaking(AtomicUsize);
+struct FailingDisk(AtomicUsize);
 
-impl fmt::Display for Breaking {
+impl fmt::Display for FailingDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("/data")
     }
 }
 
-impl Storage for Breaking {
+impl Storage for FailingDisk {
     fn open(&self, builder: &Builder) -> Result<Database, DiskError> {
         Ok(builder.create_with_backend(InMemoryBackend::new())?)
     }
@@ -49,19 +49,19 @@ fn meta(index: u64) -> SnapshotMeta {
 
 #[tokio::test]
 async fn a_snapshot_is_there_whole_wherever_the_write_of_the_next_one_breaks_off() {
-    let storage = Arc::new(Breaking::default());
+    let storage = Arc::new(FailingDisk::default());
     let disk = Disk::open(storage.clone()).unwrap();
-    let shelf = SnapshotStore::new(disk.clone());
+    let store = SnapshotStore::new(disk.clone());
     assert_eq!(read(&disk).unwrap(), None);
     let sizes = [2 * PART + 7, 1, 3 * PART, 0, PART / 2];
     let mut there = None;
     let mut broken = 0;
     for (index, size) in (1..).zip(sizes) {
         let next = (meta(index), noise(index, size));
-        let packed = Packed::of_bytes(&next.1).unwrap();
+        let packed = PackedSnapshot::of_bytes(&next.1).unwrap();
         for writes in 0.. {
             storage.0.store(writes, Ordering::Relaxed);
-            let put = shelf.put(&next.0, &packed).await;
+            let put = store.put(&next.0, &packed).await;
             let found = read(&disk).unwrap();
             if put.is_ok() {
                 assert!(found.as_ref() == Some(&next), "snapshot {index}");
@@ -79,7 +79,7 @@ async fn a_snapshot_is_there_whole_wherever_the_write_of_the_next_one_breaks_off
     let kept: Range<u64> = disk.get(PARTS).unwrap().unwrap();
     assert_eq!(kept.end - kept.start, 1);
     for number in (0..kept.start).chain(kept.end..kept.end + 4) {
-        disk.at_once(|sight| sight.parts(number..number + 1))
+        disk.at_once(|view| view.parts(number..number + 1))
             .unwrap_err();
     }
 }
@@ -89,10 +89,10 @@ async fn entries_are_written_between_the_parts_of_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let folder = Arc::new(crate::world::DataDir(dir.path().to_owned()));
     let disk = Disk::open(folder).unwrap();
-    let shelf = SnapshotStore::new(disk.clone());
+    let store = SnapshotStore::new(disk.clone());
     let (meta, data) = (meta(9), noise(9, 12 * PART));
-    let packed = Packed::of_bytes(&data).unwrap();
-    let mut put = Box::pin(shelf.put(&meta, &packed));
+    let packed = PackedSnapshot::of_bytes(&data).unwrap();
+    let mut put = Box::pin(store.put(&meta, &packed));
     let mut between = 0;
     loop {
         let row = vec![(between, vec![7])];
@@ -110,10 +110,10 @@ async fn entries_are_written_between_the_parts_of_a_snapshot() {
 
 #[tokio::test]
 async fn what_is_read_while_the_next_one_takes_its_place_is_one_snapshot() {
-    let storage = Arc::new(Breaking::default());
+    let storage = Arc::new(FailingDisk::default());
     storage.0.store(usize::MAX, Ordering::Relaxed);
     let disk = Disk::open(storage).unwrap();
-    let shelf = SnapshotStore::new(disk.clone());
+    let store = SnapshotStore::new(disk.clone());
     let is_over = Arc::new(AtomicBool::new(false));
     let reader = std::thread::spawn({
         let is_over = is_over.clone();
@@ -130,8 +130,8 @@ async fn what_is_read_while_the_next_one_takes_its_place_is_one_snapshot() {
         }
     });
     for index in 1..2_000 {
-        let packed = Packed::of_bytes(&noise(index, 99)).unwrap();
-        shelf.put(&meta(index), &packed).await.unwrap();
+        let packed = PackedSnapshot::of_bytes(&noise(index, 99)).unwrap();
+        store.put(&meta(index), &packed).await.unwrap();
     }
     is_over.store(true, Ordering::Relaxed);
     assert!(reader.join().unwrap() > 1);

@@ -39,7 +39,7 @@ pub(crate) const CHUNK: u64 = 96 << 10;
 /// Attempts per chunk before the error goes to openraft, which retries the snapshot shortly afterwards.
 const TRIES: u32 = 5;
 /// Delay between attempts.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Precedes the hash in a snapshot id.
 const HASH: &str = " sha256 ";
@@ -149,7 +149,7 @@ impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
             }
             self.sent.note(self.to, &meta.snapshot_id, offset);
             if failures > 0 {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -157,17 +157,17 @@ impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
 
 /// Reassembles a snapshot from a peer's chunks.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotReceiver(tokio::sync::Mutex<Parts>);
+pub(crate) struct SnapshotReceiver(tokio::sync::Mutex<PartialSnapshot>);
 
 #[derive(Debug, Default)]
-struct Parts {
+struct PartialSnapshot {
     id: String,
     data: Vec<u8>,
 }
 
 /// The receiver's decision on a chunk.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum ChunkAction {
     /// The chunk continues the current snapshot.
     Takes,
     /// The chunk starts another snapshot.
@@ -176,14 +176,14 @@ enum Step {
     Expects(u64),
 }
 
-impl Parts {
-    fn step(&self, id: &str, offset: u64) -> Step {
+impl PartialSnapshot {
+    fn step(&self, id: &str, offset: u64) -> ChunkAction {
         let here = self.data.len() as u64;
         match self.id == id {
-            true if offset <= here => Step::Takes,
-            true => Step::Expects(here),
-            false if offset == 0 => Step::Begins,
-            false => Step::Expects(0),
+            true if offset <= here => ChunkAction::Takes,
+            true => ChunkAction::Expects(here),
+            false if offset == 0 => ChunkAction::Begins,
+            false => ChunkAction::Expects(0),
         }
     }
 
@@ -229,9 +229,9 @@ impl SnapshotReceiver {
             return Ok(InstallSnapshotResponse { vote: own });
         }
         match parts.step(&meta.snapshot_id, offset) {
-            Step::Takes => {}
-            Step::Begins => {
-                *parts = Parts {
+            ChunkAction::Takes => {}
+            ChunkAction::Begins => {
+                *parts = PartialSnapshot {
                     id: meta.snapshot_id.clone(),
                     data: Vec::new(),
                 };
@@ -239,13 +239,13 @@ impl SnapshotReceiver {
                 let begun = raft.begin_receiving_snapshot().await;
                 begun.map_err(fatal)?;
             }
-            Step::Expects(expected) => return Err(mismatch(&meta, offset, expected)),
+            ChunkAction::Expects(expected) => return Err(mismatch(&meta, offset, expected)),
         }
         parts.take(offset, &data);
         if !done {
             return Ok(InstallSnapshotResponse { vote: own });
         }
-        let Parts { id, data } = std::mem::take(&mut *parts);
+        let PartialSnapshot { id, data } = std::mem::take(&mut *parts);
         if !is_whole(&id, &data) {
             tracing::warn!(
                 id,
@@ -279,20 +279,20 @@ mod tests {
 
     #[test]
     fn parts_come_one_behind_the_other_and_what_does_not_fit_is_told_where_to_go_on() {
-        let mut parts = Parts::default();
-        assert_eq!(parts.step("a", 3), Step::Expects(0));
-        assert_eq!(parts.step("a", 0), Step::Begins);
+        let mut parts = PartialSnapshot::default();
+        assert_eq!(parts.step("a", 3), ChunkAction::Expects(0));
+        assert_eq!(parts.step("a", 0), ChunkAction::Begins);
         parts.id = "a".to_owned();
         parts.take(0, b"abc");
-        assert_eq!(parts.step("a", 4), Step::Expects(3));
-        assert_eq!(parts.step("a", 3), Step::Takes);
+        assert_eq!(parts.step("a", 4), ChunkAction::Expects(3));
+        assert_eq!(parts.step("a", 3), ChunkAction::Takes);
         parts.take(3, b"def");
         // The response was lost, so the chunk arrives again.
-        assert_eq!(parts.step("a", 3), Step::Takes);
+        assert_eq!(parts.step("a", 3), ChunkAction::Takes);
         parts.take(3, b"def");
         assert_eq!(parts.data, b"abcdef");
-        assert_eq!(parts.step("b", 6), Step::Expects(0));
-        assert_eq!(parts.step("b", 0), Step::Begins);
+        assert_eq!(parts.step("b", 6), ChunkAction::Expects(0));
+        assert_eq!(parts.step("b", 0), ChunkAction::Begins);
     }
 
     #[test]

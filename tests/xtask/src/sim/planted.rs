@@ -42,14 +42,14 @@ const PLANTED: &[Planted] = &[
         name: "early",
         file: "control/raft/src/net.rs",
         from: "            let written = self.network.unflushed.reach(last.index).await;",
-        to: "            let written = Ok::<_, crate::log::writer::Failed>(drop(last));",
+        to: "            let written = Ok::<_, crate::log::writer::LogWriteError>(drop(last));",
     },
     // A lead that follows says that it has entries before they are on its disk.
     Planted {
         name: "follower",
         file: "control/raft/src/lease/voter.rs",
-        from: "            self.unflushed.settle().await.map_err(|_| DiskError::Earlier)?;",
-        to: "            let _ = (&self.unflushed, DiskError::Earlier);",
+        from: "matches!(answer, Ok(AppendEntriesResponse::Success))",
+        to: "false",
     },
     // A read from a leader that may have been deposed: it asks nobody, and looks at no lease.
     Planted {

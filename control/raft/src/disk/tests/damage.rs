@@ -22,8 +22,8 @@ fn bytes(disk: &InMemoryBackend) -> Vec<u8> {
     bytes
 }
 
-fn of(bytes: &[u8]) -> Filling {
-    let filling = Filling::default();
+fn of(bytes: &[u8]) -> FillableDisk {
+    let filling = FillableDisk::default();
     filling.data.set_len(bytes.len() as u64).unwrap();
     filling.data.write(0, bytes).unwrap();
     filling
@@ -37,7 +37,7 @@ fn state(disk: &Disk) -> Result<State, DiskError> {
 
 /// Returns the stored state and two disk images: one of a running lead, one after a clean shutdown.
 fn written() -> (State, [Vec<u8>; 2]) {
-    let storage = Filling::default();
+    let storage = FillableDisk::default();
     let disk = Disk::open(Arc::new(storage.clone())).unwrap();
     for term in 1..4_u64 {
         let vote = put("vote", &term).unwrap();

@@ -6,7 +6,7 @@ use redb::TableDefinition;
 use super::*;
 use crate::{
     Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote, disk::audit::audit,
-    snapshot::packed::Packed, tests::log_id,
+    snapshot::packed::PackedSnapshot, tests::log_id,
 };
 
 const LAYOUT: TableDefinition<'_, &str, u32> = TableDefinition::new("meta");
@@ -47,12 +47,12 @@ fn rows() -> Vec<(u64, Vec<u8>)> {
 
 /// The only part of a small snapshot.
 fn part() -> Vec<u8> {
-    Packed::of_bytes(b"data").unwrap().bytes
+    PackedSnapshot::of_bytes(b"data").unwrap().bytes
 }
 
 /// Entries 4 to 8, and a snapshot up to entry 5.
 fn sound() -> Disk {
-    let disk = Disk::open(Arc::new(Filling::default())).unwrap();
+    let disk = Disk::open(Arc::new(FillableDisk::default())).unwrap();
     let values = values().into_iter();
     let mut writes: Vec<_> = values
         .map(|(key, value)| Write::Put { key, value })
@@ -270,7 +270,7 @@ fn a_record_that_changes_while_the_lead_runs_ends_it_when_it_is_read() {
 
 #[test]
 fn damaged_data_still_say_who_the_members_are() {
-    let storage = Filling::default();
+    let storage = FillableDisk::default();
     let disk = Disk::open(Arc::new(storage.clone())).unwrap();
     let members = [("a", 1), ("b", 2)].map(|(name, port)| {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
@@ -362,7 +362,7 @@ fn migrations_run_once_and_all_or_none() {
 
 #[test]
 fn a_layout_that_is_not_known_is_refused() {
-    let storage = Filling::default();
+    let storage = FillableDisk::default();
     drop(Disk::open(Arc::new(storage.clone())).unwrap());
     let set = |layout: u32| {
         let database = storage.open(&Builder::new()).unwrap();

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::{
     Entry, Vote,
-    log::{LogStore, Owner, compact::LogSize},
+    log::{LogOwner, LogStore, compact::LogSize},
     machine::Machine,
     tests::log_id,
     world::{Boxed, DataDir, Storage},
@@ -73,7 +73,7 @@ fn members(sets: &[&[u64]]) -> Membership {
     Membership::new(sets, ())
 }
 
-struct Bench {
+struct LogFixture {
     _dir: tempfile::TempDir,
     held: Arc<GatedDisk>,
     disk: Disk,
@@ -81,7 +81,7 @@ struct Bench {
     unflushed: UnflushedLog,
 }
 
-impl Bench {
+impl LogFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let held = Arc::new(GatedDisk {
@@ -104,7 +104,7 @@ impl Bench {
     async fn log(&self, voters: &[&[u64]], vote: Vote) -> LogStore {
         let mut quorums = Quorums::default();
         quorums.note(0, &members(voters), OWN);
-        let owner = Owner {
+        let owner = LogOwner {
             id: OWN,
             unflushed: self.unflushed.clone(),
             quorums,
@@ -128,7 +128,7 @@ impl Bench {
 
 #[tokio::test]
 async fn a_leader_goes_on_while_its_disk_writes_and_nothing_counts_before() {
-    let bench = Bench::new();
+    let bench = LogFixture::new();
     let mut log = bench.log(&[&[1, 2, 3]], Vote::new_committed(5, OWN)).await;
     log.blocking_append([entry(5, 1), entry(5, 2)])
         .await
@@ -192,7 +192,7 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
         (all, leads, entry(4, 1), false),
         (all, leads, membership(1), false),
     ] {
-        let bench = Bench::new();
+        let bench = LogFixture::new();
         let mut log = bench.log(voters, vote).await;
         let case = format!("{voters:?} {vote} {entry:?}");
         let mut appended = Box::pin(log.blocking_append([entry]));
@@ -205,7 +205,7 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
 
 #[tokio::test]
 async fn what_follows_a_write_that_failed_is_not_written_and_never_counts() {
-    let bench = Bench::new();
+    let bench = LogFixture::new();
     let mut log = bench.log(&[&[1, 2, 3]], Vote::new_committed(5, OWN)).await;
     bench.held.fails.store(true, Ordering::Relaxed);
     log.blocking_append([entry(5, 1)]).await.unwrap();
@@ -213,9 +213,9 @@ async fn what_follows_a_write_that_failed_is_not_written_and_never_counts() {
     tokio::task::yield_now().await;
     bench.held.fails.store(false, Ordering::Relaxed);
     bench.allow(3);
-    assert_eq!(bench.unflushed.fail().await, Failed);
-    assert_eq!(bench.unflushed.reach(1).await, Err(Failed));
-    assert_eq!(bench.unflushed.settle().await, Err(Failed));
+    assert_eq!(bench.unflushed.fail().await, LogWriteError);
+    assert_eq!(bench.unflushed.reach(1).await, Err(LogWriteError));
+    assert_eq!(bench.unflushed.settle().await, Err(LogWriteError));
     log.blocking_append([entry(5, 3)]).await.unwrap_err();
     log.save_vote(&Vote::new(6, OWN)).await.unwrap_err();
     assert_eq!(bench.written(), Vec::<u64>::new());
@@ -228,7 +228,7 @@ async fn a_leader_that_starts_again_does_not_go_on_in_its_term_if_others_may_hav
         (&[&[1]], true, Vote::new_committed(5, OWN)),
         (&[&[1, 2, 3]], false, Vote::new_committed(5, 2)),
     ] {
-        let bench = Bench::new();
+        let bench = LogFixture::new();
         let vote = Vote::new_committed(5, if own { OWN } else { 2 });
         let mut log = bench.log(voters, vote).await;
         assert_eq!(log.read_vote().await.unwrap(), Some(want), "{voters:?}");

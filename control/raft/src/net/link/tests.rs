@@ -52,7 +52,7 @@ fn message(prev: Option<u64>, last: u64) -> Message {
 }
 
 #[derive(Debug)]
-struct Slow {
+struct SlowFollower {
     /// Time for entries to arrive and be written.
     takes: Duration,
     /// Whether it forgets what it wrote.
@@ -62,7 +62,7 @@ struct Slow {
     seen: Mutex<Vec<(Option<u64>, usize)>>,
 }
 
-impl Slow {
+impl SlowFollower {
     fn new(takes: Duration, last: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
             takes,
@@ -77,7 +77,7 @@ impl Slow {
     }
 }
 
-impl Wire for Slow {
+impl Wire for SlowFollower {
     fn exchange(
         &self,
         _: &str,
@@ -109,7 +109,7 @@ impl Wire for Slow {
     }
 }
 
-fn link(follower: &Arc<Slow>) -> Link {
+fn link(follower: &Arc<SlowFollower>) -> Link {
     let network = Network::new(follower.clone(), Pace::new(Timers::default()));
     let member = Member::new("b", "127.0.0.1:1".parse().unwrap());
     Link {
@@ -127,7 +127,7 @@ async fn ask(link: &mut Link, message: &Message) -> Option<Answer> {
 
 #[tokio::test(start_paused = true)]
 async fn entries_go_once_and_heartbeats_pass_them() {
-    let follower = Slow::new(Duration::from_millis(1000), Some(7));
+    let follower = SlowFollower::new(Duration::from_millis(1000), Some(7));
     let mut link = link(&follower);
     let message = message(Some(7), 9);
     let mut calls = 0;
@@ -151,7 +151,7 @@ async fn entries_go_once_and_heartbeats_pass_them() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_answered_in_time_is_asked_once() {
-    let follower = Slow::new(Duration::from_millis(100), Some(7));
+    let follower = SlowFollower::new(Duration::from_millis(100), Some(7));
     let mut link = link(&follower);
     for (message, want) in [
         (message(Some(7), 9), AppendEntriesResponse::Success),
@@ -166,7 +166,7 @@ async fn what_is_answered_in_time_is_asked_once() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_entries_go_once_although_every_call_is_given_up() {
-    let follower = Slow::new(Duration::from_millis(1000), None);
+    let follower = SlowFollower::new(Duration::from_millis(1000), None);
     let mut link = link(&follower);
     let message = message(None, 2);
     let mut calls = 0;
@@ -185,7 +185,7 @@ async fn the_first_entries_go_once_although_every_call_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_that_came_since_go_after_those_under_way() {
-    let follower = Slow::new(Duration::from_millis(300), Some(7));
+    let follower = SlowFollower::new(Duration::from_millis(300), Some(7));
     let mut link = link(&follower);
     let first = ask(&mut link, &message(Some(7), 9)).await.unwrap();
     assert_eq!(
@@ -206,7 +206,7 @@ async fn entries_that_came_since_go_after_those_under_way() {
 
 #[tokio::test(start_paused = true)]
 async fn who_lost_what_it_acknowledged_gets_it_again() {
-    let follower = Slow::new(Duration::from_millis(300), Some(7));
+    let follower = SlowFollower::new(Duration::from_millis(300), Some(7));
     follower.forgets.store(true, Ordering::Relaxed);
     let mut link = link(&follower);
     let message = message(Some(7), 9);
@@ -226,7 +226,7 @@ async fn who_lost_what_it_acknowledged_gets_it_again() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_of_another_place_take_the_place_of_those_under_way() {
-    let follower = Slow::new(Duration::from_millis(1000), Some(9));
+    let follower = SlowFollower::new(Duration::from_millis(1000), Some(9));
     let mut link = link(&follower);
     ask(&mut link, &message(Some(7), 9)).await.unwrap().unwrap();
     ask(&mut link, &message(Some(9), 11))
@@ -246,7 +246,7 @@ async fn entries_of_another_place_take_the_place_of_those_under_way() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_that_are_lost_are_sent_again() {
-    let follower = Slow::new(Duration::from_secs(3600), Some(7));
+    let follower = SlowFollower::new(Duration::from_secs(3600), Some(7));
     let mut link = link(&follower);
     let message = message(Some(7), 9);
     for round in 1..=2 {
@@ -277,7 +277,7 @@ async fn a_stream_begins_where_the_logs_agree() {
         (Some(7), PartialSuccess(Some(log(8))), 1),
         (Some(6), Conflict, 1),
     ] {
-        let follower = Slow::new(Duration::from_millis(10), last);
+        let follower = SlowFollower::new(Duration::from_millis(10), last);
         let mut link = link(&follower);
         let mut message = message(Some(7), 40);
         let rungs = [8, 24, 32, 36, 38, 39, 40];
