@@ -17,7 +17,7 @@ use crate::{
     enter,
     error::LabError,
     folder::{Lab, Manifest, ids},
-    machines, mesh,
+    hello, machines, mesh,
     process::{self, LabProcess},
     spec::Spec,
     status::{self, Format},
@@ -94,6 +94,12 @@ pub enum LabCommand {
         #[arg(long, conflicts_with = "lab")]
         all: bool,
     },
+    /// Serves a one-line web page with the server's address, for a first goal file.
+    Hello {
+        /// The TCP port to listen on.
+        #[arg(long, default_value_t = 8080)]
+        port: u16,
+    },
     /// The WAN's forwarder, started by `up`.
     #[command(hide = true)]
     Wan {
@@ -137,7 +143,7 @@ impl LabCommand {
     /// # Errors
     /// If the caller is not root, a lab, machine or program is missing, or the system refuses.
     pub fn run(self) -> Result<(), LabError> {
-        if !nix::unistd::geteuid().is_root() {
+        if !nix::unistd::geteuid().is_root() && !matches!(self, Self::Hello { .. }) {
             return Err(LabError::NotRoot);
         }
         match self {
@@ -156,6 +162,7 @@ impl LabCommand {
             Self::Down { lab: Some(id), .. } => down::down(TeardownScope::One(&id)),
             Self::Down { all: true, .. } => down::down(TeardownScope::All),
             Self::Down { .. } => down::down(TeardownScope::Only),
+            Self::Hello { port } => hello::serve(port),
             Self::Wan { lab } => wan::run(&lab.find()?.id),
         }
     }
@@ -223,10 +230,7 @@ impl Up {
         if self.json {
             println!("{}", json!({ "lab": lab.id, "dir": lab.dir }));
         } else {
-            println!(
-                "lab {} is up; look: weft lab status --lab {}",
-                lab.id, lab.id
-            );
+            println!("{}", hello::first_steps(lab)?);
         }
         Ok(())
     }

@@ -4,6 +4,12 @@ use std::{io, path::PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
+    #[error("failed to listen on port {port}")]
+    Listen {
+        port: u16,
+        #[source]
+        source: io::Error,
+    },
     #[error("a lab is made of network namespaces, which only root can make: run as root")]
     NotRoot,
     /// A program could not be started at all.

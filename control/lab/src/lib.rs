@@ -19,6 +19,7 @@ mod down;
 mod enter;
 mod error;
 mod folder;
+mod hello;
 mod ip;
 mod machines;
 mod mesh;
