@@ -187,11 +187,6 @@ fn a_document_of_the_wrong_form_is_refused_with_its_line() {
     insta::assert_snapshot!(shown.join("\n"));
 }
 
-#[test]
-fn the_schema_is_what_editors_were_given() {
-    insta::assert_json_snapshot!(schema());
-}
-
 proptest::proptest! {
     #[test]
     fn no_text_makes_the_parser_panic(text in "[a-z0-9:\\[\\]{}, \n&*-]{0,200}") {

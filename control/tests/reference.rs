@@ -1,0 +1,134 @@
+//! The reference pages in `docs/` agree with the programs. `cargo xtask fix` rewrites the generated ones.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::{env, fs, path::PathBuf};
+
+use clap::{Arg, Command, CommandFactory};
+use control_core::goal;
+
+const INTRODUCTION: &str = "\
+# Command line
+
+Generated from the programs' `--help` by `cargo xtask fix`. `weft-cni` has no command line: the container runtime calls it.
+
+`weft` exits with 0 on success, 1 on failure, 2 on wrong usage, 3 when a change was accepted but `--wait` did not see it
+complete, and 65 when a lead cannot use its data. Logs go to standard error. `WEFT_LOG` filters those of `weft` and
+`RUST_LOG` those of `weft-netmanager`, as in `info,weft_lead=debug`.
+
+## Client options
+
+Commands that call the leads share these options.
+
+";
+
+fn page(name: &str) -> PathBuf {
+    PathBuf::from_iter([env!("CARGO_MANIFEST_DIR"), "../docs", name])
+}
+
+fn assert_golden(name: &str, text: &str) {
+    if env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
+        fs::write(page(name), text).unwrap();
+    }
+    let is_current = fs::read_to_string(page(name)).unwrap() == text;
+    assert!(is_current, "docs/{name} is out of date: cargo xtask fix");
+}
+
+fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    let is_built_in = |arg: &Arg| matches!(arg.get_long(), Some("help" | "version"));
+    let all = command.get_arguments();
+    all.filter(move |arg| !arg.is_hide_set() && !is_built_in(arg))
+}
+
+fn item(arg: &Arg) -> String {
+    let short = arg.get_short().map(|short| format!("-{short}, "));
+    let mut text = format!("- `{}{arg}`", short.unwrap_or_default());
+    if let Some(help) = arg.get_long_help().or(arg.get_help()) {
+        text += &format!(": {}.", help.to_string().trim_end_matches('.'));
+    }
+    if arg.get_action().takes_values() {
+        let values = arg.get_possible_values();
+        let names: Vec<_> = values.iter().map(|value| value.get_name()).collect();
+        if !names.is_empty() {
+            text += &format!(" One of `{}`.", names.join("`, `"));
+        }
+        for default in arg.get_default_values() {
+            text += &format!(" Default: `{}`.", default.display());
+        }
+    }
+    if let Some(variable) = arg.get_env() {
+        text += &format!(" Variable: `{}`.", variable.display());
+    }
+    text.replace("\n\n", " ") + "\n"
+}
+
+/// The sections of a command and of its subcommands, without the `client` options.
+fn sections(command: &Command, client: &[&Arg]) -> String {
+    let name = command.get_bin_name().unwrap_or(command.get_name());
+    let level = "#".repeat(name.split(' ').count() + 1);
+    let about = command.get_long_about().or(command.get_about()).unwrap();
+    let about = about.to_string();
+    let mut text = format!("\n{level} {name}\n\n{}.", about.trim_end_matches('.'));
+    let mut items: Vec<_> = arguments(command).map(item).collect();
+    let (shared, missing): (Vec<&Arg>, Vec<&Arg>) =
+        client.iter().partition(|arg| items.contains(&item(arg)));
+    if shared.len() > missing.len() {
+        items.retain(|own| shared.iter().all(|arg| item(arg) != *own));
+        text += " Takes the [client options](#client-options)";
+        for arg in missing {
+            text += &format!(", without `{arg}`");
+        }
+        text += ".";
+    }
+    text += "\n";
+    if !items.is_empty() {
+        let usage = command.clone().render_usage().to_string();
+        let usage = usage.lines().next().unwrap().trim_start_matches("Usage: ");
+        text += &format!("Usage: `{usage}`\n\n{}", items.concat());
+    }
+    for subcommand in command.get_subcommands() {
+        if !subcommand.is_hide_set() && subcommand.get_name() != "help" {
+            text += &sections(subcommand, client);
+        }
+    }
+    text
+}
+
+#[test]
+fn the_golden_cli_page_is_the_help_of_the_programs() {
+    let mut programs = [weft::Cli::command(), weft_netmanager::cli::Cli::command()];
+    programs.iter_mut().for_each(Command::build);
+    let options = |name| arguments(programs[0].find_subcommand(name).unwrap());
+    let client: Vec<_> = options("status")
+        .filter(|arg| options("apply").any(|other| item(other) == item(arg)))
+        .collect();
+    let mut text = INTRODUCTION.to_owned();
+    text.extend(client.iter().copied().map(item));
+    text.extend(programs.iter().map(|program| sections(program, &client)));
+    assert_golden("cli.md", &text);
+}
+
+#[test]
+fn the_golden_schema_is_that_of_the_parser() {
+    let mut schema = goal::schema();
+    schema.sort_all_objects();
+    assert_golden("goal-file.schema.json", &format!("{schema:#}\n"));
+}
+
+#[test]
+fn the_goal_file_page_has_a_row_for_every_field_and_its_example_parses() {
+    let text = fs::read_to_string(page("goal-file.md")).unwrap();
+    let (_, example) = text.split_once("```yaml\n").unwrap();
+    goal::parse(example.split_once("```").unwrap().0).unwrap();
+
+    let documented: Vec<_> = text
+        .lines()
+        .filter_map(|row| row.strip_prefix("| `")?.split('|').next())
+        .flat_map(|cell| cell.split(|c: char| !c.is_alphanumeric()))
+        .collect();
+    let schema = goal::schema();
+    let types = schema["$defs"].as_object().unwrap().values();
+    let objects = types.filter_map(|it| it["properties"].as_object());
+    for field in objects.flat_map(|fields| fields.keys()) {
+        assert!(documented.contains(&field.as_str()), "{field} has no row");
+    }
+}
