@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, room, sim, software, upgrade,
-    vm,
+    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, package, room, sim, software,
+    upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -44,6 +44,8 @@ enum Command {
         /// The archive.
         path: std::path::PathBuf,
     },
+    /// Writes a .deb and a tar.gz for hosts.
+    Package(package::PackageArgs),
     /// Measures against peers in one run.
     Bench(bench::BenchArgs),
     /// Runs the deterministic simulation of leads and agents.
@@ -87,6 +89,7 @@ impl Xtask {
             Command::Software(args) => software::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
             Command::Image { path } => kubernetes::release_image(&path),
+            Command::Package(args) => package::run(&args),
             Command::Bench(args) => bench::run(&args),
             Command::Sim(args) => sim::run(&args),
             Command::Faults(args) => faults::run(&args),
@@ -106,6 +109,7 @@ fn test(args: &TestArgs) -> Result<()> {
     tally += check::netns(None)?;
     let ran = software::run(&demo::DemoArgs::default());
     tally += counted("the software", &ran);
+    tally += counted("the packages", &package::test());
     match kubernetes::is_possible() {
         Ok(()) => tally += counted("Kubernetes", &kubernetes::Kubernetes::Test.run()),
         Err(why) => println!("not run: cargo xtask kubernetes test: {why:#}"),

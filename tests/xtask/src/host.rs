@@ -60,6 +60,19 @@ impl Needs {
             ("nginx", "nginx"),
         ],
     };
+    /// Building a Debian package.
+    pub(crate) const PACKAGING: Self = Self {
+        programs: &[("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")],
+    };
+    /// Booting fresh hosts with `tests/hosts.sh`.
+    pub(crate) const CONTAINERS: Self = Self {
+        programs: &[
+            ("ip", "iproute2"),
+            ("mmdebstrap", "mmdebstrap"),
+            ("pgrep", "procps"),
+            ("systemd-nspawn", "systemd-container"),
+        ],
+    };
     /// Building libFuzzer.
     pub(crate) const ENGINE: Self = Self {
         programs: &[("g++", "g++")],
@@ -90,7 +103,7 @@ pub(crate) fn check(needs: Needs) -> Result<()> {
         runs("cc"),
         "no C compiler (cc) was found: apt-get install -y --no-install-recommends gcc libc6-dev"
     );
-    install(needs.programs)
+    provide(needs)
 }
 
 fn check_kernel(release: &str) -> Result<()> {
@@ -108,8 +121,10 @@ fn check_kernel(release: &str) -> Result<()> {
     Ok(())
 }
 
-fn install(programs: &[(&str, &str)]) -> Result<()> {
-    let packages: Vec<&str> = programs
+/// Installs the programs that are missing; needs root only then.
+pub(crate) fn provide(needs: Needs) -> Result<()> {
+    let packages: Vec<&str> = needs
+        .programs
         .iter()
         .filter(|(program, _)| !runs(program))
         .map(|(_, package)| *package)

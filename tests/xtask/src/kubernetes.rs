@@ -3,7 +3,6 @@
 mod cluster;
 mod figures;
 mod image;
-mod manual;
 mod programs;
 mod rendered;
 mod stories;

@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use super::{
     cluster::{Cluster, NODES, said, wait},
     image::{self, WEFT},
-    manual::Manual,
     programs::{is_possible, programs},
 };
 use crate::{
     build,
     demo::report::{Report, seconds},
     host,
+    manual::Manual,
 };
 
 pub(super) const CLUSTERS: [&str; 2] = ["berlin", "paris"];
@@ -79,7 +79,7 @@ impl Testbed {
             berlin: berlin?,
             paris: paris?,
             report,
-            manual: RefCell::new(Manual::read()?),
+            manual: RefCell::new(Manual::read("docs/kubernetes.md")?),
             programs,
             folder,
         };

@@ -1,4 +1,4 @@
-//! The command blocks of docs/kubernetes.md, which the stories run as they stand.
+//! The command blocks of a page in `docs/`, which tests run as they stand.
 
 use std::fs;
 
@@ -8,11 +8,11 @@ use crate::build;
 
 /// The blocks that have not run yet, each with its heading.
 #[derive(Debug)]
-pub(super) struct Manual(Vec<(String, String)>);
+pub(crate) struct Manual(Vec<(String, String)>);
 
 impl Manual {
-    pub(super) fn read() -> Result<Self> {
-        let page = fs::read_to_string(build::root().join("docs/kubernetes.md"))?;
+    pub(crate) fn read(path: &str) -> Result<Self> {
+        let page = fs::read_to_string(build::root().join(path))?;
         let mut blocks = Vec::new();
         for section in page.split("\n## ") {
             let heading = section.lines().next().unwrap_or_default();
@@ -25,7 +25,7 @@ impl Manual {
     }
 
     /// Takes the next block under a heading.
-    pub(super) fn take(&mut self, heading: &str) -> Result<String> {
+    pub(crate) fn take(&mut self, heading: &str) -> Result<String> {
         let place = self.0.iter().position(|(it, _)| it == heading);
         Ok(self
             .0
@@ -33,7 +33,7 @@ impl Manual {
             .1)
     }
 
-    pub(super) fn left(&self) -> Vec<&str> {
+    pub(crate) fn left(&self) -> Vec<&str> {
         self.0.iter().map(|(heading, _)| heading.as_str()).collect()
     }
 }

@@ -1,0 +1,179 @@
+//! Runs docs/install.md on two fresh hosts (`tests/hosts.sh`) and checks what the page promises.
+//!
+//! The first line of each command block names its host.
+
+use std::{
+    path::PathBuf,
+    process::{self, Command, Stdio},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::{build, debian::output, demo::report::Report, host, manual::Manual};
+
+const A: &str = "host-a";
+const B: &str = "host-b";
+const GREETING: &str = "Hello from 10.";
+/// Without retries.
+const FETCH: &str = "curl -fsS --max-time 10 http://10.24.0.80/";
+/// Lists the instance's process and the userspace tunnel's, if the kernel has no WireGuard.
+const SURVIVORS: &str = "pgrep -f '^[^ ]*weft(-netmanager tunnel| lab hello)'";
+
+pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
+    host::check(host::Needs::CONTAINERS)?;
+    let mut hosts = Hosts {
+        manual: Manual::read("docs/install.md")?,
+        report: Report::new(false),
+    };
+    output(script().arg("up").args(packages))?;
+    let stories = [installation, first_page, upgrade, removal, without_apt];
+    let result = stories.iter().try_for_each(|story| story(&mut hosts));
+    if result.is_err() {
+        for host in [A, B] {
+            let journal = on(host, "journalctl --unit 'weft-*' --lines 40");
+            eprintln!("{}", journal.unwrap_or_default());
+        }
+    }
+    result?;
+    let left = hosts.manual.left();
+    ensure!(left.is_empty(), "commands were not run: {left:?}");
+    hosts.report.say("docs/install.md holds");
+    Ok(())
+}
+
+fn installation(hosts: &mut Hosts) -> Result<()> {
+    hosts.follow("Install the package")?;
+    on(
+        A,
+        r#"test -z "$(dpkg --verify weft; systemd-analyze verify /usr/lib/systemd/system/weft-* 2>&1; pgrep weft)"
+        grep '^wireguard-control .*LGPL' /usr/share/doc/weft/copyright
+        grep 'GNU LESSER GENERAL PUBLIC LICENSE' /usr/share/doc/weft/copyright
+        source /usr/share/bash-completion/completions/weft
+        complete -p weft"#,
+    )?;
+    let heading = "Try it on one host";
+    closing_lines(A, &hosts.next_block(heading)?)?;
+    hosts.follow(heading).map(drop)
+}
+
+/// Runs the commands that `weft lab up` printed.
+fn closing_lines(host: &str, printed: &str) -> Result<()> {
+    let lines: Vec<_> = printed.lines().filter(|it| it.starts_with("  ")).collect();
+    greets(&on(host, &lines.join("\n"))?)
+}
+
+fn first_page(hosts: &mut Hosts) -> Result<()> {
+    hosts.follow("Make the certificates")?;
+    hosts.follow("Start the lead")?;
+    hosts.follow("Start the clusters")?;
+    greets(&hosts.follow("Fetch a page")?)?;
+    hosts.follow("Renew the certificates").map(drop)
+}
+
+fn upgrade(hosts: &mut Hosts) -> Result<()> {
+    let before = on(B, SURVIVORS)?;
+    on(B, "systemctl stop weft-agent weft-netmanager")?;
+    greets(&on(A, FETCH)?).context("traffic needs the daemons")?;
+    on(B, "systemctl start weft-guard weft-agent weft-netmanager")?;
+    hosts.follow("Upgrade")?;
+    greets(&on(A, FETCH)?)?;
+    on(
+        A,
+        "until weft exec default/hello/web -- ip link show net1; do sleep 0.5; done",
+    )?;
+    let after = on(B, SURVIVORS)?;
+    ensure!(before == after, "processes {before:?} became {after:?}");
+    on(A, "weft restart default/hello/web --wait").map(drop)
+}
+
+fn removal(hosts: &mut Hosts) -> Result<()> {
+    hosts.follow("Remove")?;
+    for host in [A, B] {
+        let left = on(
+            host,
+            "pgrep -af '^(/proc/self/exe|[^ ]*weft)' || true
+            ip -brief link | grep weft || true
+            find /etc/systemd /sys/fs/bpf -path '*weft?*'
+            find /etc/weft -maxdepth 1 -type f",
+        )?;
+        ensure!(left.is_empty(), "left on {host}: {left}");
+    }
+    on(A, "ls /var/lib/weft/lead/* /etc/weft/lead/tls.key").map(drop)
+}
+
+fn without_apt(hosts: &mut Hosts) -> Result<()> {
+    hosts.follow("Install without apt")?;
+    // Its data are still there.
+    on(
+        A,
+        "echo LISTEN=192.0.2.1:7000 >> /etc/weft/lead.env
+        systemctl start weft-lead
+        until weft get applications; do sleep 0.5; done",
+    )?;
+    hosts.report.step("The three binaries of cargo install");
+    let printed = on(
+        B,
+        "mkdir .cargo
+        tar -xf weft-*.tar.gz -C .cargo --strip-components=1 --wildcards '*/bin/weft*'
+        .cargo/bin/weft lab up",
+    )?;
+    closing_lines(B, &printed)
+}
+
+fn greets(printed: &str) -> Result<()> {
+    ensure!(printed.contains(GREETING), "no page in: {printed}");
+    Ok(())
+}
+
+/// Removes the hosts when dropped.
+struct Hosts {
+    manual: Manual,
+    report: Report,
+}
+
+impl Hosts {
+    /// Runs the remaining blocks under a heading and returns their output.
+    fn follow(&mut self, heading: &str) -> Result<String> {
+        let mut printed = self.next_block(heading)?;
+        while self.manual.left().contains(&heading) {
+            printed += &self.next_block(heading)?;
+        }
+        Ok(printed)
+    }
+
+    fn next_block(&mut self, heading: &str) -> Result<String> {
+        self.report.step(heading);
+        let block = self.manual.take(heading)?;
+        match block.lines().next() {
+            Some("# on host-a") => on(A, &block),
+            Some("# on host-b") => on(B, &block),
+            Some("# on both hosts") => Ok(on(A, &block)? + &on(B, &block)?),
+            _ => bail!("a block under {heading} names no host"),
+        }
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        if let Err(error) = output(script().arg("down")) {
+            eprintln!("the hosts stay: {error:#}");
+        }
+    }
+}
+
+/// Runs shell commands on a host and returns their output; each must succeed.
+fn on(host: &str, commands: &str) -> Result<String> {
+    let shell = ["timeout", "120", "bash", "-exc", commands];
+    let ran = script().args(["on", host]).args(shell).output()?;
+    let [printed, trace] = [&ran.stdout, &ran.stderr].map(|it| String::from_utf8_lossy(it));
+    let status = ran.status;
+    ensure!(status.success(), "{host}: {status}\n{printed}{trace}");
+    Ok(printed.into_owned())
+}
+
+fn script() -> Command {
+    let mut command = Command::new(build::root().join("tests/hosts.sh"));
+    command.env("WEFT_HOSTS", process::id().to_string());
+    command.stdin(Stdio::null());
+    command
+}
