@@ -593,12 +593,7 @@ spec:
                         type: object
                       type: array
                     splice:
-                      description: |-
-                        Let its connections to services on the same node that set it too bypass TCP: faster for requests and answers,
-                        but only for programs that wait in poll or epoll (a blocking recv may say EAGAIN) and use neither splice(2) out
-                        of a connection (Go's io.Copy between two does: what it forwards is lost), MSG_WAITALL, SO_RCVLOWAT,
-                        MSG_ZEROCOPY, urgent data nor TLS of the kernel. Nothing is spliced unless the operator of the nodes names a
-                        cgroup. See docs/datapath.md, Splice.
+                      description: Does nothing and is accepted with a warning. All connections use TCP.
                       type: boolean
                     startupSeconds:
                       description: How long an instance may take to get ready; 30 when it is left out.

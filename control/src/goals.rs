@@ -64,6 +64,11 @@ impl Apply {
             }
         }
         let answer = answer.context("there is no goal file")?;
+        for application in &answer.applications {
+            for warning in &application.warnings {
+                eprintln!("warning: {}: {warning}", application.name);
+            }
+        }
         self.common.write(&answer, show::applied)?;
         if self.dry_run {
             return Ok(());

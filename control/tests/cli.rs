@@ -230,6 +230,28 @@ fn who_waits_is_told_why_it_does_not_come_to_be_and_who_names_no_service_which_t
 }
 
 #[test]
+fn a_goal_file_with_splice_is_applied_with_a_warning() {
+    let mut leads = Leads::new();
+    leads.start(true);
+    assert_eq!(leads.apply("one", "first"), "created");
+    for splice in [true, false] {
+        let goal = format!(
+            "apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: {{ name: two, namespace: shop }}
+spec:
+  services: [{{ name: web, command: [web], splice: {splice} }}]"
+        );
+        std::fs::write(leads.dir.path().join("two.yaml"), goal).unwrap();
+        let output = leads.ask(&["apply", "-f", "two.yaml"]);
+        let stderr = text(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        let warning = "warning: shop/two: spec.services.web.splice does nothing";
+        assert_eq!(stderr.contains(warning), splice, "{stderr}");
+    }
+}
+
+#[test]
 fn a_folder_is_applied_whole_or_not_at_all_and_deleted_by_the_same_name() {
     let mut leads = Leads::new();
     leads.start(true);

@@ -1,24 +1,15 @@
 //! Lets packets wait while a take-over moves the flows to other maps.
 //!
-//! A held packet is requeued unchanged on its link. For the milliseconds of a move that is cheaper than buffering, and
-//! loses nothing. Only packets without a known flow are checked, so the fast path pays nothing.
+//! A packet that waits goes back to the end of its link's queue and comes again, unchanged: for the milliseconds
+//! of a move that is cheaper than anything that remembers it, and nobody loses one. It is asked for only where a
+//! packet would open a flow; the way of all other packets does not know of it.
 
-use ebpf_common::{layout::Config, reason::Reason};
+use ebpf_common::layout::{CONFIG_HOLD_NEW, Config};
 
 use crate::maps;
 
-/// [`Reason::Held`] while the node holds packets of this kind (`CONFIG_HOLD_...`), else `reason`.
+/// Whether packets that would open a flow must wait.
 #[inline(always)]
-pub(crate) fn or(config: &Config, kind: u32, reason: Reason) -> Reason {
-    if is_on(config, kind) {
-        Reason::Held
-    } else {
-        reason
-    }
-}
-
-/// Whether the node holds packets of this kind.
-#[inline(always)]
-pub(crate) fn is_on(config: &Config, kind: u32) -> bool {
-    config.flags & kind != 0 && maps::seconds(maps::now_ns()) < config.hold_until_s
+pub(crate) fn is_on(config: &Config) -> bool {
+    config.flags & CONFIG_HOLD_NEW != 0 && maps::seconds(maps::now_ns()) < config.hold_until_s
 }

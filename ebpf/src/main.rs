@@ -35,7 +35,6 @@ mod parse;
 mod pod;
 mod refuse;
 mod skb;
-mod splice;
 mod translate;
 mod tunnel;
 mod vip;

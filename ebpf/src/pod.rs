@@ -2,7 +2,7 @@
 
 use ebpf_common::{
     addr::NODE_ENDPOINT,
-    layout::{Addr, CONFIG_HOLD_UNKNOWN, Config, Endpoint, FLOW_FORWARD, FLOW_REVERSE},
+    layout::{Addr, Config, Endpoint, FLOW_FORWARD, FLOW_REVERSE},
     reason::Reason,
 };
 
@@ -12,7 +12,7 @@ use crate::{
     deliver::{self, NextHop},
     error, flow, fragment,
     header::{ETHERNET_LEN, TCP_LEN},
-    hold, log, maps,
+    log, maps,
     parse::{Family, Kind, Packet, Part},
     skb::Skb,
     translate, vip,
@@ -108,10 +108,6 @@ fn to_endpoint(
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
         return back(skb, config, packet, way);
-    }
-    let is_answer = matches!(way, NextHop::Local(_)) && endpoint.number != NODE_ENDPOINT;
-    if is_answer && hold::is_on(config, CONFIG_HOLD_UNKNOWN) {
-        return Err(Reason::Held);
     }
     admit(endpoint, packet, way)?;
     let to = packet.key.dst;

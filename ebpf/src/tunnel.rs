@@ -2,7 +2,7 @@
 
 use ebpf_common::{
     addr::{ECHO_PORT, NODE_ENDPOINT},
-    layout::{CONFIG_HOLD_UNKNOWN, FLOW_REVERSE, PATH_PORT},
+    layout::{FLOW_REVERSE, PATH_PORT},
     reason::Reason,
 };
 
@@ -12,7 +12,7 @@ use crate::{
     deliver::{self, NextHop},
     error, flow, fragment,
     header::TCP_LEN,
-    hold, log, maps,
+    log, maps,
     parse::{Family, Kind, Packet, Part},
     skb::Skb,
     translate,
@@ -58,8 +58,6 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     } else if flow::undo(config, packet, endpoint.number, 0).is_some() {
         translate::translate(skb, 0, packet)?;
         count::passed(skb, 0, packet);
-    } else if hold::is_on(config, CONFIG_HOLD_UNKNOWN) {
-        return Err(Reason::Held);
     } else if endpoint.number == NODE_ENDPOINT && !is_for_host(packet) {
         return Err(Reason::TunnelDestination);
     } else {

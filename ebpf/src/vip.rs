@@ -3,11 +3,10 @@
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
     layout::{
-        ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_LIVE, BACKEND_TARGETS, Backend,
-        CONFIG_HOLD_NEW, CONFIG_HOLD_UNKNOWN, CallerKey, Config, Endpoint, FLOW_ESTABLISHED,
-        FLOW_FORWARD, FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow,
-        FlowKey, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS, VIP_FOLLOW, VIP_ITSELF_PORT, Vip,
-        VipKey,
+        ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_LIVE, BACKEND_TARGETS, Backend, CallerKey,
+        Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED,
+        FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS,
+        VIP_FOLLOW, VIP_ITSELF_PORT, Vip, VipKey,
     },
     pick,
     reason::Reason,
@@ -38,8 +37,7 @@ pub(crate) fn resolve(
             if packet.opens() {
                 syn(config, endpoint, packet, policy, found)
             } else {
-                let found =
-                    found.ok_or_else(|| hold::or(config, CONFIG_HOLD_UNKNOWN, Reason::NoFlow))?;
+                let found = found.ok_or(Reason::NoFlow)?;
                 segment(config, packet, found)
             }
         }
@@ -205,7 +203,7 @@ fn open_datagrams(config: &Config, packet: &mut Packet, policy: Policy) -> Resul
 /// Opens a flow: picks a backend, claims the reverse entry, remembers both.
 #[inline(always)]
 fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> Result<(), Reason> {
-    if hold::is_on(config, CONFIG_HOLD_NEW) {
+    if hold::is_on(config) {
         return Err(Reason::Held);
     }
     let vip = lookup(packet)?;

@@ -44,8 +44,7 @@ enum Command {
     Guard(Guard),
     /// Removes what `run` left in the kernel; the node leaves the mesh.
     Remove(Remove),
-    /// Hands forwarding back to the layout of the previous version, flows included: run it after this version was
-    /// stopped, then start the previous one.
+    /// Prepares the node for the previous release: run it after this version was stopped, then start the previous one.
     Downgrade(Downgrade),
 }
 
@@ -130,9 +129,8 @@ struct Run {
     /// such a peer.
     #[arg(long, default_value_t = 16_384, value_parser = size(1..=1_048_576))]
     paths: u32,
-    /// Splice connections within the node between services that ask for it: a folder of the cgroup v2 hierarchy that
-    /// holds the pods. Nothing is spliced without it.
-    #[arg(long)]
+    /// Has no effect; accepted so that existing command lines work.
+    #[arg(long, hide = true)]
     splice_cgroup: Option<PathBuf>,
 }
 
@@ -239,6 +237,9 @@ impl Cli {
     pub fn execute(self) -> anyhow::Result<()> {
         match self.command {
             Command::Run(options) => {
+                if options.splice_cgroup.is_some() {
+                    tracing::warn!("--splice-cgroup does nothing: all connections use TCP");
+                }
                 let settings = options.settings();
                 current_thread()?.block_on(daemon::run(settings))?;
                 Ok(())
@@ -341,7 +342,6 @@ impl Run {
                 flows: self.flows,
                 paths: self.paths,
             },
-            splice: self.splice_cgroup,
             quota: self.flows_per_endpoint,
             endpoint_names: (self.endpoint_device, gate),
             tunnel: TunnelSettings {

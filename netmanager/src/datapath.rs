@@ -21,7 +21,6 @@ mod accounts;
 mod batch;
 mod bpf;
 mod bpffs;
-mod btf;
 mod carry;
 mod counts;
 mod direct;
@@ -34,8 +33,8 @@ mod places;
 mod preflight;
 mod raw;
 mod reasons;
+mod retired;
 mod running;
-mod splice;
 mod stem;
 mod tables;
 mod takeover;
@@ -50,7 +49,6 @@ pub use peers::Peers;
 pub use places::DirectFlows;
 pub use preflight::{Preflight, preflight};
 pub use reasons::Reasons;
-pub use splice::SpliceError;
 pub use takeover::hand_back;
 
 /// Selects the program for a link.

@@ -7,7 +7,6 @@
 
 pub mod binary;
 pub mod capture;
-pub mod cgroup;
 pub mod faults;
 pub mod leads;
 pub mod mesh;
@@ -23,7 +22,6 @@ pub mod traffic;
 pub mod wait;
 
 pub use binary::binary;
-pub use cgroup::Cgroup;
 pub use netns::{Netns, Process};
 pub use wait::{Stopwatch, wait_for};
 

@@ -188,7 +188,6 @@ impl Mesh {
             },
             peers: peers.map(|peer| self.peer(peer)).collect(),
             services: services.to_vec(),
-            spliced: Vec::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The maps and programs of a node without its daemon.
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use aya::maps::MapData;
 use ebpf_common::layout::LAYOUT_VERSION;
@@ -52,7 +52,6 @@ impl DatapathFixture {
                 flows: self.flows,
                 paths: 16,
             },
-            splice: None,
         };
         let datapath = BpfDatapath::open(&options).expect("the kernel takes the datapath");
         self.datapath = Some(datapath);
@@ -77,11 +76,5 @@ impl DatapathFixture {
     pub fn maps(&self) -> PathBuf {
         let pins = format!("v{LAYOUT_VERSION}/maps");
         self.folder.path().join(pins)
-    }
-
-    /// Closes the datapath and takes one map away, as if a version without it had been here; panics where it is not pinned.
-    pub fn forget(&mut self, name: &str) {
-        drop(self.datapath.take());
-        fs::remove_file(self.maps().join(name)).expect("the map is pinned");
     }
 }

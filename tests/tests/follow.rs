@@ -52,7 +52,6 @@ fn table(index: u64) -> Table {
         },
         peers: Vec::new(),
         services: Vec::new(),
-        spliced: Vec::new(),
     }
 }
 

@@ -342,7 +342,7 @@ fn user_space_walks_judges_and_removes_both_entries_of_a_place_as_one() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
-    let mut pinned = DatapathFixture::open();
+    let pinned = DatapathFixture::open();
     let [
         [
             Connection {
@@ -391,13 +391,6 @@ fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
     walk(&mut table);
     assert_eq!(spilled(&places, &other), u32::MAX);
     assert_ne!(spilled(&places, &key), 0);
-
-    // After a version without direct-mapped slots, every slot must fall back to the shared table.
-    pinned.forget("FLOWS_DIRECT");
-    pinned.open_again();
-    let fresh = self::places(pinned.map("FLOWS_DIRECT"));
-    assert_ne!(spilled(&fresh, &key), 0);
-    assert_ne!(spilled(&fresh, &other), 0);
 }
 
 #[test]

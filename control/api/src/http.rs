@@ -142,6 +142,9 @@ pub struct AppliedApplication {
     pub generation: Option<u64>,
     /// The placement of each slot; in a dry run, the predicted one.
     pub slots: Vec<PlacedSlot>,
+    /// Settings that were accepted but have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The effect on the application.

@@ -84,6 +84,15 @@ impl Application {
         Ok(())
     }
 
+    /// One message for each setting that is accepted but has no effect.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let spliced = self.services.iter().filter(|(_, service)| service.splice);
+        spliced
+            .map(|(name, _)| format!("spec.services.{name}.splice does nothing: remove it"))
+            .collect()
+    }
+
     /// The feature level that every lead must have to understand it.
     #[must_use]
     pub fn level(&self) -> u32 {
@@ -114,7 +123,7 @@ pub struct Service {
     /// Particular addresses asked for, by policy.
     pub vips: BTreeMap<PolicyName, Vec<IpAddr>>,
     pub ingress: Vec<Ingress>,
-    /// Whether its connections to services on the same node that ask for it too bypass TCP.
+    /// Only causes a warning. It is part of the encoding of the log and of snapshots.
     #[serde(default)]
     pub splice: bool,
     /// Whether it stays where it is unless its cluster is lost or drained, or a user moves it.

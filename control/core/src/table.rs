@@ -60,9 +60,6 @@ pub struct NodeTable {
     pub peers: Vec<Peer>,
     /// The services that some of this node's endpoints may call.
     pub services: Vec<Service>,
-    /// The services with instances on this node whose connections within the node may be spliced.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub spliced: Vec<ServiceName>,
 }
 
 /// Another node.
@@ -166,7 +163,6 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<NodeTab
         carbon_g_kwh: carbon(here),
         peers: peers(kb, &index, &(cluster.clone(), node.into())),
         services,
-        spliced: here_and_spliced(kb, &index, (cluster, node)),
     })
 }
 
@@ -233,18 +229,6 @@ fn callable<'a>(
         }
     }
     callable
-}
-
-/// The services with instances on a node that ask to be spliced.
-fn here_and_spliced(
-    kb: &KnowledgeBase,
-    index: &Index,
-    (cluster, node): (&Name, &str),
-) -> Vec<ServiceName> {
-    let here = index.on(cluster, node);
-    here.filter(|name| kb.goal(name).is_some_and(|goal| goal.splice))
-        .cloned()
-        .collect()
 }
 
 /// The nodes whose tables hold `service`, by cluster and name.

@@ -530,6 +530,7 @@ fn applied(
         result: *result,
         generation: base.applications.get(&goal.name).map(|app| app.generation),
         slots: show::placed(base, goal, now),
+        warnings: goal.warnings(),
     };
     ApplyResponse {
         applications: goals.iter().zip(results).map(application).collect(),

@@ -238,13 +238,7 @@ impl Sent {
 
     /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
     fn is_new(&mut self, node: Atom, table: &wire::Table, awaited: Option<wire::Revision>) -> bool {
-        let shown = (
-            &table.mesh,
-            &table.node,
-            &table.peers,
-            &table.services,
-            &table.spliced,
-        );
+        let shown = (&table.mesh, &table.node, &table.peers, &table.services);
         let hash = self.keys.hash_one(shown);
         let last = self.tables.get(&node);
         if last.is_some_and(|last| last.hash == hash && Some(last.revision) >= awaited) {
@@ -294,7 +288,6 @@ fn to_wire(table: NodeTable) -> wire::Table {
         },
         peers: table.peers.into_iter().map(peer_to_wire).collect(),
         services: table.services.into_iter().map(service_to_wire).collect(),
-        spliced: table.spliced.iter().map(ToString::to_string).collect(),
     }
 }
 

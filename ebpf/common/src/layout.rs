@@ -145,8 +145,6 @@ impl Addr {
 
 /// Packets that would begin a flow wait, while flows are moved to other maps.
 pub const CONFIG_HOLD_NEW: u32 = 1 << 0;
-/// Packets that belong to no known flow wait, while the last flows are brought from older maps.
-pub const CONFIG_HOLD_UNKNOWN: u32 = 1 << 1;
 
 /// Settings of the mesh and this node. One element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -178,8 +176,6 @@ pub struct Config {
 
 /// Delivery of this endpoint is a plain redirect to `ifindex` (the node endpoint); else redirect to its peer.
 pub const ENDPOINT_PLAIN_REDIRECT: u32 = 1;
-/// Its service asked that its connections within the node be spliced.
-pub const ENDPOINT_SPLICE: u32 = 2;
 
 /// The attached interface behind a host-side link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

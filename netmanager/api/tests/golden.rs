@@ -135,9 +135,12 @@ fn the_table_is_written_as_before() {
             ],
             callers: None,
         }],
-        spliced: vec!["shop/web/front".into()],
     };
     golden("to_node_table", &ToNode::Table(Box::new(table.clone())));
+    // Tables of the previous release may have one more field.
+    let mut previous = serde_json::to_value(&table).unwrap();
+    previous["spliced"] = serde_json::json!(["shop/web/front"]);
+    assert_eq!(serde_json::from_value::<Table>(previous).unwrap(), table);
     let mut told = table;
     let service = &mut told.services[0];
     service.callers = Some(Callers {

@@ -19,7 +19,6 @@ fn table(blocks4: &[&str]) -> Table {
         },
         peers: Vec::new(),
         services: Vec::new(),
-        spliced: Vec::new(),
     }
 }
 

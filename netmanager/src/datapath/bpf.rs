@@ -34,15 +34,11 @@ use super::{
     Reasons, bpffs,
     live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
-    splice,
     stem::{self, PROGRAMS},
     tables::Tables,
     takeover,
 };
-use crate::{
-    follow::chain,
-    plan::{Capacity, KernelState, Op},
-};
+use crate::plan::{Capacity, KernelState, Op};
 
 /// Priority and handle of the classifier where there is no TCX; fixed, so that a restart finds its own.
 const CLSACT_PRIORITY: u16 = 0x5746;
@@ -81,8 +77,6 @@ pub struct Options {
     pub mode: HookMode,
     /// Existing maps of other sizes are migrated.
     pub sizes: Sizes,
-    /// The cgroup v2 folder whose processes' connections may be spliced; `None` splices none.
-    pub splice: Option<PathBuf>,
 }
 
 pub struct BpfDatapath {
@@ -127,18 +121,6 @@ impl BpfDatapath {
             let (dispatcher, _, _) = hook.names();
             let pin = stem::dispatcher(&bpffs, dispatcher);
             dispatchers.insert(hook, take_over_dispatcher(&mut object, dispatcher, &pin)?);
-        }
-        match &options.splice {
-            None => splice::stop(&bpffs, &maps)?,
-            Some(cgroup) => match splice::start(&mut object, (&bpffs, &maps), cgroup) {
-                Ok(()) => tracing::info!(cgroup = %cgroup.display(), "splicing within the node"),
-                // What is not spliced goes by TCP, as ever.
-                Err(error) => {
-                    tracing::error!(error = chain(&error), "connections are not spliced");
-                    // What a predecessor left would go by tables that nobody keeps.
-                    splice::stop(&bpffs, &maps)?;
-                }
-            },
         }
         Ok(Self {
             mode: options.mode,

@@ -7,13 +7,10 @@ use aya::{
     maps::{Map, MapData, MapError},
     programs::{ProgramError, SchedClassifier},
 };
-use ebpf_common::{
-    layout::{
-        Account, Addr, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint, Flow,
-        FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey,
-        Vip, VipKey,
-    },
-    splice::{Half, Offsets, Splice},
+use ebpf_common::layout::{
+    Account, Addr, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint, Flow,
+    FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Vip,
+    VipKey,
 };
 
 use super::{
@@ -23,19 +20,13 @@ use super::{
 };
 
 /// The kernel programs (`cargo xtask ebpf` builds them).
-pub(super) static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
+static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../ebpf/prebuilt/weft.bpf.o"
 ));
 
-/// The programs of layout 1, to which the node can be handed back for one release.
-pub(super) static OBJECT_1: &[u8] = aya::include_bytes_aligned!(concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../ebpf/prebuilt/weft.v1.bpf.o"
-));
-
 /// Every map, with the bytes of its key and value.
-pub(super) const MAPS: [(&str, usize, usize); 31] = [
+pub(super) const MAPS: [(&str, usize, usize); 27] = [
     ("CONFIG", 4, size_of::<Config>()),
     ("ENDPOINTS", 4, size_of::<Endpoint>()),
     ("LOCAL", size_of::<Addr>(), size_of::<Endpoint>()),
@@ -63,10 +54,6 @@ pub(super) const MAPS: [(&str, usize, usize); 31] = [
     ("LOG_CONFIG", 4, size_of::<LogConfig>()),
     ("LOG_STATE", 4, size_of::<LogState>()),
     ("PROGRAMS", 4, 4),
-    ("SPLICES", 8, size_of::<Splice>()),
-    ("SPLICE_HALVES", size_of::<FlowKey>(), size_of::<Half>()),
-    ("SPLICE_SOCKETS", 8, 4),
-    ("SPLICE_OFFSETS", 4, size_of::<Offsets>()),
 ];
 
 /// A map's capacity, if it is configurable.
@@ -94,13 +81,8 @@ pub(super) fn callers(vips: u32) -> u32 {
     vips.saturating_mul(8).min(1 << 20).max(vips)
 }
 
-/// Loads an object: its maps are those that are pinned in `maps`, or are made and pinned there.
-pub(super) fn load(
-    object: &[u8],
-    maps: &Path,
-    bpffs: &Path,
-    sizes: &Sizes,
-) -> Result<Ebpf, DatapathError> {
+/// Loads the object: its maps are those that are pinned in `maps`, or are made and pinned there.
+pub(super) fn load(maps: &Path, bpffs: &Path, sizes: &Sizes) -> Result<Ebpf, DatapathError> {
     let mut loader = EbpfLoader::new();
     for (name, _, _) in MAPS {
         let path = if name == PROGRAMS {
@@ -113,8 +95,8 @@ pub(super) fn load(
             loader.map_max_entries(name, entries);
         }
     }
-    let loaded = loader.load(object);
-    // Free the parsed kernel BTF (about 15 MiB) before the verifier charges its 25 MiB to the same memory limit.
+    let loaded = loader.load(OBJECT);
+    // The loader has parsed the kernel's types, some 15 MiB. They go before the verifier takes its 25 MiB of the same limit.
     drop(loader);
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and gives only free pages back to the kernel.
@@ -147,11 +129,9 @@ pub(super) fn load_program<'a>(
 /// Attempts at a load that the kernel interrupts.
 const LOADS: u32 = 5;
 
-/// Loads a program and retries on `EAGAIN`, which the verifier returns when a signal is pending (bpf_check in the
-/// kernel's verifier.c).
-pub(super) fn patiently(
-    load: impl FnMut() -> Result<(), ProgramError>,
-) -> Result<(), ProgramError> {
+/// Loads a program, again where the kernel broke off: the verifier looks for signals while it works, and says `EAGAIN` to a
+/// process that has one waiting (bpf_check in the kernel's verifier.c).
+fn patiently(load: impl FnMut() -> Result<(), ProgramError>) -> Result<(), ProgramError> {
     again(load, |error| {
         matches!(error, ProgramError::LoadError { io_error, .. }
             if io_error.raw_os_error() == Some(libc::EAGAIN))

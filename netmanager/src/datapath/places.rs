@@ -185,16 +185,7 @@ impl DirectFlows {
         })
     }
 
-    /// Removes all connections.
-    pub(super) fn clear(&self) {
-        for place in 0..self.count {
-            if let Some(state) = self.state(place) {
-                state.fetch_and(!PLACE_BITS, Ordering::AcqRel);
-            }
-        }
-    }
-
-    /// Marks all slots as spilled, so that lookups also consult `FLOWS`.
+    /// Says of all places that `FLOWS` must be asked too: it has entries of which no place knows.
     pub(super) fn ask_flows(&self, now_s: u32) {
         for place in 0..self.count {
             if let Some(spilled) = self.spilled(place) {

@@ -1,6 +1,6 @@
 //! The layout's types as the plain bytes that maps hold.
 
-use ebpf_common::{layout, splice};
+use ebpf_common::layout;
 
 /// A newtype that lets a layout type implement `Pod` despite the orphan rule.
 #[derive(Clone, Copy)]
@@ -8,17 +8,16 @@ use ebpf_common::{layout, splice};
 pub(super) struct Raw<T>(pub(super) T);
 
 macro_rules! plain {
-    ($module:ident: $($name:ident),*) => {$(
+    ($($name:ident),*) => {$(
         // SAFETY: `repr(transparent)` over a `repr(C)` struct of integers without padding (asserted by size in
         // `ebpf_common`), so every byte is initialized and every bit pattern is a value.
-        unsafe impl aya::Pod for Raw<$module::$name> {}
+        unsafe impl aya::Pod for Raw<layout::$name> {}
     )*};
 }
 plain!(
-    layout: Account, Addr, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig,
-    LogState, Peer, RefusedKey, Settled, TargetKey, Vip, VipKey
+    Account, Addr, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig, LogState,
+    Peer, RefusedKey, Settled, TargetKey, Vip, VipKey
 );
-plain!(splice: Offsets);
 
 /// The bytes of a layout type.
 pub(super) fn bytes_of<T, const N: usize>(value: &T) -> [u8; N]

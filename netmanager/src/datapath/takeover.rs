@@ -5,20 +5,18 @@
 //!                   /next/NAME    those that it is about to move to
 //! ```
 //!
-//! If the maps have this layout and the wanted sizes, the programs are loaded over them. Otherwise new maps are
-//! created, unchanged ones are shared, the rest is copied, and the slots of `PROGRAMS` are switched in one update for
-//! all links. Flows begin all the time, so they are copied in passes:
+//! Where the maps are of the wanted sizes, the programs are loaded over them, and nothing
+//! moves. Else new maps are made beside, those that did not change are shared, the rest is copied, and the slots of
+//! `PROGRAMS` are switched: one update for all links. Flows begin all the time, so they are copied in passes:
 //!
 //! ```text
 //!  all ---- hold ---- exact ---- switch ---- late ---- release
 //! ```
 //!
 //! While a node holds ([`CONFIG_HOLD_NEW`]), a packet that would begin a flow goes back to the end of its link's
-//! queue: it waits for the milliseconds that the exact pass takes, and is lost to nobody. The programs of layout 1
-//! cannot hold; what begins there between the exact pass and the switch is found missing by the programs of this
-//! layout, which let its packets wait in the same way ([`CONFIG_HOLD_UNKNOWN`]) until the late pass has brought it. It
-//! also brings what the old programs noted of a flow between the two passes: without, a connection whose handshake or
-//! end fell into these milliseconds would be half open, or open for ever.
+//! queue: it waits for the milliseconds that the exact pass takes, and is lost to nobody. The late pass
+//! brings what the old programs noted of a flow after the exact pass: without it, a connection whose handshake or end fell
+//! into these milliseconds would be half open, or open for ever.
 //! A hold ends by itself after [`HOLD`], should this process die.
 
 use std::{
@@ -30,7 +28,7 @@ use aya::{
     Ebpf,
     maps::{MapData, MapInfo, ProgramArray, Queue},
 };
-use ebpf_common::layout::{CONFIG_HOLD_NEW, CONFIG_HOLD_UNKNOWN, Config, LAYOUT_VERSION};
+use ebpf_common::layout::{CONFIG_HOLD_NEW, Config, LAYOUT_VERSION};
 use nix::time::{ClockId, clock_gettime};
 
 use super::{
@@ -39,13 +37,10 @@ use super::{
     bpffs,
     carry::{self, Pass},
     flow_table::now_s,
-    object::{
-        MAPS, OBJECT, OBJECT_1, entries, load, load_program, map_error, open_map, program,
-        program_error,
-    },
+    object::{MAPS, entries, load, load_program, map_error, open_map, program, program_error},
     places::{DirectFlows, FLOWS_DIRECT},
     raw::Raw,
-    running, splice,
+    retired, running,
     stem::{self, PROGRAMS},
 };
 use crate::follow::chain;
@@ -56,21 +51,17 @@ const HOLD: Duration = Duration::from_secs(2);
 const MEMBARRIER_CMD_GLOBAL: libc::c_long = 1;
 /// The queue of evictable connections.
 const AGEING: &str = "AGEING";
-/// The layout before this one.
-const PREVIOUS: u32 = 1;
 
-/// The maps of one version.
+/// A directory of pinned maps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Set {
-    layout: u32,
     maps: PathBuf,
 }
 
 impl Set {
-    fn of(bpffs: &Path, layout: u32, folder: &str) -> Self {
+    fn of(bpffs: &Path, folder: &str) -> Self {
         Self {
-            layout,
-            maps: bpffs.join(format!("v{layout}")).join(folder),
+            maps: bpffs.join(format!("v{LAYOUT_VERSION}")).join(folder),
         }
     }
 
@@ -87,13 +78,8 @@ impl Set {
     /// The one that the running programs use; `None` where there is none.
     fn running(bpffs: &Path) -> Result<Option<Self>, DatapathError> {
         let mut found = Vec::new();
-        for (layout, folder) in [
-            (LAYOUT_VERSION, "maps"),
-            (LAYOUT_VERSION, "next"),
-            (PREVIOUS, "maps"),
-            (PREVIOUS, "next"),
-        ] {
-            let set = Self::of(bpffs, layout, folder);
+        for folder in ["maps", "next"] {
+            let set = Self::of(bpffs, folder);
             if let Some(flows) = set.info("FLOWS")? {
                 found.push((set, flows.id()));
             }
@@ -104,24 +90,6 @@ impl Set {
             return Ok(Some(found.swap_remove(position.unwrap_or(0)).0));
         }
         Ok(found.pop().map(|(set, _)| set))
-    }
-
-    /// The sizes that its maps have.
-    fn sizes(&self) -> Result<Sizes, DatapathError> {
-        let size = |name| {
-            let info = self.info(name)?;
-            info.map(|info| info.max_entries())
-                .ok_or(DatapathError::Missing(name))
-        };
-        Ok(Sizes {
-            endpoints: size("ENDPOINTS")?,
-            backends: size("BACKENDS")?,
-            slots: size("SLOTS")?,
-            vips: size("VIPS")?,
-            flows: size("FLOWS")?,
-            // Layout 1 has none.
-            paths: self.info("PEERS")?.map_or(1, |info| info.max_entries()),
-        })
     }
 
     /// Whether a map of this set is as one of `sizes` and of this key and value would be.
@@ -141,9 +109,6 @@ impl Set {
 
     /// Writes the hold into `CONFIG`, until `until`.
     fn hold(&self, flags: u32, until: Duration) -> Result<(), DatapathError> {
-        if self.layout != LAYOUT_VERSION {
-            return Ok(()); // Its programs know no hold.
-        }
         let map: Batch<u32, Raw<Config>> = Batch::open("CONFIG", &self.maps.join("CONFIG"))?;
         let mut configs = Vec::new();
         map.each(|_, config| {
@@ -160,82 +125,48 @@ impl Set {
 /// Puts this version's programs in charge, over maps of `sizes`; gives the folder of the maps, and the object, whose
 /// dispatchers may be needed.
 pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), DatapathError> {
-    let own = Set::of(bpffs, LAYOUT_VERSION, "maps");
+    retired::remove_splice(bpffs)?;
+    let own = Set::of(bpffs, "maps");
     bpffs::directory(&own.maps)?;
-    let next = Set::of(bpffs, LAYOUT_VERSION, "next");
-    let source = match Set::running(bpffs)? {
+    let next = Set::of(bpffs, "next");
+    let running = Set::running(bpffs)?;
+    if running.as_ref() == Some(&next) {
         // A predecessor switched and was killed before it could rename.
-        Some(running) if running == next => {
-            replace(&next, &own)?;
-            Some(own.clone())
-        }
-        running => running,
-    };
+        replace(&next, &own)?;
+    }
     bpffs::remove(&next.maps)?;
-    let object = match source {
-        Some(source) if !is_as_wanted(&source, sizes)? => {
-            carry::check_room((source.layout, &source.maps), sizes)?;
-            move_to(bpffs, OBJECT, (&source, &own), sizes)?
+    if running.is_none() {
+        // Any pins here are from a start that did not finish.
+        bpffs::remove(&own.maps)?;
+        bpffs::directory(&own.maps)?;
+    }
+    let object = if is_as_wanted(&own, sizes)? {
+        let mut object = load(&own.maps, bpffs, sizes)?;
+        for hook in Hook::ALL {
+            load_program(&mut object, hook.names().1)?;
         }
-        source => {
-            if source.is_none() {
-                // Remove the leftovers of an interrupted start.
-                bpffs::remove(&own.maps)?;
-                bpffs::directory(&own.maps)?;
-            }
-            let mut object = load(OBJECT, &own.maps, bpffs, sizes)?;
-            if source.is_some() {
-                let places = MapInfo::from_pin(own.maps.join(FLOWS_DIRECT))
-                    .map_err(|source| map_error(FLOWS_DIRECT, "be asked", source))?;
-                let used = running::maps(bpffs)?;
-                if !used.contains(&places.id()) {
-                    let places = DirectFlows::open(&own.maps.join(FLOWS_DIRECT))?;
-                    // The running version does not use the direct slots, so they are stale. If nothing runs, that is
-                    // unknown.
-                    if !used.is_empty() {
-                        places.clear();
-                    }
-                    // Its connections are in `FLOWS`.
-                    places.ask_flows(now_s());
-                }
-            }
-            for hook in Hook::ALL {
-                load_program(&mut object, hook.names().1)?;
-            }
-            switch(bpffs, &mut object)?;
-            object
-        }
+        switch(bpffs, &mut object)?;
+        object
+    } else {
+        carry::check_room(&own.maps, sizes)?;
+        move_to(bpffs, (&own, &next), sizes)?
     };
-    bpffs::remove(&Set::of(bpffs, PREVIOUS, "maps").maps)?;
-    bpffs::remove(&Set::of(bpffs, PREVIOUS, "next").maps)?;
-    stem::ensure(bpffs)?;
+    retired::remove_aliases(bpffs)?;
     Ok((object, own.maps))
 }
 
-/// Hands a node back to the programs and maps of the previous layout, flows included, so that a NetManager of that
-/// layout finds what it knows. None may run meanwhile.
+/// Prepares a node for the NetManager of the previous release. That release has the same map layout, so nothing moves.
 ///
 /// # Errors
-/// When nothing of this version forwards here, or the kernel refuses; then this version goes on.
+/// When a NetManager runs, or nothing is pinned.
 pub fn hand_back(bpffs: &Path) -> Result<(), DatapathError> {
     let _lock = bpffs::lock(bpffs)?;
-    let nothing = || DatapathError::NothingRuns(bpffs.to_owned());
-    let source = Set::running(bpffs)?.ok_or_else(nothing)?;
-    if source.layout == PREVIOUS {
-        return Ok(());
-    }
-    let target = Set::of(bpffs, PREVIOUS, "maps");
-    let sizes = source.sizes()?;
-    splice::stop(bpffs, &source.maps)?;
-    move_to(bpffs, OBJECT_1, (&source, &target), &sizes)?;
-    bpffs::remove(&bpffs.join(format!("v{LAYOUT_VERSION}")))?;
-    stem::ensure(bpffs)
+    Set::running(bpffs)?.ok_or_else(|| DatapathError::NothingRuns(bpffs.to_owned()))?;
+    tracing::info!("the previous release takes these maps over as they are: start it");
+    Ok(())
 }
 
 fn is_as_wanted(set: &Set, sizes: &Sizes) -> Result<bool, DatapathError> {
-    if set.layout != LAYOUT_VERSION {
-        return Ok(false);
-    }
     for map in MAPS {
         // One that is not there yet is made by the load.
         if map.0 != PROGRAMS && set.info(map.0)?.is_some() && !set.fits(map, sizes)? {
@@ -248,21 +179,16 @@ fn is_as_wanted(set: &Set, sizes: &Sizes) -> Result<bool, DatapathError> {
 /// Moves a node from one set of maps to another; nothing has changed where it fails before the switch.
 fn move_to(
     bpffs: &Path,
-    object: &[u8],
-    (source, target): (&Set, &Set),
+    (source, next): (&Set, &Set),
     sizes: &Sizes,
 ) -> Result<Ebpf, DatapathError> {
-    let next = Set::of(bpffs, target.layout, "next");
-    bpffs::remove(&next.maps)?;
     bpffs::directory(&next.maps)?;
     let started = Instant::now();
-    let moved = prepare(bpffs, object, (source, &next), sizes).and_then(|(mut object, flows)| {
-        let moved = exchange(bpffs, &mut object, (source, &next), flows);
-        // Release the hold, whatever the result.
-        for set in [source, &next] {
-            if let Err(error) = set.hold(0, Duration::ZERO) {
-                tracing::warn!(error = chain(&error), "a hold ends by itself, not at once");
-            }
+    let moved = prepare(bpffs, (source, next), sizes).and_then(|(mut object, flows)| {
+        let moved = exchange(bpffs, &mut object, (source, next), flows);
+        // Whatever happened, nobody waits longer.
+        if let Err(error) = source.hold(0, Duration::ZERO) {
+            tracing::warn!(error = chain(&error), "a hold ends by itself, not at once");
         }
         moved.map(|(count, held)| (object, count, held))
     });
@@ -273,10 +199,8 @@ fn move_to(
             return Err(error);
         }
     };
-    replace(&next, target)?;
+    replace(next, source)?;
     tracing::info!(
-        from = source.layout,
-        to = target.layout,
         flows,
         ms = started.elapsed().as_millis() as u64,
         held_ms = held.as_millis() as u64,
@@ -289,20 +213,18 @@ fn move_to(
 /// The flows that are still to be moved are given back; `None` where their maps are shared.
 fn prepare(
     bpffs: &Path,
-    object: &[u8],
     (source, next): (&Set, &Set),
     sizes: &Sizes,
-) -> Result<(Ebpf, Option<Box<dyn carry::Flows>>), DatapathError> {
+) -> Result<(Ebpf, Option<carry::Flows>), DatapathError> {
     let mut copied = Vec::new();
     for map in MAPS {
         let (name, _, _) = map;
         if name == PROGRAMS || source.info(name)?.is_none() {
             continue;
         }
-        let is_foreign = source.layout != next.layout && carry::differs(name);
-        // Connections in direct slots move to `FLOWS`, so that map must be migrated too.
+        // What is in the places goes to `FLOWS`, so that there must be something to be brought to.
         let is_awaited = name == carry::FLOWS[0] && copied.contains(&FLOWS_DIRECT);
-        if is_foreign || is_awaited || !source.fits(map, sizes)? {
+        if is_awaited || !source.fits(map, sizes)? {
             copied.push(name);
             continue;
         }
@@ -315,8 +237,8 @@ fn prepare(
             })?;
     }
     let places = next.maps.join(FLOWS_DIRECT);
-    let is_asked = next.layout == PREVIOUS || places.exists();
-    let mut object = load(object, &next.maps, bpffs, sizes)?;
+    let is_asked = places.exists();
+    let mut object = load(&next.maps, bpffs, sizes)?;
     if !is_asked {
         // All connections are brought to `FLOWS`.
         DirectFlows::open(&places)?.ask_flows(now_s());
@@ -324,7 +246,7 @@ fn prepare(
     for hook in Hook::ALL {
         load_program(&mut object, hook.names().1)?;
     }
-    let (from, to) = ((source.layout, &*source.maps), (next.layout, &*next.maps));
+    let (from, to) = (&source.maps, &next.maps);
     let (flows, tables): (Vec<_>, Vec<_>) = copied
         .into_iter()
         .partition(|name| carry::FLOWS.contains(name));
@@ -334,7 +256,7 @@ fn prepare(
     if flows.is_empty() {
         return Ok((object, None));
     }
-    let mut flows = carry::flows(&flows, from, to)?;
+    let mut flows = carry::Flows::open(&flows, from, to)?;
     flows.pass(Pass::All)?;
     Ok((object, Some(flows)))
 }
@@ -344,7 +266,7 @@ fn exchange(
     bpffs: &Path,
     object: &mut Ebpf,
     (source, next): (&Set, &Set),
-    flows: Option<Box<dyn carry::Flows>>,
+    flows: Option<carry::Flows>,
 ) -> Result<(usize, Duration), DatapathError> {
     let Some(mut flows) = flows else {
         return switch(bpffs, object).map(|()| (0, Duration::ZERO));
@@ -353,15 +275,8 @@ fn exchange(
         .map(Duration::from)
         .expect("every Linux has a monotonic clock");
     let started = Instant::now();
-    let can_hold = source.layout == LAYOUT_VERSION;
-    if can_hold {
-        source.hold(CONFIG_HOLD_NEW, now + HOLD)?;
-    } else {
-        next.hold(CONFIG_HOLD_NEW | CONFIG_HOLD_UNKNOWN, now + HOLD)?;
-    }
-    if can_hold {
-        wait_for_programs();
-    }
+    source.hold(CONFIG_HOLD_NEW, now + HOLD)?;
+    wait_for_programs();
     let count = flows.pass(Pass::Exact)?;
     switch(bpffs, object)?;
     wait_for_programs();
@@ -373,10 +288,10 @@ fn exchange(
     Ok((count, started.elapsed()))
 }
 
-/// Lets connections give way that a layout without the queue had: else they would keep their room for a minute each,
+/// Queues opening and closed connections from `FLOWS_DIRECT` for eviction: else they would keep their room for a minute each,
 /// and a full table could begin none.
 fn queue(next: &Set, keys: &[carry::Key]) -> Result<(), DatapathError> {
-    if keys.is_empty() || next.layout == PREVIOUS {
+    if keys.is_empty() {
         return Ok(());
     }
     let mut ageing: Queue<MapData, carry::Key> = open_map(&next.maps.join(AGEING), AGEING)?;

@@ -87,7 +87,6 @@ fn table(backends: Vec<table::Backend>) -> Table {
             backends,
             callers: None,
         }],
-        spliced: Vec::new(),
     }
 }
 

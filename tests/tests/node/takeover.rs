@@ -1,16 +1,17 @@
-//! The data path outlives its daemon: restarts, layout and size changes, a reboot, a second daemon.
+//! What forwards outlives who made it forward: restarts, upgrades, other sizes, a reboot, a second daemon.
 
 use std::{
     fs,
     io::ErrorKind,
     net::{Ipv6Addr, TcpStream},
+    os::unix::fs::symlink,
     path::PathBuf,
     process::{Command, Output},
     thread,
     time::Duration,
 };
 
-use aya::maps::{Map, MapData, ProgramArray};
+use aya::maps::{Array, Map, MapData, ProgramArray};
 use netmanager_api::{
     cni::{Reply, Request},
     table::{Backend, BackendState::Ready},
@@ -21,7 +22,6 @@ use nix::{
     unistd::Pid,
 };
 use weft_tests::{
-    mesh::reasons,
     topology,
     traffic::{call, echo},
     wait_for,
@@ -52,12 +52,6 @@ fn refusal(node: &Node, command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Refusal counts since the maps of this layout were created.
-fn refused(node: &Node, layout: &str) -> Vec<(&'static str, u64)> {
-    let counts = reasons(&node.path(&format!("bpf/{layout}/maps/REASONS")));
-    counts.into_iter().filter(|(_, count)| *count > 0).collect()
-}
-
 fn unharmed(report: &Report) {
     assert_eq!(report.opened.failures, [] as [&str; 0], "{report:?}");
     assert_eq!(report.kept.failures, [] as [&str; 0], "{report:?}");
@@ -69,85 +63,102 @@ fn unharmed(report: &Report) {
     eprintln!("{report:?}");
 }
 
-/// Hands a node back to the previous layout and takes it over again, twice, under load, after so many calls that are
-/// over. By hand with the daemon of the previous version in between, too: `WEFT_TEST_PREVIOUS` is its path.
-fn layouts_change_under_load(label: &str, args: &[&str], calls: usize) {
+/// Moves a node to larger maps twice, under load, after `calls` connections have closed. `WEFT_TEST_PREVIOUS` may name the
+/// daemon of the previous release, which then runs before each move.
+fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
     let previous = std::env::var_os("WEFT_TEST_PREVIOUS").map(PathBuf::from);
-    let mut node = Node::prepare(label, args);
+    let mut node = Node::prepare(label, &[&["--flows", "1024"], args].concat());
     node.program.clone_from(&previous);
     node.run_ready();
     let (client, server) = (node.attach("c"), node.attach("s"));
     server.serve("server");
     node.follow(&table(2, vec![server.backend(0, Ready)]));
-    if previous.is_some() {
-        node.kill();
-        node.program = None;
-        node.run();
-        node.wait_ready();
-    }
     for _ in 0..calls {
         call(&client.netns, vip6()).unwrap();
     }
     let load = Load::start(&client, &server);
     thread::sleep(CALM);
-    let mut counts = Vec::new();
-    for _ in 0..2 {
+    for flows in [2048, 4096] {
         node.kill();
-        counts.push(refused(&node, "v2"));
-        succeed(&node, &mut node.downgrade());
-        assert!(node.path("bpf/v1/maps/FLOWS").exists());
-        assert!(!node.path("bpf/v2").exists(), "what is dead is collected");
-        assert_eq!(call(&client.netns, vip6()).unwrap().1, "server");
-        if previous.is_some() {
-            node.program.clone_from(&previous);
-            node.run();
-            node.wait_ready();
-            thread::sleep(CALM);
-            node.kill();
-            node.program = None;
-        }
-        counts.push(refused(&node, "v1"));
+        node.program = None;
+        node.args[1] = flows.to_string();
         node.run();
         node.wait_ready();
-        assert!(node.path("bpf/v2/maps/FLOWS").exists());
-        assert!(
-            !node.path("bpf/v1/maps/FLOWS").exists(),
-            "what is dead is collected"
-        );
-        // The program array is at the path that the previous version expects.
-        assert!(node.path("bpf/v1/maps/PROGRAMS").exists());
+        let map = MapData::from_pin(node.path("bpf/v2/maps/FLOWS")).unwrap();
+        assert_eq!(map.info().unwrap().max_entries(), flows);
+        assert!(!node.path("bpf/v2/next").exists());
         thread::sleep(CALM);
+        node.kill();
+        succeed(&node, &mut node.downgrade());
+        node.program.clone_from(&previous);
+        node.run();
+        node.wait_ready();
     }
-    let report = load.end();
-    counts.push(refused(&node, "v2"));
-    eprintln!("refused, by layout in turn: {counts:?}");
-    // Layout 1's small table, when full, may evict one entry of an opening connection, whose SYN is then retransmitted.
-    let retransmitted = if calls == 0 { report.retransmitted } else { 0 };
-    unharmed(&Report {
-        retransmitted,
-        ..report
-    });
+    unharmed(&load.end());
     let late = node.attach("late");
     assert_eq!(call(&late.netns, vip6()).unwrap().1, "server");
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn a_node_changes_to_the_previous_layout_and_back_and_no_request_fails() {
-    layouts_change_under_load("layout", &[], 0);
+fn a_node_changes_maps_and_is_downgraded_and_no_request_fails() {
+    maps_change_under_load("layout", &[], 0);
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn a_node_whose_flow_table_is_full_changes_layouts_and_no_request_fails() {
-    // Room for 512 connections, so the closed ones fill it.
-    layouts_change_under_load("layoutf", &["--flows", "1024"], 600);
+fn a_node_whose_flow_table_is_full_changes_maps_and_no_request_fails() {
+    // 512 connections: what is over fills it.
+    maps_change_under_load("layoutf", &[], 600);
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn a_node_with_classifiers_changes_layouts_and_no_request_fails() {
-    layouts_change_under_load("layoutc", &["--hook", "clsact"], 0);
+fn a_node_with_classifiers_changes_maps_and_no_request_fails() {
+    maps_change_under_load("layoutc", &["--hook", "clsact"], 0);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
+    let mut node = Node::start("retired", &[]);
+    let (client, server) = (node.attach("c"), node.attach("s"));
+    server.serve("server");
+    node.follow(&table(2, vec![server.backend(0, Ready)]));
+    let (mut open, _) = call(&client.netns, vip6()).unwrap();
+    node.kill();
+
+    // The pins of the previous release; one map stands in for all that it has in addition.
+    let retired = [
+        "bpf/v2/maps/SPLICE_OFFSETS",
+        "bpf/v2/maps/SPLICES",
+        "bpf/v2/maps/SPLICE_HALVES",
+        "bpf/v2/maps/SPLICE_SOCKETS",
+        "bpf/links/splice",
+    ]
+    .map(|pin| node.path(pin));
+    let offsets = Array::<MapData, [u32; 4]>::create(1, 0).unwrap();
+    offsets.pin(&retired[0]).unwrap();
+    let offsets = MapData::from_pin(&retired[0]).unwrap();
+    for pin in &retired[1..] {
+        offsets.pin(pin).unwrap();
+    }
+    let mut offsets: Array<_, [u32; 4]> = Map::Array(offsets).try_into().unwrap();
+    offsets.set(0, [1; 4], 0).unwrap();
+    fs::create_dir(node.path("bpf/v1")).unwrap();
+    symlink("../programs", node.path("bpf/v1/programs")).unwrap();
+    for newer in ["bpf/v2/maps/CALLERS", "bpf/v2/maps/TARGETS"] {
+        fs::remove_file(node.path(newer)).unwrap();
+    }
+
+    node.args = vec![format!("--splice-cgroup={}", node.path("pods").display())];
+    node.run();
+    node.wait_ready();
+    assert!(node.log().contains("--splice-cgroup does nothing"));
+    assert_eq!(offsets.get(&0, 0).unwrap(), [0; 4]);
+    assert_eq!(retired.iter().find(|pin| pin.exists()), None);
+    assert!(!node.path("bpf/v1").exists());
+    echo(&mut open, b"still there").unwrap();
 }
 
 #[test]

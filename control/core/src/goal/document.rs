@@ -117,11 +117,7 @@ pub(super) struct ServiceDoc {
     /// The clusters that its users call from.
     #[serde(default)]
     pub(super) ingress: Vec<IngressDoc>,
-    /// Let its connections to services on the same node that set it too bypass TCP: faster for requests and answers,
-    /// but only for programs that wait in poll or epoll (a blocking recv may say EAGAIN) and use neither splice(2) out
-    /// of a connection (Go's io.Copy between two does: what it forwards is lost), MSG_WAITALL, SO_RCVLOWAT,
-    /// MSG_ZEROCOPY, urgent data nor TLS of the kernel. Nothing is spliced unless the operator of the nodes names a
-    /// cgroup. See docs/datapath.md, Splice.
+    /// Does nothing and is accepted with a warning. All connections use TCP.
     #[serde(default)]
     pub(super) splice: bool,
     /// No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it.

@@ -82,7 +82,6 @@ fn table(peers: &[u32]) -> Arc<Table> {
             })
             .collect(),
         services: Vec::new(),
-        spliced: Vec::new(),
     })
 }
 

@@ -45,7 +45,6 @@ fn table(peers: Vec<Peer>) -> Table {
         },
         peers,
         services: Vec::new(),
-        spliced: Vec::new(),
     }
 }
 

@@ -225,7 +225,6 @@ impl Bench {
             Case::vip(&self.binaries)?,
             Case::iptables()?,
             Case::nftables()?,
-            Case::spliced(&self.binaries)?,
         ];
         let metrics = self.metrics(&[
             Metric::Throughput,

@@ -208,7 +208,6 @@ impl TableFixture {
             bpffs: pins.to_owned(),
             mode: HookMode::Tcx,
             sizes: SIZES,
-            splice: None,
         })?;
         let planner = Planner::adopt(datapath.capacity()?, datapath.state()?, Duration::ZERO);
         Ok(Self {
@@ -384,7 +383,6 @@ fn table(services: u32, backends: u32) -> Result<Table> {
         },
         peers: vec![],
         services: (1..=services).map(service).collect(),
-        spliced: vec![],
     })
 }
 

@@ -62,7 +62,6 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
         server,
         nodes: vec![],
         addresses: mesh::vips(),
-        cgroup: None,
     })
 }
 
@@ -95,7 +94,6 @@ pub(crate) fn plain(binaries: &Path) -> Result<Case> {
         server,
         nodes: vec![],
         addresses: pod_addresses(2),
-        cgroup: None,
     };
     for family in Family::ALL {
         wait_for("the plain tunnel", PATIENCE, || {

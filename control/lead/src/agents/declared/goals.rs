@@ -178,4 +178,8 @@ fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalSt
         (None, Some(cluster)) => (GoalPhase::Progressing, format!("cluster {cluster} is lost")),
         (None, None) => (GoalPhase::Running, "all instances are ready".to_owned()),
     };
+    let application = base.applications.get(name);
+    for warning in application.iter().flat_map(|it| it.spec.warnings()) {
+        state.message = format!("{}; {warning}", state.message);
+    }
 }

@@ -117,8 +117,6 @@ pub(super) fn table(
                 ..Callers::default()
             }),
         }],
-        // Only a node that was told a cgroup splices.
-        spliced: vec![SERVICE.to_owned(), CALLER.to_owned()],
     })
 }
 
