@@ -9,6 +9,7 @@ use std::{
 const STATE: &[&str] = &[
     "../core/src",
     "../../ebpf/common/src",
+    "../../netmanager/table/src",
     "../../Cargo.lock",
     "../raft/src/snapshot/checkpoint.rs",
     "../raft/src/codec.rs",

@@ -1,8 +1,7 @@
 //! Lets packets wait while a take-over moves the flows to other maps.
 //!
-//! A packet that waits goes back to the end of its link's queue and comes again, unchanged: for the milliseconds
-//! of a move that is cheaper than anything that remembers it, and nobody loses one. It is asked for only where a
-//! packet would open a flow; the way of all other packets does not know of it.
+//! A held packet is requeued unchanged on its link. For the milliseconds of a move that is cheaper than buffering, and
+//! loses nothing. Only packets without a known flow are checked, so the fast path pays nothing.
 
 use ebpf_common::layout::{CONFIG_HOLD_NEW, Config};
 

@@ -74,7 +74,7 @@ pub struct Settings {
     pub hook: Option<HookMode>,
     /// Sizes of new maps.
     pub sizes: Sizes,
-    /// How many TCP connections a pod may have, and half as many UDP flows; 0 is no limit.
+    /// Limit of TCP connections per pod; the UDP limit is half of it. 0 is unlimited.
     pub quota: u32,
     /// Names of the two ends of the node endpoint: the one with the addresses, the one with the program.
     pub endpoint_names: (String, String),

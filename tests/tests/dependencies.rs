@@ -7,8 +7,9 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 /// Each crate outside `tests/` and the crates of the workspace that it may name.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("ebpf-common", &[]),
-    ("netmanager-api", &["ebpf-common"]),
-    ("control-core", &["ebpf-common"]),
+    ("netmanager-table", &["ebpf-common"]),
+    ("netmanager-api", &["netmanager-table"]),
+    ("control-core", &["ebpf-common", "netmanager-table"]),
     ("control-raft", &["control-core"]),
     ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
@@ -229,6 +230,11 @@ fn a_planted_violation_is_found() {
         ("weft", "xtask", "weft must not depend on xtask"),
         ("ebpf-common", "libc", "ebpf-common must not depend on libc"),
         ("redb", "axum", "control-raft must not reach axum"),
+        (
+            "netmanager-table",
+            "tokio",
+            "control-core must not reach tokio",
+        ),
         ("serde_json", "tokio", "control-core must not reach tokio"),
     ];
     for (from, to, sentence) in planted {

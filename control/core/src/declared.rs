@@ -28,7 +28,7 @@ use crate::{
     index::{NodeKey, ObjectKey, Touch},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
-    table::{Backend, BackendState},
+    table::{Backend, BackendState, unnamed_ports},
 };
 
 #[cfg(test)]
@@ -482,12 +482,13 @@ impl KnowledgeBase {
                 instance: pod.endpoint.addr6.to_bits() as u32,
                 epoch: u64::from(node),
                 node,
-                endpoint: pod.endpoint.clone(),
+                addr6: pod.endpoint.addr6,
+                addr4: pod.endpoint.addr4,
                 state: match pod.is_ready && !(is_served && self.is_lost(cluster)) {
                     true => BackendState::Ready,
                     false => BackendState::Draining,
                 },
-                ports: (Some(ports) != goal).then(|| ports.clone()),
+                ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
             })
         };
         self.declared.pods(service).filter_map(backend).collect()

@@ -13,7 +13,7 @@ use std::{
     net::IpAddr,
 };
 
-use ebpf_common::addr::Policy;
+pub use netmanager_table::PolicyName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -277,33 +277,6 @@ pub enum Grantee {
     Namespace(Name),
     /// Processes on the hosts of a cluster, and unattached pods there.
     HostsOf(Name),
-}
-
-/// A policy by the name that users write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "&'static str")]
-pub struct PolicyName(pub Policy);
-
-impl TryFrom<String> for PolicyName {
-    type Error = String;
-
-    fn try_from(name: String) -> Result<Self, String> {
-        Policy::from_name(&name)
-            .map(Self)
-            .ok_or_else(|| format!("unknown policy {name:?}"))
-    }
-}
-
-impl From<PolicyName> for &'static str {
-    fn from(policy: PolicyName) -> Self {
-        policy.0.name()
-    }
-}
-
-impl fmt::Display for PolicyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.name())
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

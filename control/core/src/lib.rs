@@ -1,7 +1,7 @@
 //! The pure part of the control plane: no I/O, no clock, no randomness.
 //!
 //! ```text
-//!  goal file --goal--> Application --Command--> log --base--> KnowledgeBase --table----> NodeTable (per node)
+//!  goal file --goal--> Application --Command--> log --base--> KnowledgeBase --table----> Table (per node)
 //!                                     ^                           |        `--assignment-> Assignment (per cluster)
 //!                                     `---------- plan <----------'  (placement, migration)
 //! ```

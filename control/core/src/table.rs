@@ -1,148 +1,44 @@
 //! Table projection: derives one node's table from the Knowledge Base.
 //!
-//! The types mirror `netmanager_api::table` field by field, because this crate may not depend on that one; the
-//! lead maps one to the other. A backend is in a table only while it may get packets: ready, draining or
+//! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
 //! probing. A node's table holds the services that its instances link to, or that are granted to it, and no
 //! other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not
 //! for its neighbour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv6Addr, SocketAddr},
+    net::Ipv6Addr,
 };
 
-use ipnet::{Ipv4Net, Ipv6Net};
-use serde::{Deserialize, Serialize};
+use ipnet::Ipv4Net;
+pub use netmanager_table::{Backend, BackendState, Revision, Table};
+use netmanager_table::{Callers, Mesh, Peer, Service, Vip};
 
-pub use crate::base::Vip;
+pub(crate) use self::ports::unnamed_ports;
 use crate::{
-    base::{BindingState, Cluster, KnowledgeBase, Node},
-    goal::{Grantee, Port},
+    base::{self, BindingState, Cluster, KnowledgeBase, Node},
+    goal::Grantee,
     index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
     peers,
-    report::{EndpointFact, Phase},
+    report::Phase,
 };
 
 mod ports;
 #[cfg(test)]
 mod tests;
 
-/// Which state of the Knowledge Base a table shows: ordered by incarnation, then log index.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Revision {
-    /// Raised by restore and recovery.
-    pub incarnation: u64,
-    /// Index in the Raft log of the last change that a table may show.
-    pub index: u64,
-}
-
-/// What one node must know.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeTable {
-    /// The state it shows.
-    pub revision: Revision,
-    /// The ULA /48 of the mesh.
-    pub prefix6: Ipv6Net,
-    /// The IPv4 space; `None` where it is off or collides on this cluster.
-    pub prefix4: Option<Ipv4Net>,
-    /// Seed of the flow hash.
-    pub seed: u64,
-    /// This node's number.
-    pub number: u32,
-    /// This node's /27 blocks.
-    pub blocks4: Vec<Ipv4Net>,
-    /// Carbon intensity of its cluster's power, gCO2e/kWh.
-    pub carbon_g_kwh: u32,
-    /// The nodes that this node's traffic may go to or come from, this one not among them.
-    pub peers: Vec<Peer>,
-    /// The services that some of this node's endpoints may call.
-    pub services: Vec<Service>,
-}
-
-/// Another node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peer {
-    /// Its number.
-    pub number: u32,
-    /// `cluster/node`, for people.
-    pub name: String,
-    /// Its WireGuard public key, base64.
-    pub public_key: String,
-    /// Where its tunnel listens; `None` while it is not known.
-    pub endpoint: Option<SocketAddr>,
-    /// Its IPv4 blocks.
-    pub blocks4: Vec<Ipv4Net>,
-    /// Carbon intensity of its cluster's power, gCO2e/kWh.
-    pub carbon_g_kwh: u32,
-}
-
-/// A service that may be called from this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Service {
-    /// Its name.
-    pub name: ServiceName,
-    /// Its number.
-    pub number: u32,
-    /// The ports its VIPs answer.
-    pub ports: Vec<Port>,
-    /// Its VIPs.
-    pub vips: Vec<Vip>,
-    /// Its instances that may get packets.
-    pub backends: Vec<Backend>,
-    /// The node's endpoints that may call it.
-    pub callers: Callers,
-}
-
-/// The endpoints of one node that may call a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Callers {
-    /// The services whose instances may, by a link.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub services: BTreeSet<ServiceName>,
-    /// The namespaces all of whose instances may, by a grant.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub namespaces: BTreeSet<Name>,
-    /// Whether the host's processes may, by a grant.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub hosts: bool,
-}
-
-/// An instance that takes traffic.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backend {
-    /// The slot's number within its service.
-    pub instance: u32,
-    /// The binding's epoch.
-    pub epoch: u64,
-    /// The number of its node.
-    pub node: u32,
-    /// Its addresses.
-    pub endpoint: EndpointFact,
-    /// Whether new flows may pick it.
-    pub state: BackendState,
-    /// The ports that it serves, where they are not its service's: it runs an earlier or a later template.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ports: Option<Vec<Port>>,
-}
-
-/// Whether new flows may pick a backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackendState {
-    /// New flows may pick it.
-    Ready,
-    /// It keeps its flows and gets no new ones.
-    Draining,
-    /// It takes no traffic yet: nodes only try to reach it.
-    Probing,
+/// The links and grants that let a node's endpoints call one service.
+#[derive(Default)]
+struct Access<'a> {
+    services: BTreeSet<&'a ServiceName>,
+    namespaces: BTreeSet<&'a Name>,
+    hosts: bool,
 }
 
 /// The table of one node; `None` while it has no number.
 #[must_use]
-pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<NodeTable> {
+pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> {
     let mesh = kb.mesh.as_ref()?;
     let here = kb.clusters.get(cluster)?;
     let this = here.nodes.get(node)?;
@@ -151,16 +47,20 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<NodeTab
     let callable = callable(kb, &index, cluster, index.on(cluster, node));
     let services: Vec<Service> = callable
         .into_iter()
-        .filter_map(|(name, callers)| service(kb, &name, callers, with4))
+        .filter_map(|(name, access)| service(kb, &name, &access, with4))
         .collect();
-    Some(NodeTable {
+    Some(Table {
         revision: kb.revision(),
-        prefix6: mesh.prefix6,
-        prefix4: mesh.prefix4.filter(|_| with4),
-        seed: mesh.seed,
-        number: this.number,
-        blocks4: blocks4(kb, this),
-        carbon_g_kwh: carbon(here),
+        mesh: Mesh {
+            prefix6: mesh.prefix6,
+            prefix4: mesh.prefix4.filter(|_| with4),
+            seed: mesh.seed,
+        },
+        node: netmanager_table::Node {
+            number: this.number,
+            blocks4: blocks4(kb, this),
+            carbon_g_kwh: Some(carbon(here)),
+        },
         peers: peers(kb, &index, &(cluster.clone(), node.into())),
         services,
     })
@@ -196,7 +96,7 @@ impl RemoteRefs {
         let backends = backends.filter(|backend| !own.contains(&backend.node));
         Self {
             nodes: peers.iter().filter_map(number).collect(),
-            endpoints: backends.map(|backend| backend.endpoint.addr6).collect(),
+            endpoints: backends.map(|backend| backend.addr6).collect(),
         }
     }
 }
@@ -207,8 +107,8 @@ fn callable<'a>(
     index: &Index,
     cluster: &Name,
     callers: impl Iterator<Item = &'a ServiceName>,
-) -> BTreeMap<ServiceName, Callers> {
-    let mut callable: BTreeMap<ServiceName, Callers> = BTreeMap::new();
+) -> BTreeMap<ServiceName, Access<'a>> {
+    let mut callable: BTreeMap<ServiceName, Access<'a>> = BTreeMap::new();
     let hosts = Grantee::HostsOf(cluster.clone());
     for service in index.granted(kb, |grantee| *grantee == hosts) {
         callable.entry(service).or_default().hosts = true;
@@ -217,7 +117,7 @@ fn callable<'a>(
     for caller in callers {
         for service in index.linked_from(kb, caller) {
             let callers = callable.entry(service.clone()).or_default();
-            callers.services.insert(caller.clone());
+            callers.services.insert(caller);
         }
         namespaces.insert(&caller.namespace);
     }
@@ -225,7 +125,7 @@ fn callable<'a>(
         let all = Grantee::Namespace(namespace.clone());
         for service in index.granted(kb, |grantee| *grantee == all) {
             let callers = callable.entry(service).or_default();
-            callers.namespaces.insert(namespace.clone());
+            callers.namespaces.insert(namespace);
         }
     }
     callable
@@ -241,24 +141,32 @@ pub fn concerned(kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<(Name, A
 fn service(
     kb: &KnowledgeBase,
     name: &ServiceName,
-    callers: Callers,
+    access: &Access<'_>,
     with4: bool,
 ) -> Option<Service> {
     let goal = kb.goal(name)?;
     let number = kb.services.get(name)?.number6;
-    let mut vips = kb.vips(name);
+    let vip = |vip: base::Vip| Vip {
+        policy: vip.policy,
+        instance: vip.instance,
+        addr6: vip.addr6,
+        addr4: vip.addr4.filter(|_| with4),
+    };
     let mut backends = backends(kb, name);
     if !with4 {
-        vips.iter_mut().for_each(|vip| vip.addr4 = None);
-        backends.iter_mut().for_each(|b| b.endpoint.addr4 = None);
+        backends.iter_mut().for_each(|b| b.addr4 = None);
     }
     Some(Service {
-        name: name.clone(),
+        name: name.to_string(),
         number,
-        ports: ports::settle(&goal.ports, &mut backends),
-        vips,
+        ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
+        vips: kb.vips(name).into_iter().map(vip).collect(),
         backends,
-        callers,
+        callers: Some(Callers {
+            services: access.services.iter().map(ToString::to_string).collect(),
+            namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
+            hosts: access.hosts,
+        }),
     })
 }
 
@@ -281,15 +189,16 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
                 .nodes
                 .get(&binding.node)?;
             let ready = binding.phase == Phase::Ready;
-            let endpoint = binding.endpoint.clone().filter(|_| ready)?;
+            let endpoint = binding.endpoint.as_ref().filter(|_| ready)?;
             let ports = &binding.template.ports;
             Some(Backend {
                 instance: slot.instance,
                 epoch,
                 node: node.number,
-                endpoint,
+                addr6: endpoint.addr6,
+                addr4: endpoint.addr4,
                 state,
-                ports: (Some(ports) != goal).then(|| ports.clone()),
+                ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
             })
         })
         .chain(kb.exported_backends(name))
@@ -320,7 +229,7 @@ fn peers(kb: &KnowledgeBase, index: &Index, place: &NodeKey) -> Vec<Peer> {
             public_key,
             endpoint: facts.report.tunnel,
             blocks4: blocks4(kb, facts),
-            carbon_g_kwh: carbon(there),
+            carbon_g_kwh: Some(carbon(there)),
         })
     };
     peers::of(kb, index, place)

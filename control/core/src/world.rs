@@ -22,7 +22,7 @@ use crate::{
     report::{
         ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report, Tier,
     },
-    table::{self, BackendState, NodeTable, RemoteRefs, Revision},
+    table::{self, BackendState, RemoteRefs, Revision, Table},
 };
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -165,7 +165,7 @@ pub(crate) struct World {
 struct Streams {
     seen: BTreeMap<Name, u64>,
     orders: BTreeMap<Name, Vec<Assignment>>,
-    tables: BTreeMap<(Name, Atom), NodeTable>,
+    tables: BTreeMap<(Name, Atom), Table>,
 }
 
 impl Streams {
@@ -193,7 +193,7 @@ impl Streams {
                 assert!(peers.all(|it| own.contains(&it) || named.nodes.contains(&it)));
                 let backends = table.services.iter().flat_map(|it| &it.backends);
                 let away = backends.filter(|it| !own.contains(&it.node));
-                endpoints.extend(away.map(|it| it.endpoint.addr6));
+                endpoints.extend(away.map(|it| it.addr6));
                 let key = (name.clone(), node.clone());
                 let may_differ = match &changed {
                     DirtyTables::All => true,
@@ -644,7 +644,7 @@ impl World {
             .iter()
             .flat_map(|table| &table.services)
             .flat_map(|service| service.backends.iter().map(move |b| (service, b)))
-            .map(|(service, b)| (service.name.slot(b.instance).at(b.epoch), b.state))
+            .map(|(it, b)| (service(&it.name).slot(b.instance).at(b.epoch), b.state))
             .collect();
         let of = |state: BackendState| {
             backends

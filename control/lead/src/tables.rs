@@ -2,9 +2,8 @@
 //!
 //! Only what the Knowledge Base says may have changed since the stream looked last is looked at.
 //!
-//! control-core's table mirrors `netmanager_api`'s; here the one becomes the other. A table that shows the same
-//! as the one before is not sent again, except while a migration waits for its nodes to acknowledge a newer
-//! revision.
+//! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
+//! acknowledge a newer revision.
 
 use std::{
     collections::BTreeMap,
@@ -16,13 +15,11 @@ use control_api::stream::{Assignments, ResumePoint, ToAgent};
 use control_core::{
     assignment,
     base::KnowledgeBase,
-    goal::{Port, Protocol},
     index::DirtyTables,
     migration,
     name::{Atom, Name},
-    table::{self, NodeTable},
+    table::{self, Revision, Table},
 };
-use netmanager_api::table as wire;
 
 use crate::revoked::Concerning;
 
@@ -71,7 +68,7 @@ struct Ordered {
 /// What is known of a table that was sent: the tables of all nodes together are large.
 #[derive(Debug)]
 struct Told {
-    revision: wire::Revision,
+    revision: Revision,
     /// Of what it shows, with keys of the stream's own: nobody can make two that have the same.
     hash: u64,
 }
@@ -220,11 +217,11 @@ impl Sent {
         base: &KnowledgeBase,
         cluster: &Name,
         nodes: impl Iterator<Item = Atom>,
-    ) -> BTreeMap<String, wire::Table> {
+    ) -> BTreeMap<String, Table> {
         let awaited = awaited_revision(base);
         let mut new = BTreeMap::new();
         for node in nodes {
-            let Some(table) = table::project(base, cluster, &node).map(to_wire) else {
+            let Some(table) = table::project(base, cluster, &node) else {
                 self.tables.remove(&node);
                 continue;
             };
@@ -237,7 +234,7 @@ impl Sent {
     }
 
     /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
-    fn is_new(&mut self, node: Atom, table: &wire::Table, awaited: Option<wire::Revision>) -> bool {
+    fn is_new(&mut self, node: Atom, table: &Table, awaited: Option<Revision>) -> bool {
         let shown = (&table.mesh, &table.node, &table.peers, &table.services);
         let hash = self.keys.hash_one(shown);
         let last = self.tables.get(&node);
@@ -255,109 +252,14 @@ fn state(base: &KnowledgeBase) -> State {
 }
 
 /// The newest revision that a running migration waits for.
-fn awaited_revision(base: &KnowledgeBase) -> Option<wire::Revision> {
+fn awaited_revision(base: &KnowledgeBase) -> Option<Revision> {
     base.migrations
         .values()
         .filter_map(|migration| match migration.state {
-            migration::State::Repointing { revision } => Some(revision_to_wire(revision)),
+            migration::State::Repointing { revision } => Some(revision),
             _ => None,
         })
         .max()
-}
-
-fn revision_to_wire(revision: table::Revision) -> wire::Revision {
-    wire::Revision {
-        incarnation: revision.incarnation,
-        index: revision.index,
-    }
-}
-
-/// The table in the words of the NetManager's door.
-fn to_wire(table: NodeTable) -> wire::Table {
-    wire::Table {
-        revision: revision_to_wire(table.revision),
-        mesh: wire::Mesh {
-            prefix6: table.prefix6,
-            prefix4: table.prefix4,
-            seed: table.seed,
-        },
-        node: wire::Node {
-            number: table.number,
-            blocks4: table.blocks4,
-            carbon_g_kwh: Some(table.carbon_g_kwh),
-        },
-        peers: table.peers.into_iter().map(peer_to_wire).collect(),
-        services: table.services.into_iter().map(service_to_wire).collect(),
-    }
-}
-
-fn peer_to_wire(peer: table::Peer) -> wire::Peer {
-    wire::Peer {
-        number: peer.number,
-        name: peer.name,
-        public_key: peer.public_key,
-        endpoint: peer.endpoint,
-        blocks4: peer.blocks4,
-        carbon_g_kwh: Some(peer.carbon_g_kwh),
-    }
-}
-
-fn service_to_wire(service: table::Service) -> wire::Service {
-    wire::Service {
-        name: service.name.to_string(),
-        number: service.number,
-        ports: service.ports.iter().map(port_to_wire).collect(),
-        vips: service
-            .vips
-            .into_iter()
-            .map(|vip| wire::Vip {
-                policy: wire::PolicyName(vip.policy.0),
-                instance: vip.instance,
-                addr6: vip.addr6,
-                addr4: vip.addr4,
-            })
-            .collect(),
-        backends: service
-            .backends
-            .into_iter()
-            .map(|backend| wire::Backend {
-                instance: backend.instance,
-                epoch: backend.epoch,
-                node: backend.node,
-                addr6: backend.endpoint.addr6,
-                addr4: backend.endpoint.addr4,
-                state: match backend.state {
-                    table::BackendState::Ready => wire::BackendState::Ready,
-                    table::BackendState::Draining => wire::BackendState::Draining,
-                    table::BackendState::Probing => wire::BackendState::Probing,
-                },
-                ports: backend
-                    .ports
-                    .map(|ports| ports.iter().map(port_to_wire).collect()),
-            })
-            .collect(),
-        callers: Some(callers_to_wire(&service.callers)),
-    }
-}
-
-fn port_to_wire(port: &Port) -> wire::Port {
-    wire::Port {
-        protocol: match port.protocol {
-            Protocol::Tcp => wire::Protocol::Tcp,
-            Protocol::Udp => wire::Protocol::Udp,
-        },
-        port: port.port,
-        target_port: port.target_port,
-        follow: port.follow,
-    }
-}
-
-fn callers_to_wire(callers: &table::Callers) -> wire::Callers {
-    wire::Callers {
-        services: callers.services.iter().map(ToString::to_string).collect(),
-        namespaces: callers.namespaces.iter().map(ToString::to_string).collect(),
-        hosts: callers.hosts,
-    }
 }
 
 #[cfg(test)]

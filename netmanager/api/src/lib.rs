@@ -24,4 +24,5 @@ pub mod identity;
 pub mod metrics;
 pub mod observe;
 pub mod stream;
-pub mod table;
+
+pub use netmanager_table as table;

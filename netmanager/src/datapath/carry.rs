@@ -1,4 +1,4 @@
-//! Copies what maps hold into maps of another size, while packets flow.
+//! Copies map contents into maps of another size while packets flow.
 //!
 //! What user space writes is copied once. Flows are the kernel's: they are copied in passes ([`flows`]).
 
@@ -45,7 +45,7 @@ fn copy<K: aya::Pod, const N: usize>(
     to.put(&keys, &values)
 }
 
-/// Refuses sizes into which what is in use does not fit.
+/// Rejects sizes below current usage.
 pub(super) fn check_room(maps: &Path, sizes: &Sizes) -> Result<(), DatapathError> {
     let mut needs = [
         ("--vips", sizes.vips, 0),

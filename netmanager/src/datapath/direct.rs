@@ -26,7 +26,7 @@ impl Direct {
         })
     }
 
-    /// Makes all places agree with the hash maps: a daemon may have died between its writes to the two.
+    /// Rebuilds all slots from the hash maps: a daemon may have died between its writes to the two.
     pub(super) fn rebuild(
         &self,
         endpoints: &Batch<u32, Raw<Endpoint>>,

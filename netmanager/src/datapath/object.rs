@@ -96,7 +96,7 @@ pub(super) fn load(maps: &Path, bpffs: &Path, sizes: &Sizes) -> Result<Ebpf, Dat
         }
     }
     let loaded = loader.load(OBJECT);
-    // The loader has parsed the kernel's types, some 15 MiB. They go before the verifier takes its 25 MiB of the same limit.
+    // Free the parsed kernel BTF (about 15 MiB) before the verifier charges its 25 MiB to the same memory limit.
     drop(loader);
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and gives only free pages back to the kernel.
@@ -129,8 +129,8 @@ pub(super) fn load_program<'a>(
 /// Attempts at a load that the kernel interrupts.
 const LOADS: u32 = 5;
 
-/// Loads a program, again where the kernel broke off: the verifier looks for signals while it works, and says `EAGAIN` to a
-/// process that has one waiting (bpf_check in the kernel's verifier.c).
+/// Loads a program and retries on `EAGAIN`, which the verifier returns when a signal is pending (bpf_check in the
+/// kernel's verifier.c).
 fn patiently(load: impl FnMut() -> Result<(), ProgramError>) -> Result<(), ProgramError> {
     again(load, |error| {
         matches!(error, ProgramError::LoadError { io_error, .. }

@@ -185,7 +185,7 @@ impl DirectFlows {
         })
     }
 
-    /// Says of all places that `FLOWS` must be asked too: it has entries of which no place knows.
+    /// Marks all slots as spilled, so that lookups also consult `FLOWS`.
     pub(super) fn ask_flows(&self, now_s: u32) {
         for place in 0..self.count {
             if let Some(spilled) = self.spilled(place) {

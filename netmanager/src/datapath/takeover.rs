@@ -5,9 +5,9 @@
 //!                   /next/NAME    those that it is about to move to
 //! ```
 //!
-//! Where the maps are of the wanted sizes, the programs are loaded over them, and nothing
-//! moves. Else new maps are made beside, those that did not change are shared, the rest is copied, and the slots of
-//! `PROGRAMS` are switched: one update for all links. Flows begin all the time, so they are copied in passes:
+//! If the maps have the wanted sizes, the programs are loaded over them. Otherwise new maps are
+//! created, unchanged ones are shared, the rest is copied, and the slots of `PROGRAMS` are switched in one update for
+//! all links. Flows begin all the time, so they are copied in passes:
 //!
 //! ```text
 //!  all ---- hold ---- exact ---- switch ---- late ---- release
@@ -186,7 +186,7 @@ fn move_to(
     let started = Instant::now();
     let moved = prepare(bpffs, (source, next), sizes).and_then(|(mut object, flows)| {
         let moved = exchange(bpffs, &mut object, (source, next), flows);
-        // Whatever happened, nobody waits longer.
+        // Release the hold, whatever the result.
         if let Err(error) = source.hold(0, Duration::ZERO) {
             tracing::warn!(error = chain(&error), "a hold ends by itself, not at once");
         }
@@ -222,7 +222,7 @@ fn prepare(
         if name == PROGRAMS || source.info(name)?.is_none() {
             continue;
         }
-        // What is in the places goes to `FLOWS`, so that there must be something to be brought to.
+        // Connections in direct slots move to `FLOWS`, so that map must be migrated too.
         let is_awaited = name == carry::FLOWS[0] && copied.contains(&FLOWS_DIRECT);
         if is_awaited || !source.fits(map, sizes)? {
             copied.push(name);

@@ -1,4 +1,4 @@
-//! What forwards outlives who made it forward: restarts, upgrades, other sizes, a reboot, a second daemon.
+//! The data path outlives its daemon: restarts, upgrades, size changes, a reboot, a second daemon.
 
 use std::{
     fs,
@@ -108,7 +108,7 @@ fn a_node_changes_maps_and_is_downgraded_and_no_request_fails() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_whose_flow_table_is_full_changes_maps_and_no_request_fails() {
-    // 512 connections: what is over fills it.
+    // Room for 512 connections, so the closed ones fill it.
     maps_change_under_load("layoutf", &[], 600);
 }
 

@@ -68,7 +68,7 @@ fn attach(world: &mut World, namespace: &str, nodes: &[&str]) {
     declare(world, "edge", Declaration::Clients(name(namespace), nodes)).unwrap();
 }
 
-fn table(world: &World) -> table::NodeTable {
+fn table(world: &World) -> table::Table {
     table::project(&world.kb, &name("edge"), "n2").unwrap()
 }
 
@@ -91,7 +91,7 @@ fn attached_pods_of_its_namespace_reach_an_export_in_all_clusters() {
 
     attach(&mut world, "shop", &["n2"]);
     let web = table(&world).services.remove(0);
-    assert_eq!(web.callers.namespaces, [name("shop")].into());
+    assert_eq!(web.callers.unwrap().namespaces, ["shop"]);
     let target = |it: &Backend| it.ports.as_ref().unwrap_or(&web.ports)[0].target_port;
     assert_eq!(
         web.backends.iter().map(target).collect::<Vec<_>>(),

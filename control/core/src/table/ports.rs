@@ -6,21 +6,36 @@
 
 use std::collections::BTreeMap;
 
-use super::{Backend, BackendState};
-use crate::goal::Port;
+use netmanager_table::{Backend, BackendState, Port, Protocol};
+
+use crate::goal;
+
+/// Declared ports without their names, which nodes do not need.
+pub(crate) fn unnamed_ports(ports: &[goal::Port]) -> Vec<Port> {
+    let unnamed = |port: &goal::Port| Port {
+        protocol: match port.protocol {
+            goal::Protocol::Tcp => Protocol::Tcp,
+            goal::Protocol::Udp => Protocol::Udp,
+        },
+        port: port.port,
+        target_port: port.target_port,
+        follow: port.follow,
+    };
+    ports.iter().map(unnamed).collect()
+}
 
 /// The VIPs' ports: those of the goal, plus those that only a ready backend of another template serves. On entry a
 /// backend lists its ports if they differ from the goal's; on return, if they differ from the result.
-pub(super) fn settle(goal: &[Port], backends: &mut [Backend]) -> Vec<Port> {
-    let mut ports = goal.to_vec();
+pub(super) fn settle(goal: Vec<Port>, backends: &mut [Backend]) -> Vec<Port> {
     if backends.iter().all(|backend| backend.ports.is_none()) {
-        return ports;
+        return goal;
     }
+    let mut ports = goal.clone();
     let served = || {
         let ready = backends
             .iter()
             .filter(|backend| backend.state == BackendState::Ready);
-        ready.flat_map(|backend| backend.ports.as_deref().unwrap_or(goal))
+        ready.flat_map(|backend| backend.ports.as_deref().unwrap_or(&goal))
     };
     for port in served() {
         if !ports.iter().any(|known| is_same(known, port)) {
@@ -38,7 +53,7 @@ pub(super) fn settle(goal: &[Port], backends: &mut [Backend]) -> Vec<Port> {
         }
     }
     for backend in backends {
-        let own = backend.ports.take().unwrap_or_else(|| goal.to_vec());
+        let own = backend.ports.take().unwrap_or_else(|| goal.clone());
         let stands = |own: &Port| {
             let as_said = |port: &Port| is_same(own, port) && own.target_port == port.target_port;
             ports.iter().any(as_said)

@@ -5,8 +5,8 @@ use crate::{
     world::{SHOP, World, name, service},
 };
 
-fn names(table: &NodeTable) -> Vec<String> {
-    table.services.iter().map(|s| s.name.to_string()).collect()
+fn names(table: &Table) -> Vec<String> {
+    table.services.iter().map(|s| s.name.clone()).collect()
 }
 
 fn node_of(world: &World, name: &str) -> (Name, Atom) {
@@ -103,18 +103,18 @@ spec:
         let front = table
             .services
             .into_iter()
-            .find(|it| it.name == service("default/shop/front"));
-        front.unwrap().callers
+            .find(|it| it.name == "default/shop/front");
+        front.unwrap().callers.unwrap()
     };
     let linked = Callers {
-        services: [service("default/shop/client")].into(),
+        services: vec!["default/shop/client".into()],
         ..Callers::default()
     };
     assert_eq!(callers(&world), linked);
     let granted = "  grants: [{ service: front, toNamespace: guests }, { service: front, toHostsOf: edge }]\n";
     world.apply(&format!("{SHOP}{granted}")).unwrap();
     let expected = Callers {
-        namespaces: [name("guests")].into(),
+        namespaces: vec!["guests".into()],
         hosts: true,
         ..linked
     };
@@ -186,10 +186,10 @@ fn each_of_several_instances_is_called_on_its_own_ports_while_they_are_replaced(
             .iter()
             .filter(|it| it.state == BackendState::Ready)
         {
-            let slot = front.name.slot(backend.instance);
+            let slot = service(&front.name).slot(backend.instance);
             let own = &world.kb.slots[&slot][&backend.epoch].template.ports;
             let said = backend.ports.as_ref().unwrap_or(&front.ports);
-            assert_eq!(said, own);
+            assert_eq!(*said, unnamed_ports(own));
             seen.insert((front.ports[0].target_port, own[0].target_port));
         }
     }
@@ -226,7 +226,7 @@ fn a_cluster_whose_prefixes_collide_is_reached_by_ipv6_only() {
     world.settle();
     let (cluster, node) = node_of(&world, "default/shop/client");
     let table = project(&world.kb, &cluster, &node).unwrap();
-    assert_eq!((table.prefix4, table.blocks4.len()), (None, 0));
+    assert_eq!((table.mesh.prefix4, table.node.blocks4.len()), (None, 0));
     assert!(table.services[0].vips.iter().all(|vip| vip.addr4.is_none()));
     let why = world.kb.clusters[&name("edge")]
         .without_ipv4

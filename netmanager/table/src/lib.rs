@@ -2,9 +2,16 @@
 //!
 //! A table is complete: a node makes its kernel match it and forgets what it does not name. User space on
 //! the node turns policies into slots; the table carries facts of the log only (who is ready, where, on what power);
-//! what changes all the time is in the [`conditions`](crate::conditions).
+//! what changes all the time is in `netmanager_api::conditions`.
+//!
+//! These types are the format on the wire and on the disks of agents and nodes; `netmanager/api/tests/golden` pins it.
+//! [`Revision`] and [`PolicyName`] are also part of the leads' replicated state.
+#![forbid(unsafe_code)]
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{
+    fmt,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -164,6 +171,12 @@ impl TryFrom<String> for PolicyName {
 impl From<PolicyName> for &'static str {
     fn from(policy: PolicyName) -> Self {
         policy.0.name()
+    }
+}
+
+impl fmt::Display for PolicyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.name())
     }
 }
 
