@@ -240,8 +240,6 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
                 Ok(WatchEnd::Unheard(explain(&answer)))
             }
-            // An older lead knows no watches.
-            StatusCode::NOT_FOUND if self.from.is_some() => Ok(WatchEnd::Unheard(explain(&answer))),
             _ => Err(Refused::new(&answer).into()),
         }
     }

@@ -49,10 +49,8 @@ pub struct LeadSession {
     /// The newest orders; `None` before the first.
     pub orders: Option<Assignments>,
     /// The leads declared the cluster lost, and the resulting stops are still pending.
-    #[serde(default)]
     pub cut_off: bool,
     /// Gates the start of instances. Restored after a restart only if `cut_off` is set.
-    #[serde(default)]
     pub contact: Contact,
 }
 

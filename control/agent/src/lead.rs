@@ -290,7 +290,7 @@ impl LeadClient {
             REPORT_AT_LEAST,
         );
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut telling = ReportEncoder::to(stream.welcome.takes_changes);
+        let mut telling = ReportEncoder::default();
         let mut is_due = false;
         let mut has_new_facts = false;
         let mut declaration = None;

@@ -181,7 +181,6 @@ impl NodeDoor for NodeServer {
         let stream = self.streams.fetch_add(1, Ordering::Relaxed) + 1;
         let (tables, table) = watch::channel(None);
         let (conditions, condition) = watch::channel(Conditions::default());
-        let hears_revoked = hello.hears_revoked;
         let connected = Event::Connected {
             node: node.clone(),
             stream,
@@ -200,8 +199,7 @@ impl NodeDoor for NodeServer {
         });
         let conditions = WatchStream::from_changes(condition);
         let conditions = conditions.map(|conditions| Ok(ToNode::Conditions(conditions)));
-        let revoked = hears_revoked.then(|| WatchStream::new(self.revoked.watch()));
-        let revoked = futures::stream::iter(revoked).flatten();
+        let revoked = WatchStream::new(self.revoked.watch());
         let revoked = revoked.map(|revoked| Ok(ToNode::Revoked(for_nodes(&revoked))));
         let pods = self.pods.clone().map(|pods| pods_of(node.clone(), pods));
         let pods = futures::stream::iter(pods).flatten();

@@ -39,7 +39,6 @@ pub struct LastNodeState {
     /// Its last hello.
     pub hello: Option<Hello>,
     /// The identifiers under which the node's certificate can be revoked.
-    #[serde(default)]
     pub marks: Vec<RevocationKey>,
     /// Its attached interfaces.
     pub endpoints: Vec<Endpoint>,

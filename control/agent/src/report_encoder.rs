@@ -16,7 +16,6 @@ const RESYNC: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(crate) struct ReportEncoder {
     last: Option<SentReport>,
-    takes_changes: bool,
 }
 
 /// The report that the lead has once a message is sent.
@@ -30,13 +29,6 @@ pub(crate) struct SentReport {
 }
 
 impl ReportEncoder {
-    pub(crate) fn to(takes_changes: bool) -> Self {
-        Self {
-            last: None,
-            takes_changes,
-        }
-    }
-
     /// Whether there is nothing new in `report`.
     pub(crate) fn knows(&self, report: &Arc<Report>) -> bool {
         let last = self.last.as_ref();
@@ -46,7 +38,7 @@ impl ReportEncoder {
     /// Encodes `report`, changed or not. Pass the second value to [`ReportEncoder::said`] once the message is sent.
     pub(crate) fn next(&self, report: Arc<Report>, now: Instant) -> (FromAgent, SentReport) {
         let last = self.last.as_ref();
-        let last = last.filter(|it| self.takes_changes && now.duration_since(it.whole_at) < RESYNC);
+        let last = last.filter(|it| now.duration_since(it.whole_at) < RESYNC);
         let changes = last.and_then(|last| {
             let changes = report.since(&last.report, &BTreeSet::new());
             // Beyond this, the deltas cost as much as a full report.
@@ -100,8 +92,8 @@ mod tests {
     }
 
     /// The encoding of each report, sent the given number of seconds after the first.
-    fn said(takes_changes: bool, reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
-        let mut telling = ReportEncoder::to(takes_changes);
+    fn said(reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
+        let mut telling = ReportEncoder::default();
         let start = Instant::now();
         let say = |(seconds, phases): &(u64, &[Phase])| {
             let now = start + Duration::from_secs(*seconds);
@@ -131,7 +123,6 @@ mod tests {
             (305, &a),
         ];
         let want = [None, Some(1), Some(0), Some(1), None, Some(1), None];
-        assert_eq!(said(true, &reports), want);
-        assert_eq!(said(false, &reports), [None; 7]);
+        assert_eq!(said(&reports), want);
     }
 }

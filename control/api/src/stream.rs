@@ -44,7 +44,7 @@ pub enum FromAgent {
     Hello(Hello),
     /// The state of the cluster.
     Report(Report),
-    /// A delta against the last report on this stream. Needs [`Welcome::takes_changes`].
+    /// A delta against the last report on this stream.
     Changes(Changes),
     /// Renews the lease; the lead hands it on to the leader.
     Alive {
@@ -150,7 +150,7 @@ pub struct Welcome {
     /// Agents spread their reconnects over this time when the lead fails.
     #[serde(default)]
     pub spread_ms: u64,
-    /// Whether the lead takes [`FromAgent::Changes`].
+    /// Always true. Agents of the first release send [`FromAgent::Changes`] only if it is set.
     #[serde(default)]
     pub takes_changes: bool,
     /// Whether the lead takes [`FromAgent::Facts`].

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  {"format":"weft-backup","version":2,"mesh":"demo",...,"checksum":"<FNV-1a 128 of the next line>"}
-//!  BCJNGGBA...  the Knowledge Base: JSON, in an LZ4 frame, in base64; in version 1 the JSON itself
+//!  BCJNGGBA...  the Knowledge Base: JSON, in an LZ4 frame, in base64
 //! ```
 //!
 //! The checksum covers the raw bytes of the second line, so fields added by later versions do not break it. Idempotency
@@ -97,6 +97,12 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
     if header.format != FORMAT {
         return Err(other(&format!("its format is {:?}", header.format)));
     }
+    if header.version < VERSION {
+        return Err(other(&format!(
+            "no release wrote version {}",
+            header.version
+        )));
+    }
     if header.version > VERSION || header.level > LEVEL {
         return Err(BackupError::Newer {
             version: header.version,
@@ -111,11 +117,7 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
             said: header.checksum,
         });
     }
-    let unpacked = match header.version {
-        1 => Ok(body.as_bytes().to_vec()),
-        _ => unpack(body),
-    };
-    let base = unpacked.and_then(|json| Ok(serde_json::from_slice(&json)?));
+    let base = unpack(body).and_then(|json| Ok(serde_json::from_slice(&json)?));
     let base = base.map_err(|error| other(&error))?;
     Ok((header, base))
 }
@@ -151,15 +153,6 @@ mod tests {
             ("test", world.kb.index)
         );
         assert_eq!(write(&KnowledgeBase::default()), None);
-        // As earlier versions wrote it.
-        let body = serde_json::to_string(&world.kb.sketch()).unwrap();
-        let first = Header {
-            version: 1,
-            checksum: checksum(body.as_bytes()),
-            ..header
-        };
-        let first = serde_json::to_string(&first).unwrap();
-        assert_eq!(read(&format!("{first}\n{body}\n")).unwrap().1, base);
     }
 
     #[test]
@@ -218,6 +211,7 @@ mod tests {
             "{}",
             "apiVersion: weft.dev/v1alpha1",
             &text.replace(FORMAT, "tar"),
+            &text.replacen("\"version\":2", "\"version\":1", 1),
         ] {
             assert!(
                 matches!(read(other), Err(BackupError::Other(_))),

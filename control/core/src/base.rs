@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{moves::PlannedMove, numbers::Numbers, restarts::LEVEL as RESTARTS};
 use crate::{
     backup,
-    command::{Applied, Batch, Command, Outcome, Refusal},
+    command::{Applied, BASE_LEVEL, Batch, Command, Outcome, Refusal},
     declared::Declared,
     goal::{Application, PolicyName, Port, Requests, Runtime, Writers},
     index::{Index, Touch},
@@ -29,7 +29,7 @@ use crate::{
     once::{KEY_LIMIT, Memory, Once},
     placement::Decision,
     quota::Quota,
-    report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase, changes},
+    report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase},
     secret::Secrets,
     security::Security,
     table::Revision,
@@ -58,10 +58,6 @@ const BARRED_MS: u64 = 600_000;
 /// doubles it, at most [`DOUBLED`] times (17 hours).
 const REFUSED_MS: u64 = 60_000;
 const DOUBLED: u32 = 10;
-/// The feature level that tries a cluster again which refused; before, it was not tried until the goals changed.
-const TRIED_AGAIN: u32 = 6;
-/// The feature level that stops stray instances whose binding is known to have ended.
-pub(crate) const ENDS_STRAYS: u32 = 9;
 /// The feature level at which slots move in groups, and `writers: one` on either the old or the new copy applies to
 /// both.
 pub(crate) const TOGETHER: u32 = 10;
@@ -155,7 +151,7 @@ pub struct Cluster {
     pub without_ipv4: Option<String>,
     /// Log time of the last report in this session; 0 before the first.
     pub reported_ms: u64,
-    /// The entry of that report; 0 before the feature level of [`changes`].
+    /// The entry of that report; 0 before [`BASE_LEVEL`].
     #[serde(default)]
     pub reported_index: u64,
     /// Log time at which draining began. The cluster gets no new instances, and its own move away.
@@ -168,7 +164,7 @@ pub struct Cluster {
     #[serde(default)]
     pub certificate_ends_ms: Option<u64>,
     /// Epochs from this one on were all issued by this state, after the cluster had reported its instances. 0 while
-    /// that is unknown, and before level [`ENDS_STRAYS`].
+    /// that is unknown, and before [`BASE_LEVEL`].
     #[serde(default)]
     pub first_epoch: u64,
     /// The longest fencing grace among the stops that the cluster owes; 0 if [`STOP_GRACE_MS`] is enough.
@@ -406,7 +402,7 @@ impl KnowledgeBase {
             Command::RaiseLevel { level } if *level > self.level => {
                 let before = std::mem::replace(&mut self.level, *level);
                 self.end_refusals(before);
-                if before < ENDS_STRAYS {
+                if before < BASE_LEVEL {
                     self.count_epochs();
                 }
                 // The level decides whether refused bindings use capacity.
@@ -592,8 +588,7 @@ impl KnowledgeBase {
 
     /// Records that a cluster has a new landmark.
     fn touch_landmark(&mut self, cluster: &Name) {
-        // Older leads do not count this.
-        if self.level >= changes::LEVEL {
+        if self.level >= BASE_LEVEL {
             self.touch_tables();
         }
         self.lookup.touch_landmark(cluster);
@@ -624,7 +619,7 @@ impl KnowledgeBase {
 
     /// Whether a binding uses capacity. Refused and stopped ones do not.
     pub(crate) fn takes_room(&self, binding: &Binding) -> bool {
-        self.level < TRIED_AGAIN || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
+        self.level < BASE_LEVEL || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
     }
 
     /// The cluster of each binding of an application, also of one that was deleted.

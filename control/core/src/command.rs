@@ -333,20 +333,18 @@ impl Command {
     }
 }
 
+/// The feature level of the first release. Levels 1 to 8 do not exist.
+///
+/// A new mesh stays at level 0 until all its leads have answered, so every log begins with entries of level 0. They must
+/// replay by the rules of that level.
+pub const BASE_LEVEL: u32 = 9;
+
 /// The highest feature level that this version supports.
 ///
 /// | level | adds |
 /// |---|---|
-/// | 0 | `InitMesh` to `Tick` |
-/// | 1 | `RaiseLevel`, `Once`, `Restore` |
-/// | 2 | `Signed`, `CreateToken`, `RevokeToken`, `RevokeCertificate` |
-/// | 3 | `DrainCluster`, `UndrainCluster`, `ForgetCluster` that abandons |
-/// | 4 | `Invite`, `Withdraw`, `Join`, `Renew`, `NoteCertificate`, `LeaveCluster` |
-/// | 5 | `SetQuota`, `RemoveQuota` |
-/// | 6 | decisions that name their grounds; a cluster that refused a service is tried again after a while |
-/// | 7 | leads that answer a change once it is planned for |
-/// | 8 | `ReportChanges`, `RestoreText`; a migration waits a minute at the most for nodes that are there |
-/// | 9 | a revocation that never ends sooner than the one before it; what nobody wants any more is stopped where it runs again |
+/// | 0 | `InitMesh` to `Tick`, `RaiseLevel` |
+/// | 9 | all commands not named below; refusals by clusters expire; a migration waits at most a minute for connected nodes; a revocation never ends before the previous one; an ended instance that runs again is stopped |
 /// | 10 | goals with surroundings of their instances ([`Runtime`](crate::goal::Runtime)), `pinned`, and links from a service to itself; `PlanMoves`, `DropMoves`, `Restart`, `Scale`, `SetSecret`, `DeleteSecret`; latency limits count only between clusters that are there; a slot that gets or had one writer stops before it starts again; an instance keeps the links of its template while it runs |
 /// | 11 | `Declare` |
 pub const LEVEL: u32 = 11;

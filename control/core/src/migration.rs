@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{Binding, DRAIN_MS, KnowledgeBase, Node, TOGETHER},
-    command::Reason,
+    command::{BASE_LEVEL, Reason},
     name::{Name, Slot},
     report::{InstanceId, Phase},
     table::{self, Revision},
@@ -33,8 +33,6 @@ pub const AWAY_MS: u64 = 30_000;
 /// A migration waits this long for connected nodes to acknowledge, so that a stuck node cannot block other clusters'
 /// services.
 pub const ACKNOWLEDGE_MS: u64 = 60_000;
-/// The feature level that applies [`ACKNOWLEDGE_MS`].
-const PATIENT: u32 = 8;
 
 /// The last move of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,7 +198,7 @@ pub fn observe(
         }
         State::Repointing { revision } => {
             let waited_ms = now_ms.saturating_sub(migration.state_since_ms);
-            let had_time = kb.level >= PATIENT && waited_ms >= ACKNOWLEDGE_MS;
+            let had_time = kb.level >= BASE_LEVEL && waited_ms >= ACKNOWLEDGE_MS;
             had_time || concerned.acknowledged(revision)
         }
         State::Draining { deadline_ms } => {

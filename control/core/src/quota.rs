@@ -19,8 +19,6 @@ use crate::{
     name::{AppName, Name},
 };
 
-/// The feature level that knows quotas.
-pub const LEVEL: u32 = 5;
 /// The limit on namespaces with a quota.
 const QUOTAS: usize = 10_000;
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::KnowledgeBase,
-    command::{Applied, Command, Outcome, Refusal},
+    command::{Applied, BASE_LEVEL, Command, Outcome, Refusal},
     invitation::Invitations,
     name::Name,
 };
@@ -30,8 +30,6 @@ pub const AUDIT: usize = 10_000;
 const TOKENS: usize = 1_000;
 /// The limit on revocations.
 const REVOCATIONS: usize = 10_000;
-/// The feature level at which a revocation never ends sooner than the one before it.
-const AHEAD: u32 = 9;
 /// The longest text of a signed command, bytes; longer ones are cut.
 const TEXT: usize = 256;
 /// The characters of a SHA-256.
@@ -295,7 +293,7 @@ impl KnowledgeBase {
         } else {
             let until_ms = match known {
                 // The certificate was signed by a clock that ran ahead; revoking again covers it too.
-                Some(known) if self.level >= AHEAD && known >= self.log_time_ms => {
+                Some(known) if self.level >= BASE_LEVEL && known >= self.log_time_ms => {
                     known.saturating_add(1)
                 }
                 _ => self.log_time_ms,

@@ -60,7 +60,7 @@ pub struct Hello {
     pub applied: Option<Revision>,
     /// Version of the NetManager.
     pub version: String,
-    /// Whether it reads [`ToNode::Revoked`].
+    /// Always true. Agents of the first release send [`ToNode::Revoked`] only if it is set.
     #[serde(default)]
     pub hears_revoked: bool,
 }
@@ -122,7 +122,7 @@ pub enum ToNode {
     Conditions(Conditions),
     /// Full snapshot of this node's pods.
     Pods(Pods),
-    /// All revoked agent and lead certificates. Sent only to nodes that set [`Hello::hears_revoked`].
+    /// All revoked agent and lead certificates.
     #[cfg(feature = "stream")]
     Revoked(Revoked),
 }

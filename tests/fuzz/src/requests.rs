@@ -51,8 +51,10 @@ fn is_read(text: &str) -> bool {
         }
         read => read,
     };
-    match read {
-        Ok((_, base)) => {
+    // Mutations rarely survive unpacking, so the bare JSON of a state is an input too.
+    let read = read.map(|(_, base)| base);
+    match read.or_else(|error| serde_json::from_str(text).map_err(|_| error)) {
+        Ok(base) => {
             // No lead writes a backup of an unknown feature level.
             if let Some(text) = backup::write(&base).filter(|_| base.level <= LEVEL) {
                 let (_, again) = backup::read(&text).expect("what we wrote we can read");
@@ -84,5 +86,6 @@ mod tests {
     #[test]
     fn the_known_backup_is_read() {
         assert!(is_read(include_str!("../corpus/backup/plain")));
+        assert!(is_read(include_str!("../corpus/backup/packed")));
     }
 }

@@ -18,18 +18,12 @@ use crate::{
 
 /// The leads are built with debug assertions.
 const BUILD: &[&str] = &["build", "--package", "weft", "--bin", "weft"];
-/// The files that define the feature level and the data layout.
-const MARKS: [&str; 2] = [
-    "control/core/src/command.rs",
-    "control/lead/src/raft/layout.rs",
-];
-/// Matches those definitions.
-const MARK: &str = "^pub const LEVEL: u32|^const NOW: u32";
+/// The release that users upgrade from.
+const RELEASE: &str = "ec0d3f4";
 
 #[derive(Debug, Args)]
 pub(crate) struct MixedArgs {
-    /// The older version. Defaults to the newest tag or, without one, the commit before the last change of feature
-    /// level or data layout.
+    /// The older version; by default the last release.
     #[arg(long, value_name = "COMMIT")]
     base: Option<String>,
     /// Time under each leader of a mixed group, seconds.
@@ -42,25 +36,8 @@ pub(crate) struct MixedArgs {
 
 /// The commit that is upgraded from.
 pub(crate) fn base(given: Option<&str>) -> Result<String> {
-    let base = match given {
-        Some(base) => base.to_owned(),
-        None => match git(&["describe", "--tags", "--abbrev=0"]) {
-            Ok(tag) => tag,
-            Err(_) => before_the_last_mark()?,
-        },
-    };
+    let base = given.unwrap_or(RELEASE);
     git(&["rev-parse", "--verify", &format!("{base}^{{commit}}")])
-}
-
-fn before_the_last_mark() -> Result<String> {
-    let mark = format!("-G{MARK}");
-    let log = ["log", "-1", "--format=%H", &mark, "--"];
-    let commit = git(&[&log[..], &MARKS].concat())?;
-    ensure!(
-        !commit.is_empty(),
-        "no commit changed the feature level: name an older version with --base"
-    );
-    Ok(format!("{commit}^"))
 }
 
 /// The folder with these programs of a commit, which are built once.
@@ -120,18 +97,4 @@ pub(crate) fn run(args: &MixedArgs) -> Result<()> {
         .context("failed to start weft-mixed")?;
     ensure!(status.success(), "weft-mixed: {status}");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_level_and_the_layout_are_where_the_last_change_of_them_is_looked_for() {
-        for (file, mark) in MARKS.into_iter().zip(MARK.split('|')) {
-            let text = fs::read_to_string(build::root().join(file)).unwrap();
-            let start = mark.trim_start_matches('^');
-            assert!(text.lines().any(|line| line.starts_with(start)), "{file}");
-        }
-    }
 }

@@ -56,7 +56,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{assignment::Run, goal::Writers, report::InstanceId};
+use control_core::{assignment::Run, report::InstanceId};
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::watch;
 
@@ -68,7 +68,7 @@ use self::{
     leftover::SignalledSet,
     output::Recorder,
     pod::{Pod, PodRecord, sweep},
-    process::{is_alive, is_fence, kill_all},
+    process::{is_alive, kill_all},
 };
 use crate::{
     config::LocalConfig,
@@ -245,9 +245,7 @@ impl LocalDriver {
             }
         };
         let homeless = !self.shared.nodes.contains_key(&kept.node);
-        // An earlier version started it.
-        let unfenced = kept.run.writers == Writers::One && !alive.is_some_and(is_fence);
-        if alive.is_some() && (homeless || !mended || unfenced) {
+        if alive.is_some() && (homeless || !mended) {
             let grace = REMOVED_NODE_GRACE;
             life.on(Event::Stop { grace }, now);
         }

@@ -12,7 +12,7 @@ use control_api::stream::{Assignments, ToAgent};
 use control_core::report::Report;
 use netmanager_api::{
     identity::{Revoked, SERVER_NAME},
-    stream::{Hello, ToNode},
+    stream::ToNode,
 };
 use rustls::{
     ClientConfig, RootCertStore,
@@ -29,7 +29,6 @@ use crate::{
     authority::Authority,
     fake::{FakeDriver, FakeLead, FakeNode, hello, soon},
     log::Log,
-    tables,
 };
 
 /// A TLS client with the certificate in `dir`, or none; it does not verify the server.
@@ -226,14 +225,6 @@ async fn nodes_are_told_which_agents_and_leads_count_no_more() {
     let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
     let stream = lead.stream().await;
     stream.welcome(1, Duration::from_secs(60)).await;
-    let credentials = authority.issue("node/edge/n1");
-    let older = Hello {
-        hears_revoked: false,
-        ..hello("n1")
-    };
-    let mut older = FakeNode::dial(agent.door, &credentials, older)
-        .await
-        .unwrap();
     let credentials = authority.issue("node/edge/n2");
     let mut node = FakeNode::dial(agent.door, &credentials, hello("n2"))
         .await
@@ -256,14 +247,6 @@ async fn nodes_are_told_which_agents_and_leads_count_no_more() {
         }
     };
     assert!(told.holders.into_iter().eq(holders.into_iter().take(2)));
-    // An older version would close the stream on an unknown message.
-    stream.say(tables(2)).await;
-    loop {
-        match older.word().await {
-            Some(ToNode::Table(_)) => break,
-            word => assert!(matches!(word, Some(ToNode::Conditions(_))), "{word:?}"),
-        }
-    }
     agent.end().await;
 }
 

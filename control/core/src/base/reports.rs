@@ -6,15 +6,15 @@ use std::{
 };
 
 use super::{
-    Binding, BindingState, DOUBLED, ENDS_STRAYS, KnowledgeBase, LAST, Node, REFUSED_MS, REST_MS,
-    RefusedBy, TRIED_AGAIN, numbers::Quarantine,
+    Binding, BindingState, DOUBLED, KnowledgeBase, LAST, Node, REFUSED_MS, REST_MS, RefusedBy,
+    numbers::Quarantine,
 };
 use crate::{
-    command::{Applied, Outcome, Refusal},
+    command::{Applied, BASE_LEVEL, Outcome, Refusal},
     index::{ObjectKey, Touch},
     name::{Atom, Name, ServiceName, Slot},
     peers,
-    report::{Changes, InstanceId, InstanceReport, NodeReport, Phase, Report, changes},
+    report::{Changes, InstanceId, InstanceReport, NodeReport, Phase, Report},
 };
 
 /// Idle time before a /27 block is released: longer than a pod takes to restart.
@@ -81,7 +81,7 @@ impl KnowledgeBase {
         let is_settled = |it: &InstanceReport| {
             let is_heard_once = match it.phase {
                 Phase::Starting | Phase::Ready | Phase::NotReady => true,
-                Phase::Refused => self.level >= TRIED_AGAIN,
+                Phase::Refused => self.level >= BASE_LEVEL,
                 Phase::Stopped => false,
             };
             let slot = Slot::of(&it.id).ok().filter(|_| is_heard_once);
@@ -145,7 +145,7 @@ impl KnowledgeBase {
             }
         }
         if let Some(cluster) = self.clusters.get_mut(name) {
-            if self.level >= changes::LEVEL {
+            if self.level >= BASE_LEVEL {
                 let is_second = match cluster.reported_index {
                     0 => cluster.reported_ms == self.log_time_ms,
                     last => last == self.index,
@@ -294,7 +294,7 @@ impl KnowledgeBase {
             self.report_instance(cluster, instance);
         }
         let next = self.next_epoch;
-        if self.level >= ENDS_STRAYS
+        if self.level >= BASE_LEVEL
             && let Some(cluster) = self.clusters.get_mut(cluster)
             && cluster.first_epoch == 0
         {
@@ -304,7 +304,7 @@ impl KnowledgeBase {
 
     /// Restarts epoch tracking: it is unknown who ended the bindings of all epochs so far.
     pub(super) fn count_epochs(&mut self) {
-        if self.level < ENDS_STRAYS {
+        if self.level < BASE_LEVEL {
             return;
         }
         for cluster in self.clusters.values_mut() {
@@ -367,7 +367,7 @@ impl KnowledgeBase {
             binding.endpoint.clone_from(&report.endpoint);
             binding.reason = (&*report.reason).into();
         }
-        if is_refused && (is_news || self.level < TRIED_AGAIN) {
+        if is_refused && (is_news || self.level < BASE_LEVEL) {
             self.refused(cluster, &slot.service, &report.reason);
         }
         if changed {
@@ -388,7 +388,7 @@ impl KnowledgeBase {
         let times = known.map_or(0, |known| known.times);
         let reason = reason.to_owned();
         let refused = match known {
-            _ if level < TRIED_AGAIN => RefusedBy {
+            _ if level < BASE_LEVEL => RefusedBy {
                 reason,
                 until_ms: None,
                 times,
@@ -409,7 +409,7 @@ impl KnowledgeBase {
 
     /// Gives the permanent refusals of level `before` an expiry, if the new level retries clusters.
     pub(super) fn end_refusals(&mut self, before: u32) {
-        if before >= TRIED_AGAIN || self.level < TRIED_AGAIN {
+        if before >= BASE_LEVEL || self.level < BASE_LEVEL {
             return;
         }
         let end = self.log_time_ms + REFUSED_MS;

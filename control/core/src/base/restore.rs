@@ -19,8 +19,6 @@ use crate::{
     declared::{self, Declared},
     index::Touch,
     name::{Name, Slot},
-    placement::grounds,
-    quota,
     report::{InstanceReport, Phase},
     security::AuditRecord,
 };
@@ -68,17 +66,8 @@ impl KnowledgeBase {
         // A backup has none.
         new.secrets = std::mem::take(&mut self.secrets);
         // A lead of an older version reads none.
-        if self.level < quota::LEVEL {
-            new.quotas.clear();
-        }
         if self.level < declared::LEVEL {
             new.declared = Declared::default();
-        }
-        if self.level < grounds::LEVEL {
-            let services = new.services.values_mut().map(Arc::make_mut);
-            for decision in services.flat_map(|service| service.decisions.values_mut()) {
-                decision.grounds = None;
-            }
         }
         new.security = std::mem::take(&mut self.security).after(&backup.security);
         let incarnation = |kb: &Self| kb.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);

@@ -7,10 +7,10 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
     BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Node,
-    RefusedBy, STOP_GRACE_MS, Service, SlotBindings, TOGETHER, TRIED_AGAIN,
+    RefusedBy, STOP_GRACE_MS, Service, SlotBindings, TOGETHER,
 };
 use crate::{
-    command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
+    command::{Applied, BASE_LEVEL, Bind, Outcome, Reason, Refusal, StartMigration},
     goal::Writers,
     index::{ObjectKey, Touch},
     migration::{self, Action, Event, EventTime, Migration, State},
@@ -80,7 +80,7 @@ impl KnowledgeBase {
             && let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut)
         {
             let known = service.refused_by.get(&cluster);
-            if known.is_some_and(|known| level < TRIED_AGAIN || known.counts(now)) {
+            if known.is_some_and(|known| level < BASE_LEVEL || known.counts(now)) {
                 return;
             }
             let refused = RefusedBy {

@@ -22,9 +22,6 @@ use crate::{
     report::Tier,
 };
 
-/// The feature level whose decisions name their grounds.
-pub const LEVEL: u32 = 6;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
     pub clusters: BTreeMap<Name, Site>,

@@ -12,7 +12,7 @@ use crate::{
     base::{KnowledgeBase, LAST},
     command::Command,
     name::{AppName, Atom},
-    placement::{Decision, Grounds, PlacementState, View, grounds::LEVEL},
+    placement::{Decision, Grounds, PlacementState, View},
 };
 
 /// Slots per part: about one log entry's worth.
@@ -28,7 +28,7 @@ pub struct Part {
     pub next: Option<AppName>,
     /// Cache entries for the applications with nothing to do.
     pub tried: PlanCache,
-    /// The decisions' inputs; `None` without decisions, or while some lead does not support grounds.
+    /// The decisions' inputs; `None` without decisions.
     pub grounds: Option<Arc<Grounds>>,
 }
 
@@ -84,7 +84,7 @@ impl Draft {
         }
     }
 
-    /// Places applications in turn, checking `is_enough` after each.
+    /// PlacementState applications in turn, checking `is_enough` after each.
     #[must_use]
     pub fn place(self, is_enough: impl FnMut() -> bool) -> Part {
         let Some((kb, places)) = self.copy else {
@@ -136,12 +136,11 @@ impl PlanBacklog {
         }
         let left = wants.next().map(|(app, ..)| app);
         let has_decided = commands.iter_mut().any(|it| decision(it).is_some());
-        let is_named = has_decided && kb.level >= LEVEL;
         Part {
             commands,
             next: left.or(self.next),
             tried,
-            grounds: is_named.then(|| view.grounds().clone()),
+            grounds: has_decided.then(|| view.grounds().clone()),
         }
     }
 }

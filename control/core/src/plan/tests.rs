@@ -1,10 +1,10 @@
 use super::*;
 use crate::{
-    command::Applied,
+    command::{Applied, BASE_LEVEL},
     migration::{ACKNOWLEDGE_MS, AWAY_MS},
-    placement::{self, Grounds, Verdict, grounds::LEVEL},
+    placement::{self, Grounds, Verdict},
     report::{Phase, Tier},
-    world::{SHOP, World, apply, facts, name, service, slot},
+    world::{SHOP, World, facts, name, service, slot},
 };
 
 mod footprint;
@@ -404,7 +404,7 @@ fn what_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() {
 #[test]
 fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_less_often() {
     let mut world = World::new();
-    let level = LEVEL;
+    let level = BASE_LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     let client = "default/shop/client".to_owned();
     world.agent("edge").refuses.insert(client.clone());
@@ -454,7 +454,7 @@ fn what_was_refused_for_good_is_tried_again_once_every_lead_knows_that() {
         binds.count()
     };
     assert_eq!(tries(&mut world), 0);
-    let level = LEVEL;
+    let level = BASE_LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     assert_eq!(tries(&mut world), 1);
 }
@@ -726,32 +726,17 @@ fn a_move_that_was_rolled_back_is_not_tried_again_at_once() {
 }
 
 #[test]
-fn decisions_name_their_grounds_once_every_lead_knows_that() {
+fn decisions_name_their_grounds() {
     let mut world = World::new();
     world.apply(SHOP).unwrap();
-    let part = |world: &World| {
-        let kb = (&world.kb, &world.inputs, world.now_ms);
-        Draft::of(kb, &PlanCache::default(), None).place(|| false)
-    };
-    assert_eq!(part(&world).grounds, None);
-    let level = LEVEL;
-    world.one(Command::RaiseLevel { level }).unwrap();
-    let mut part = part(&world);
+    let kb = (&world.kb, &world.inputs, world.now_ms);
+    let mut part = Draft::of(kb, &PlanCache::default(), None).place(|| false);
     let grounds = Grounds::of(&world.kb, world.now_ms);
     assert_eq!(part.grounds.as_deref(), Some(&grounds));
     part.name_grounds("a hash");
     world.entry(part.commands);
-    let named = |kb: &KnowledgeBase| {
-        let services = kb.services.values();
-        let decisions = services.flat_map(|service| service.decisions.values());
-        let named = decisions.map(|decision| decision.grounds.clone());
-        named.collect::<Vec<_>>()
-    };
-    assert_eq!(named(&world.kb), vec![Some("a hash".into()); 4]);
-    // Leads of an older version do not read it in a backup.
-    let backup = Command::Restore(Box::new(world.kb.sketch()));
-    world.kb.level = LEVEL - 1;
-    let outcome = apply(&mut world.kb, world.now_ms, backup);
-    assert_eq!(outcome, Ok(Applied::Changed));
-    assert_eq!(named(&world.kb), vec![None; 4]);
+    let services = world.kb.services.values();
+    let decisions = services.flat_map(|service| service.decisions.values());
+    let named: Vec<_> = decisions.map(|it| it.grounds.clone()).collect();
+    assert_eq!(named, vec![Some("a hash".into()); 4]);
 }

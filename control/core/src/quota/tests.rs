@@ -142,8 +142,6 @@ fn a_quota_is_in_a_backup_and_comes_back_with_it() {
     let backup = Box::new(world.kb.sketch());
     let namespace = name("default");
     world.one(Command::RemoveQuota { namespace }).unwrap();
-    // Leads of an older version would not have it.
-    world.one(Command::Restore(backup.clone())).unwrap();
     assert!(world.kb.quotas.is_empty());
     let level = crate::command::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();

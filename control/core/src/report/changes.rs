@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{InstanceId, InstanceReport, NodeReport, Report};
 
-/// The feature level whose leads take [`Changes`] into the log.
-pub const LEVEL: u32 = 8;
-
 /// The difference from the previous report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {

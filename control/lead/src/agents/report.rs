@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control_core::{
     base::KnowledgeBase,
-    command::Command,
+    command::{BASE_LEVEL, Command},
     name::Name,
-    report::{InstanceId, Report, changes},
+    report::{InstanceId, Report},
 };
 use tokio::{sync::watch, time::Instant};
 use tonic::{Code, Status};
@@ -50,7 +50,7 @@ impl Logged {
 
     /// Whether what changed since may be logged alone.
     fn stands(&self, base: &KnowledgeBase) -> bool {
-        base.level >= changes::LEVEL && base.revision().incarnation == self.incarnation
+        base.level >= BASE_LEVEL && base.revision().incarnation == self.incarnation
     }
 }
 

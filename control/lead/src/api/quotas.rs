@@ -7,15 +7,15 @@ use axum::{
 use control_api::http::{Amounts, Changed, List, Problem, Quota, ReadQuery};
 use control_core::{
     base::KnowledgeBase,
-    command::Command,
+    command::{BASE_LEVEL, Command},
     name::Name,
-    quota::{self, LEVEL},
+    quota,
 };
 
 use super::{Answer, Read, Shared, change, check_level, list};
 use crate::{once::Key, problem::Refusal};
 
-/// What came with [`LEVEL`].
+/// What came with [`BASE_LEVEL`].
 const WHAT: &str = "quotas";
 
 fn namespace(text: &str) -> Result<Name, Refusal> {
@@ -76,7 +76,7 @@ pub(super) async fn set(
     wish: Result<Json<Amounts>, JsonRejection>,
 ) -> Answer<Changed> {
     let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    check_level(&lead, WHAT, LEVEL)?;
+    check_level(&lead, WHAT, BASE_LEVEL)?;
     let quota = quota::Quota {
         applications: wish.applications,
         instances: wish.instances,
@@ -100,7 +100,7 @@ pub(super) async fn remove(
     key: Key,
     Path(name): Path<String>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, LEVEL)?;
+    check_level(&lead, WHAT, BASE_LEVEL)?;
     let command = Command::RemoveQuota {
         namespace: namespace(&name)?,
     };

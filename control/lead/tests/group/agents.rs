@@ -19,7 +19,7 @@ use control_core::{
     assignment::Want,
     report::{
         Changes, ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report,
-        Tier, changes,
+        Tier,
     },
 };
 use http::StatusCode;
@@ -299,7 +299,7 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         let watch = Stopwatch::start();
-        while status(&mesh, &leader).await.level < changes::LEVEL {
+        while status(&mesh, &leader).await.level < control_core::command::BASE_LEVEL {
             ensure(watch.had() < LIMIT, "the level is not raised")?;
             sleep(Duration::from_millis(20)).await;
         }

@@ -66,7 +66,7 @@ fn a_key_around_a_key_or_none_is_refused() {
 fn the_feature_level_only_rises() {
     let mut world = World::new();
     let raise = |level| Command::RaiseLevel { level };
-    assert_eq!(world.one(raise(2)), Ok(Applied::Changed));
-    assert_eq!(world.one(raise(1)), Ok(Applied::Unchanged));
-    assert_eq!(world.kb.level, 2);
+    assert_eq!(world.one(raise(LEVEL)), Ok(Applied::Changed));
+    assert_eq!(world.one(raise(BASE_LEVEL)), Ok(Applied::Unchanged));
+    assert_eq!(world.kb.level, LEVEL);
 }
