@@ -402,7 +402,7 @@ pub(crate) fn applied(answer: &ApplyResponse) -> String {
                 "EUR/h",
                 "gCO2e/h",
                 "RTT",
-                "SCORE: ENERGY COST LATENCY PERFORMANCE",
+                &format!("SCORE: {}", term_names(" ").to_uppercase()),
                 "OTHERS",
             ],
             rows,
@@ -428,10 +428,14 @@ fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
     .map(or_dash)
 }
 
+fn term_names(separator: &str) -> String {
+    let names = Parts::default().terms().map(|(name, _)| name);
+    names.join(separator)
+}
+
 fn parts(parts: &Parts) -> String {
-    let terms = [parts.energy, parts.cost, parts.latency, parts.performance];
-    let total = parts.total();
-    format!("{total}: {}", terms.map(|term| term.to_string()).join(" "))
+    let terms = parts.terms().map(|(_, term)| term.to_string());
+    format!("{}: {}", parts.total(), terms.join(" "))
 }
 
 fn others(decision: &Decision) -> String {
@@ -465,9 +469,10 @@ pub(crate) fn explained(answer: &Explained) -> String {
         }
         if let Some(decision) = &slot.decision {
             text += &format!(
-                "  decided for {} at score {} (energy, cost, latency, performance); the application {}, at least {}\n",
+                "  decided for {} at score {} ({}); the application {}, at least {}\n",
                 decision.cluster,
                 parts(&decision.parts),
+                term_names(", "),
                 decision.objective,
                 decision.lower_bound,
             );

@@ -17,6 +17,7 @@ pub use self::{
     filter::{Reservation, STALE_MS, Unfit},
     footprint::Footprint,
     grounds::{Grounds, Load, ReportAge, Site},
+    objective::Parts,
     search::{Answer, Task, place},
     view::View,
 };
@@ -37,30 +38,6 @@ mod view;
 const FEW: usize = 16;
 /// The number of eligible runners-up listed when there are more than [`FEW`] clusters.
 const NEAREST: usize = 3;
-
-/// The terms of the objective, each already weighted: a score on the scale of micro-EUR per hour. Money is in [`Footprint`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Parts {
-    /// Carbon of the power drawn.
-    pub energy: u64,
-    /// Processing power, memory, egress.
-    pub cost: u64,
-    /// Network latency of calls.
-    pub latency: u64,
-    /// The penalty for a crowded cluster.
-    pub performance: u64,
-}
-
-impl Parts {
-    /// Their sum, micro-EUR per hour.
-    #[must_use]
-    pub fn total(&self) -> u64 {
-        self.energy
-            .saturating_add(self.cost)
-            .saturating_add(self.latency)
-            .saturating_add(self.performance)
-    }
-}
 
 /// A slot's placement and the reasons for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,11 +9,14 @@
 //!
 //! Weights exchange one part for another: each part is multiplied by its share of the weights (times four, so
 //! that equal weights leave it as it is). They are the specification's, so they change only with a generation.
+//!
+//! A new part needs a weight in [`Weights`], and a feature level in [`goal::Application::level`]. Neither it nor its weight
+//! may be serialized while it is zero: leads of different versions compare hashes of their state.
 
 use ebpf_common::addr::Policy;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Parts,
     grounds::Site,
     problem::{Distances, Problem},
 };
@@ -242,7 +245,40 @@ impl PathTotals {
     }
 }
 
+/// The terms of the objective, each already weighted: a score on the scale of micro-EUR per hour. Money is in [`super::Footprint`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Parts {
+    /// Carbon of the power drawn.
+    pub energy: u64,
+    /// Processing power, memory, egress.
+    pub cost: u64,
+    /// Network latency of calls.
+    pub latency: u64,
+    /// The penalty for a crowded cluster.
+    pub performance: u64,
+}
+
 impl Parts {
+    /// Each term with its name, in the order shown to users.
+    #[must_use]
+    pub fn terms(&self) -> [(&'static str, u64); 4] {
+        [
+            ("energy", self.energy),
+            ("cost", self.cost),
+            ("latency", self.latency),
+            ("performance", self.performance),
+        ]
+    }
+
+    /// Their sum, micro-EUR per hour.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.energy
+            .saturating_add(self.cost)
+            .saturating_add(self.latency)
+            .saturating_add(self.performance)
+    }
+
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             energy: self.energy.saturating_add(other.energy),
