@@ -20,6 +20,8 @@ pub mod index;
 pub mod invitation;
 pub mod line;
 pub mod migration;
+#[cfg(any(test, feature = "model"))]
+pub mod model;
 pub mod name;
 pub mod once;
 mod peers;

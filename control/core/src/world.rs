@@ -16,13 +16,12 @@ use crate::{
     command::{Applied, Batch, Command, Outcome, Refusal},
     goal,
     index::{DirtyTables, ObjectKey},
+    model::{Cluster, Node, Schedule},
     name::{Atom, Name, ServiceName, Slot},
-    placement::{Reservation, View},
+    placement::{Load, Reservation, View},
     plan::{Draft, Inputs, PlanCache, follow_up, plan},
-    report::{
-        ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report, Tier,
-    },
-    table::{self, BackendState, RemoteRefs, Revision, Table},
+    report::{ClusterFacts, InstanceId, Phase, Report, Tier},
+    table::{self, RemoteRefs, Revision, Table},
 };
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -106,25 +105,12 @@ pub(crate) fn facts(tier: Tier, cpu_price_ueur_h: u64) -> ClusterFacts {
     }
 }
 
-/// A node of the test's.
-#[derive(Clone)]
-pub(crate) struct TestNode {
-    pub(crate) cpu_milli: u64,
-    pub(crate) alive: bool,
-    /// Whether its NetManager is there; without it, its instances run on and its kernel goes on by the last table.
-    pub(crate) managed: bool,
-    /// Whether its cluster still has it.
-    pub(crate) there: bool,
-    /// Its public key, if not the one it had at first.
-    pub(crate) other_key: Option<String>,
-}
-
 /// An agent of the test's.
 pub(crate) struct Agent {
     pub(crate) facts: ClusterFacts,
     pub(crate) session: u64,
     pub(crate) connected: bool,
-    pub(crate) nodes: BTreeMap<String, TestNode>,
+    pub(crate) cluster: Cluster,
     /// Services that the cluster cannot run.
     pub(crate) refuses: BTreeSet<String>,
     /// Services whose instances start and never answer.
@@ -135,9 +121,6 @@ pub(crate) struct Agent {
     pub(crate) by4: BTreeSet<String>,
     /// Instances of these that do: service and epoch.
     pub(crate) loaded: BTreeSet<(String, u64)>,
-    running: BTreeMap<InstanceId, String>,
-    stopped: BTreeSet<InstanceId>,
-    refused: BTreeSet<InstanceId>,
 }
 
 pub(crate) struct World {
@@ -320,27 +303,17 @@ impl World {
 
     /// A cluster of so many nodes.
     pub(crate) fn join_with(&mut self, cluster: &str, facts: ClusterFacts, nodes: usize) {
-        let node = TestNode {
-            cpu_milli: 4000,
-            alive: true,
-            managed: true,
-            there: true,
-            other_key: None,
-        };
-        let nodes = (1..=nodes).map(|number| (format!("n{number}"), node.clone()));
+        let nodes = (1..=nodes).map(|number| format!("n{number}"));
         let agent = Agent {
             facts,
             session: 0,
             connected: true,
-            nodes: nodes.collect(),
+            cluster: Cluster::new(cluster, nodes, &Node::default()),
             refuses: BTreeSet::new(),
             mute: BTreeSet::new(),
             loads: BTreeSet::new(),
             by4: BTreeSet::new(),
             loaded: BTreeSet::new(),
-            running: BTreeMap::new(),
-            stopped: BTreeSet::new(),
-            refused: BTreeSet::new(),
         };
         self.agents.insert(name(cluster), agent);
         self.register(cluster);
@@ -544,143 +517,59 @@ impl World {
         if !agent.connected {
             return;
         }
-        let known: BTreeSet<&InstanceId> = assignments.iter().map(|a| &a.id).collect();
-        agent.stopped.retain(|id| known.contains(id));
-        agent.refused.retain(|id| known.contains(id));
-        for (i, assignment) in assignments.iter().enumerate() {
-            let id = assignment.id.clone();
-            match &assignment.want {
-                Want::Stop => {
-                    let before = |a: &Assignment| a.want == Want::Stop;
-                    assert!(assignments[..i].iter().all(before), "stops come first");
-                    agent.running.remove(&id);
-                    agent.refused.remove(&id);
-                    agent.stopped.insert(id);
+        let runs = assignments.iter().map(|it| it.want != Want::Stop);
+        assert!(runs.is_sorted(), "stops come first");
+        agent.cluster.follow(&assignments, |cluster, id, _| {
+            if agent.refuses.contains(&id.service) {
+                return Schedule::Refuse;
+            }
+            let alive = cluster.nodes.iter().filter(|(_, node)| node.alive);
+            let emptiest = alive.min_by_key(|(_, node)| node.endpoints.len());
+            emptiest.map_or(Schedule::Later, |(name, _)| Schedule::On(name.clone()))
+        });
+    }
+
+    /// Applies the tables, and reports with the faults that the test has set.
+    fn report_of(&mut self, cluster: &Name) -> Option<Report> {
+        let agent = self.agents.get_mut(cluster).filter(|it| it.connected)?;
+        let rtts = self.kb.clusters.iter().flat_map(|(name, other)| {
+            let rtt = rtt_us(cluster.as_str(), name.as_str());
+            other.nodes.values().map(move |node| (node.number, rtt))
+        });
+        for (name, node) in &mut agent.cluster.nodes {
+            let table = table::project(&self.kb, cluster, name);
+            table.iter().for_each(|table| node.apply(table));
+            let is_silent = table.is_none() || !node.managed;
+            let report = &mut node.report;
+            if is_silent {
+                report.reached.clear();
+                report.draining_flows.clear();
+            }
+            if is_silent || !self.acknowledge {
+                report.applied = (0, 0);
+            }
+            for (_, flows) in &mut report.draining_flows {
+                *flows = self.flows;
+            }
+            report.rtt_us = rtts.clone().collect();
+        }
+        let mut report = agent.cluster.report();
+        for it in &mut report.instances {
+            let service = &it.id.service;
+            let is_loaded = agent.loaded.contains(&(service.clone(), it.id.epoch));
+            match it.phase {
+                Phase::Refused => it.reason = "no such program".to_owned(),
+                Phase::Ready if agent.mute.contains(service) => it.phase = Phase::NotReady,
+                Phase::Ready if agent.loads.contains(service) && !is_loaded => {
+                    (it.phase, it.reason) = (Phase::Starting, "it takes no connection".to_owned());
                 }
-                // What was refused once does not run in this epoch.
-                Want::Run(_)
-                    if agent.refuses.contains(&id.service) || agent.refused.contains(&id) =>
-                {
-                    agent.refused.insert(id);
-                }
-                Want::Run(_) => {
-                    let alive = agent.nodes.iter().filter(|(_, node)| node.alive);
-                    let least =
-                        |node: &String| agent.running.values().filter(|n| *n == node).count();
-                    let node = alive
-                        .map(|(name, _)| name)
-                        .min_by_key(|name| (least(name), *name));
-                    if let Some(node) = node.cloned() {
-                        agent.running.entry(id).or_insert(node);
-                    }
-                }
+                _ => {}
+            }
+            if let Some(endpoint) = &mut it.endpoint {
+                endpoint.addr4 = agent.by4.contains(service).then_some([10, 1, 0, 1].into());
             }
         }
-    }
-
-    fn report_of(&self, cluster: &Name) -> Option<Report> {
-        let agent = &self.agents[cluster];
-        if !agent.connected {
-            return None;
-        }
-        let report = |id: &InstanceId, node: &str, phase: Phase, endpoint| InstanceReport {
-            id: id.clone(),
-            node: node.to_owned(),
-            phase,
-            endpoint,
-            reason: match phase {
-                Phase::Refused => "no such program".to_owned(),
-                Phase::Starting => "it takes no connection".to_owned(),
-                _ => String::new(),
-            },
-        };
-        let mut instances = Vec::new();
-        for (id, node) in &agent.running {
-            let number = self.kb.clusters[cluster]
-                .nodes
-                .get(node.as_str())
-                .map_or(0, |n| n.number);
-            let answers = agent.nodes[node].alive && !agent.mute.contains(&id.service);
-            let loaded = &agent.loaded;
-            let loads = agent.loads.contains(&id.service)
-                && !loaded.contains(&(id.service.clone(), id.epoch));
-            let phase = match answers {
-                true if loads => Phase::Starting,
-                true => Phase::Ready,
-                false => Phase::NotReady,
-            };
-            let endpoint = EndpointFact {
-                addr6: format!("fd12:3456:789a::{number:x}:0:{:x}", id.epoch + 1)
-                    .parse()
-                    .unwrap(),
-                addr4: (agent.by4.contains(&id.service)).then_some([10, 1, 0, 1].into()),
-            };
-            instances.push(report(id, node, phase, Some(endpoint)));
-        }
-        instances.extend(
-            agent
-                .stopped
-                .iter()
-                .map(|id| report(id, "", Phase::Stopped, None)),
-        );
-        instances.extend(
-            agent
-                .refused
-                .iter()
-                .map(|id| report(id, "", Phase::Refused, None)),
-        );
-        let nodes = agent
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.there)
-            .map(|(name, node)| (name.clone(), self.node_report(cluster, name, node)))
-            .collect();
-        Some(Report { nodes, instances })
-    }
-
-    fn node_report(&self, cluster: &Name, node: &str, facts: &TestNode) -> NodeReport {
-        let table = table::project(&self.kb, cluster, node).filter(|_| facts.managed);
-        let backends: Vec<(InstanceId, BackendState)> = table
-            .iter()
-            .flat_map(|table| &table.services)
-            .flat_map(|service| service.backends.iter().map(move |b| (service, b)))
-            .map(|(it, b)| (service(&it.name).slot(b.instance).at(b.epoch), b.state))
-            .collect();
-        let of = |state: BackendState| {
-            backends
-                .iter()
-                .filter(move |(_, s)| *s == state)
-                .map(|(id, _)| id.clone())
-        };
-        let applied = table.as_ref().map_or((0, 0), |table| {
-            (table.revision.incarnation, table.revision.index)
-        });
-        let rtt_us = self
-            .kb
-            .clusters
-            .iter()
-            .flat_map(|(name, other)| other.nodes.values().map(move |n| (name, n.number)))
-            .map(|(other, number)| (number, rtt_us(cluster.as_str(), other.as_str())))
-            .collect();
-        NodeReport {
-            ready: facts.alive && facts.managed,
-            cpu_milli: facts.cpu_milli,
-            memory_bytes: 8 << 30,
-            gpus: 0,
-            public_key: facts
-                .other_key
-                .clone()
-                .unwrap_or_else(|| format!("{cluster}/{node}")),
-            tunnel: None,
-            underlay: Vec::new(),
-            used4: Vec::new(),
-            applied: if self.acknowledge { applied } else { (0, 0) },
-            rtt_us,
-            reached: of(BackendState::Probing).collect(),
-            draining_flows: of(BackendState::Draining)
-                .map(|id| (id, self.flows))
-                .collect(),
-        }
+        Some(report)
     }
 
     /// No two copies of a slot with one writer run anywhere, in clusters that are connected or not, unless
@@ -697,13 +586,17 @@ impl World {
                 .max()
                 .is_some_and(|since| self.now_ms - since >= 6_000)
             {
-                agent
-                    .running
-                    .retain(|id, _| !id.service.ends_with("/store"));
+                let ids: Vec<_> = agent.cluster.running.keys().cloned().collect();
+                let writers = ids.iter().filter(|id| id.service.ends_with("/store"));
+                writers.for_each(|id| agent.cluster.kill(id));
             }
         }
         let mut seen = BTreeSet::new();
-        for id in self.agents.values().flat_map(|agent| agent.running.keys()) {
+        for id in self
+            .agents
+            .values()
+            .flat_map(|it| it.cluster.running.keys())
+        {
             if id.service.ends_with("/store") {
                 assert!(
                     seen.insert((&id.service, id.instance)),
@@ -729,12 +622,11 @@ impl World {
     /// An agent runs what it was told once: it lost what it heard since.
     pub(crate) fn run_again(&mut self, cluster: &Name, id: InstanceId) {
         let agent = self.agents.get_mut(cluster).unwrap();
-        agent.stopped.remove(&id);
-        agent.running.insert(id, "n1".to_owned());
+        agent.cluster.start(&id, "n1".to_owned(), Load::default());
     }
 
     pub(crate) fn running(&self, cluster: &str) -> usize {
-        self.agents[&name(cluster)].running.len()
+        self.agents[&name(cluster)].cluster.running.len()
     }
 
     pub(crate) fn quiet_migrations(&self) -> bool {

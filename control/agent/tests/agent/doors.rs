@@ -27,8 +27,9 @@ use tokio_rustls::TlsConnector;
 use crate::{
     Running,
     authority::Authority,
-    fake::{FakeDriver, FakeLead, FakeNode, hello, soon},
+    fake::{FakeDriver, FakeLead, FakeNode, soon},
     log::Log,
+    node_messages::hello,
 };
 
 /// A TLS client with the certificate in `dir`, or none; it does not verify the server.

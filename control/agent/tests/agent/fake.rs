@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -19,7 +20,7 @@ use control_core::{
     assignment::Run,
     report::{InstanceId, Report},
 };
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
@@ -29,6 +30,7 @@ use netmanager_api::{
 };
 use rcgen::CertificateSigningRequestParams;
 use tokio::{
+    io::{DuplexStream, copy_bidirectional, duplex},
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
     task::JoinHandle,
@@ -38,7 +40,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Request, Response, Status, Streaming,
-    transport::{Endpoint, Server, Uri, server::Connected},
+    transport::{Endpoint, Server, Uri},
 };
 use weft_agent::driver::{self, Driver, State, Statuses};
 
@@ -200,8 +202,21 @@ impl LeadDoor for FakeLeadService {
     }
 }
 
-/// A connection as tonic takes it.
-pub(crate) struct Tls(pub(crate) tokio_rustls::server::TlsStream<TcpStream>);
+/// Accepts TLS connections. Each is relayed through a pipe, because tonic is built without TLS.
+pub(crate) fn incoming(
+    listener: TcpListener,
+    tls: TlsAcceptor,
+) -> impl Stream<Item = io::Result<DuplexStream>> {
+    futures::stream::unfold((listener, tls), |(listener, tls)| async move {
+        let (tcp, _) = listener.accept().await.expect("a connection");
+        let stream = tls.accept(tcp).await.map(|mut stream| {
+            let (mut near, far) = duplex(1 << 16);
+            tokio::spawn(async move { copy_bidirectional(&mut stream, &mut near).await });
+            far
+        });
+        Some((stream, (listener, tls)))
+    })
+}
 
 /// Signs for whoever asks, as a lead of the authority's.
 pub(crate) struct Renewals(pub(crate) Signer);
@@ -233,18 +248,13 @@ impl FakeLead {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let tls = TlsAcceptor::from(credentials.server(&[b"h2"]).expect("TLS"));
-        let incoming = futures::stream::unfold((listener, tls), |(listener, tls)| async move {
-            let (tcp, _) = listener.accept().await.expect("a connection");
-            let stream = tls.accept(tcp).await.map(Tls);
-            Some((stream, (listener, tls)))
-        });
         let (sender, streams) = mpsc::unbounded_channel();
         let service = LeadDoorServer::new(FakeLeadService(sender));
         let server = tokio::spawn(async move {
             let served = Server::builder()
                 .add_service(service)
                 .add_optional_service(renewals.map(RenewDoorServer::new))
-                .serve_with_incoming(incoming)
+                .serve_with_incoming(incoming(listener, tls))
                 .await;
             served.expect("the server serves");
         });
@@ -272,18 +282,6 @@ impl FakeLead {
 pub(crate) struct FakeNode {
     pub(crate) says: mpsc::Sender<FromNode>,
     hears: Streaming<ToNode>,
-}
-
-pub(crate) fn hello(node: &str) -> stream::Hello {
-    stream::Hello {
-        node: node.to_owned(),
-        public_key: "a2V5".to_owned(),
-        tunnel_port: 51_900,
-        underlay: vec!["192.0.2.1".parse().expect("an address")],
-        applied: None,
-        version: "0.1.0".to_owned(),
-        hears_revoked: true,
-    }
 }
 
 impl FakeNode {
@@ -474,45 +472,5 @@ impl Driver for FakeDriver {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.statuses.subscribe()
-    }
-}
-
-impl Connected for Tls {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
-}
-
-impl tokio::io::AsyncRead for Tls {
-    fn poll_read(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buffer: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl tokio::io::AsyncWrite for Tls {
-    fn poll_write(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        bytes: &[u8],
-    ) -> std::task::Poll<std::io::Result<usize>> {
-        std::pin::Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

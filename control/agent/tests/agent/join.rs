@@ -21,7 +21,7 @@ use weft_agent::join::{JoinError, Member, join};
 
 use crate::{
     authority::{Authority, Signer},
-    fake::Tls,
+    fake::incoming,
 };
 
 /// Errors that the lead returns in order before it issues certificates.
@@ -85,15 +85,10 @@ impl Lead {
             asked: Arc::clone(&asked),
         };
         let tls = TlsAcceptor::from(tls);
-        let incoming = futures::stream::unfold((listener, tls), |(listener, tls)| async move {
-            let (tcp, _) = listener.accept().await.unwrap();
-            let stream = tls.accept(tcp).await.map(Tls);
-            Some((stream, (listener, tls)))
-        });
         let server = tokio::spawn(async move {
             let served = Server::builder()
                 .add_service(JoinDoorServer::new(door))
-                .serve_with_incoming(incoming);
+                .serve_with_incoming(incoming(listener, tls));
             served.await.unwrap();
         });
         Self {

@@ -9,6 +9,7 @@ mod fenced;
 mod join;
 #[path = "../../../lead/tests/group/log.rs"]
 mod log;
+mod node_messages;
 mod renewal;
 
 use std::{
@@ -22,12 +23,13 @@ use control_api::stream::{Assignments, FromAgent, ToAgent};
 use control_core::{
     assignment::{Assignment, Run, Want},
     goal::{Bytes, Cpu, Requests, Writers},
+    model,
     report::{InstanceId, Phase, Report},
 };
 use netmanager_api::{
     conditions::{Conditions, Coordinate, NodeCoordinate},
     identity::{Credentials, Revoked},
-    stream::{Endpoint, FromNode, InstanceRef, Measured},
+    stream::{FromNode, Measured},
     table::{Mesh, Node, Peer, Revision, Table},
 };
 use tokio::{
@@ -40,8 +42,9 @@ use weft_agent::{Agent, AgentError, config::Config, driver::State};
 
 use crate::{
     authority::Authority,
-    fake::{DriverCall, FakeDriver, FakeLead, FakeNode, hello, soon},
+    fake::{DriverCall, FakeDriver, FakeLead, FakeNode, soon},
     log::Log,
+    node_messages::hello,
 };
 
 const CONFIG: &str = "
@@ -179,8 +182,8 @@ fn orders<const N: usize>(index: u64, list: [(InstanceId, Want); N]) -> ToAgent 
     })
 }
 
-fn tables(index: u64) -> ToAgent {
-    let table = |number| Table {
+fn table(index: u64, number: u32) -> Table {
+    Table {
         revision: revision(index),
         mesh: Mesh {
             prefix6: "fd00:1:2::/48".parse().unwrap(),
@@ -194,30 +197,28 @@ fn tables(index: u64) -> ToAgent {
         },
         peers: Vec::new(),
         services: Vec::new(),
-    };
+    }
+}
+
+fn tables(index: u64) -> ToAgent {
     ToAgent::Tables(BTreeMap::from([
-        ("n1".to_owned(), table(1)),
-        ("n2".to_owned(), table(2)),
+        ("n1".to_owned(), table(index, 1)),
+        ("n2".to_owned(), table(index, 2)),
     ]))
 }
 
 /// The same for n1, with node 9 as a peer.
 fn table_with_a_peer(index: u64) -> ToAgent {
-    let ToAgent::Tables(mut tables) = tables(index) else {
-        unreachable!("tables are tables");
-    };
-    tables.retain(|node, _| node == "n1");
-    for table in tables.values_mut() {
-        table.peers.push(Peer {
-            number: 9,
-            name: "fog/n1".to_owned(),
-            public_key: "key".to_owned(),
-            endpoint: None,
-            blocks4: Vec::new(),
-            carbon_g_kwh: None,
-        });
-    }
-    ToAgent::Tables(tables)
+    let mut table = table(index, 1);
+    table.peers.push(Peer {
+        number: 9,
+        name: "fog/n1".to_owned(),
+        public_key: "key".to_owned(),
+        endpoint: None,
+        blocks4: Vec::new(),
+        carbon_g_kwh: None,
+    });
+    ToAgent::Tables(BTreeMap::from([("n1".to_owned(), table)]))
 }
 
 fn place(node: u32, far: i32) -> NodeCoordinate {
@@ -248,19 +249,10 @@ async fn ready_node(authority: &Authority, door: SocketAddr, name: &str, index: 
 }
 
 fn attached(epoch: u64) -> FromNode {
-    FromNode::Endpoints {
-        endpoints: vec![Endpoint {
-            pod: String::new(),
-            number: 2,
-            addr6: "fd00:1:2::2".parse().unwrap(),
-            addr4: None,
-            instance: Some(InstanceRef {
-                service: "shop/app/web".to_owned(),
-                instance: 0,
-                epoch,
-            }),
-        }],
-    }
+    let mut node = model::Node::default();
+    node.apply(&table(0, 1));
+    node.attach(&id(epoch));
+    node_messages::endpoints(&node)
 }
 
 fn phase(report: &Report, epoch: u64) -> Option<Phase> {
@@ -356,7 +348,7 @@ async fn load_and_places_go_to_the_lead_and_those_of_its_peers_to_a_node() {
     assert_eq!(told.nodes, [own]);
     assert_eq!(
         told.loads[0].addr6,
-        "fd00:1:2::2".parse::<Ipv6Addr>().unwrap()
+        "fd00:1:2::1:0:2".parse::<Ipv6Addr>().unwrap()
     );
     // Half a processor of the 0.6 that it asked for.
     assert!((60..=99).contains(&told.loads[0].percent), "{told:?}");

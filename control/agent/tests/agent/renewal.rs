@@ -18,8 +18,9 @@ use tokio_rustls::TlsConnector;
 use crate::{
     Running,
     authority::Authority,
-    fake::{FakeDriver, FakeLead, FakeNode, Renewals, hello, soon},
+    fake::{FakeDriver, FakeLead, FakeNode, Renewals, soon},
     log::Log,
+    node_messages::hello,
 };
 
 /// The certificate that the agent presents.

@@ -39,18 +39,11 @@ fn decision(cluster: &str) -> Decision {
 
 fn node(used4: Vec<Ipv4Addr>) -> NodeReport {
     NodeReport {
-        ready: true,
         cpu_milli: 2000,
         memory_bytes: 1 << 30,
-        gpus: 0,
         public_key: "key".to_owned(),
-        tunnel: None,
-        underlay: Vec::new(),
         used4,
-        applied: (0, 0),
-        rtt_us: BTreeMap::new(),
-        reached: Vec::new(),
-        draining_flows: Vec::new(),
+        ..crate::model::Node::default().report
     }
 }
 
@@ -530,7 +523,7 @@ fn a_node_has_its_blocks_and_one_spare_and_gives_empty_ones_back() {
 #[test]
 fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_returns() {
     let mut world = World::new();
-    let gone = world.agent("fog").nodes.remove("n2").unwrap();
+    let gone = world.agent("fog").cluster.nodes.remove("n2").unwrap();
     world.step();
     let fog = |world: &World| world.kb.clusters[&name("fog")].nodes.clone();
     let before = fog(&world)["n2"].clone();
@@ -538,7 +531,11 @@ fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_retur
     world.now_ms += REST_MS;
     world.step();
     assert!(!fog(&world).contains_key("n2"));
-    world.agent("fog").nodes.insert("n2".to_owned(), gone);
+    world
+        .agent("fog")
+        .cluster
+        .nodes
+        .insert("n2".to_owned(), gone);
     world.step();
     assert!(fog(&world)["n2"].number > before.number);
 }

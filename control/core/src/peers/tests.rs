@@ -58,8 +58,8 @@ fn a_node_with_another_key_concerns_its_peers_alone() {
     let mut world = large();
     let mut changed = |cluster: &str, node: &str| {
         let seen = world.kb.index;
-        let it = world.agent(cluster).nodes.get_mut(node).unwrap();
-        it.other_key = Some("another".to_owned());
+        let it = world.agent(cluster).cluster.node(node);
+        it.report.public_key = "another".to_owned();
         world.run(1);
         let clusters =
             CLUSTERS.iter().map(
@@ -103,11 +103,11 @@ proptest! {
             ][event];
             let index = world.kb.index;
             let agent = world.agent(cluster);
-            let node = agent.nodes.get_mut(&format!("n{node}"));
+            let node = agent.cluster.nodes.get_mut(&format!("n{node}"));
             match (event, node) {
-                (Event::Key, Some(node)) => node.other_key = Some(index.to_string()),
+                (Event::Key, Some(node)) => node.report.public_key = index.to_string(),
                 (Event::Managed, Some(node)) => node.managed = !node.managed,
-                (Event::Gone, Some(node)) => node.there = !node.there,
+                (Event::Gone, Some(node)) => node.listed = !node.listed,
                 (Event::Carbon, _) => {
                     agent.facts.carbon_g_kwh += 1;
                     world.register(cluster);
@@ -133,7 +133,7 @@ proptest! {
         world.apply(&format!("{SHOP}  grants: [{{ toHostsOf: fog }}, {{ service: stock, toNamespace: default }}]\n")).unwrap();
         for (cluster, node) in unready {
             let agent = world.agent(CLUSTERS[cluster]);
-            agent.nodes.get_mut(&format!("n{node}")).unwrap().managed = false;
+            agent.cluster.node(&format!("n{node}")).managed = false;
         }
         world.run(3);
         for place in all(&world.kb) {

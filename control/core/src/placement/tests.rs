@@ -45,11 +45,11 @@ fn every_hard_constraint_is_refused_by_name_and_numbers() {
 #[test]
 fn what_waits_for_its_node_takes_nothing_of_a_node_without_a_name() {
     let mut world = World::new();
-    let node = world.agent("cloud").nodes["n1"].clone();
-    let nodes = &mut world.agent("cloud").nodes;
+    let node = world.agent("cloud").cluster.nodes["n1"].clone();
+    let nodes = &mut world.agent("cloud").cluster.nodes;
     nodes.insert(String::new(), node);
     for node in nodes.values_mut().skip(1) {
-        node.cpu_milli = 1000;
+        node.report.cpu_milli = 1000;
     }
     world.run(2);
     world.apply(SHOP).unwrap();
@@ -165,8 +165,8 @@ fn build(clusters: Vec<(u64, u64)>, text: &str) -> World {
     ];
     for ((cluster, tier), (price, capacity)) in tiers.into_iter().zip(clusters) {
         world.join(cluster, facts(tier, price));
-        for node in world.agent(cluster).nodes.values_mut() {
-            node.cpu_milli = capacity;
+        for node in world.agent(cluster).cluster.nodes.values_mut() {
+            node.report.cpu_milli = capacity;
         }
     }
     world.run(2);

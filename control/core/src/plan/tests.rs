@@ -175,7 +175,7 @@ fn one_writer_on_a_node_that_is_away_is_replaced_once_it_is_fenced() {
     let (epoch, binding) = world.kb.live(&store).unwrap();
     let node = binding.node.to_string();
     let cloud = world.agent("cloud");
-    cloud.nodes.get_mut(&node).unwrap().alive = false;
+    cloud.cluster.node(&node).alive = false;
     let mut steps = 0;
     // No further, because nobody here ends what runs on a node that is away.
     while world.kb.live(&store).unwrap().0 == epoch {
@@ -411,7 +411,7 @@ fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_l
     // There is room for one of them on a node, and not for another.
     let large = "command: [client]\n      requests: { cpu: 3 }";
     let goal = SHOP.replace("command: [client]", large);
-    for node in world.agent("edge").nodes.values_mut().skip(1) {
+    for node in world.agent("edge").cluster.nodes.values_mut().skip(1) {
         node.alive = false;
     }
     world.apply(&goal).unwrap();
@@ -664,7 +664,7 @@ fn a_node_without_its_netmanager_is_waited_for_as_long_as_a_restart_takes() {
         );
         // Only the client's node is concerned with front.
         let client = |world: &mut World, managed: bool| {
-            for node in world.agent("edge").nodes.values_mut() {
+            for node in world.agent("edge").cluster.nodes.values_mut() {
                 node.managed = managed;
             }
         };

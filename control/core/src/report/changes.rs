@@ -120,18 +120,8 @@ mod tests {
 
     fn node(cpu_milli: u64) -> NodeReport {
         NodeReport {
-            ready: true,
             cpu_milli,
-            memory_bytes: 0,
-            gpus: 0,
-            public_key: String::new(),
-            tunnel: None,
-            underlay: Vec::new(),
-            used4: Vec::new(),
-            applied: (0, 0),
-            rtt_us: BTreeMap::new(),
-            reached: Vec::new(),
-            draining_flows: Vec::new(),
+            ..crate::model::Node::default().report
         }
     }
 

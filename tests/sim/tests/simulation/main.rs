@@ -21,6 +21,8 @@ mod host;
 mod judge;
 mod line;
 mod network;
+#[path = "../../../../control/agent/tests/agent/node_messages.rs"]
+mod node_messages;
 mod plant;
 mod run;
 mod state_dir;

@@ -3,23 +3,27 @@
 //! Agents here run what they are told and say that it is ready, as long as a node has room. `WEFT_SEEDS=7,100` tries a hundred
 //! meshes from seed 7 on; without it a few are tried.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write,
-};
+use std::{collections::BTreeMap, fmt::Write};
 
 use super::*;
 use crate::{
-    assignment::{self, Want},
+    assignment,
     command::Batch,
+    model::{Cluster, Node, Schedule},
     name::ServiceName,
     placement::Load,
-    report::{EndpointFact, InstanceId, InstanceReport, NodeReport, Report},
+    report::Report,
+    table,
     world::founded,
 };
 
 const CLUSTERS: usize = 20;
 const MINUTE_MS: u64 = 60_000;
+const NODE: Load = Load {
+    cpu_milli: 8_000,
+    memory: 32 << 30,
+    gpus: 0,
+};
 
 /// SplitMix64.
 struct Random(u64);
@@ -52,9 +56,7 @@ struct Site {
     name: Name,
     at: (u64, u64),
     session: u64,
-    nodes: BTreeMap<String, Load>,
-    runs: BTreeMap<InstanceId, (String, Load)>,
-    ended: BTreeSet<(InstanceId, Phase)>,
+    cluster: Cluster,
     is_there: bool,
     /// The last entry whose orders it has.
     seen: u64,
@@ -67,6 +69,14 @@ struct Mesh {
     now_ms: u64,
     sites: Vec<Site>,
     tried: PlanCache,
+}
+
+/// The free room of each node.
+fn room(cluster: &Cluster) -> impl Iterator<Item = (&str, Load)> {
+    cluster.nodes.keys().map(|node| {
+        let taken = cluster.running.values().filter(|(on, _)| on == node);
+        (&**node, taken.fold(NODE, |has, (_, load)| has.minus(*load)))
+    })
 }
 
 fn distance_us(a: &Site, b: &Site) -> u32 {
@@ -87,28 +97,22 @@ impl Mesh {
         let level = crate::command::LEVEL;
         mesh.entry(vec![Command::RaiseLevel { level }]);
         let mut capacity = 0;
+        let mut node = Node::default();
+        (node.report.cpu_milli, node.report.memory_bytes) = (NODE.cpu_milli, NODE.memory);
         for number in 0..CLUSTERS {
             let tier = *random.pick(&[Tier::Cloud, Tier::Fog, Tier::Edge]);
             let mut facts = facts(tier, 20_000 + random.below(80_000));
             facts.carbon_g_kwh = 50 + random.below(600);
             facts.region = (*random.pick(&["de", "fr"])).to_owned();
-            let nodes = (0..1 + random.below(2)).map(|node| {
-                let load = Load {
-                    cpu_milli: 8_000,
-                    memory: 32 << 30,
-                    gpus: 0,
-                };
-                (format!("n{node}"), load)
-            });
-            let nodes: BTreeMap<_, _> = nodes.collect();
-            capacity += nodes.len() as u64 * 8_000;
+            let name = name(&format!("c{number:02}"));
+            let nodes = (0..1 + random.below(2)).map(|node| format!("n{node}"));
+            let cluster = Cluster::new(name.as_str(), nodes, &node);
+            capacity += cluster.nodes.len() as u64 * NODE.cpu_milli;
             let site = Site {
-                name: name(&format!("c{number:02}")),
+                name,
                 at: (random.below(200), random.below(200)),
                 session: number as u64 + 1,
-                nodes,
-                runs: BTreeMap::new(),
-                ended: BTreeSet::new(),
+                cluster,
                 is_there: true,
                 seen: 0,
                 last: None,
@@ -204,36 +208,12 @@ impl Mesh {
         }
         let orders = assignment::project(&self.kb, name);
         self.sites[at].seen = self.kb.index;
-        let site = &mut self.sites[at];
-        let known: BTreeSet<InstanceId> = orders.iter().map(|order| order.id.clone()).collect();
-        site.ended.retain(|(id, _)| known.contains(id));
-        for order in orders {
-            let Want::Run(run) = order.want else {
-                site.runs.remove(&order.id);
-                site.ended.retain(|(id, _)| *id != order.id);
-                site.ended.insert((order.id, Phase::Stopped));
-                continue;
-            };
-            let is_ended = site.ended.iter().any(|(id, _)| *id == order.id);
-            if is_ended || site.runs.contains_key(&order.id) {
-                continue;
+        self.sites[at].cluster.follow(&orders, |cluster, _, needs| {
+            match room(cluster).max_by_key(|(_, free)| free.cpu_milli) {
+                Some((node, free)) if free.covers(needs) => Schedule::On(node.to_owned()),
+                _ => Schedule::Refuse,
             }
-            let needs = Load::of(&run.requests);
-            let free = |node: &String, has: &Load| {
-                let taken = site.runs.values().filter(|(on, _)| on == node);
-                taken.fold(*has, |has, (_, load)| has.minus(*load))
-            };
-            let nodes = site.nodes.iter().map(|(node, has)| (free(node, has), node));
-            let freest = nodes
-                .max_by_key(|(free, node)| (free.cpu_milli, *node))
-                .unwrap();
-            if freest.0.covers(needs) {
-                let node = freest.1.clone();
-                site.runs.insert(order.id, (node, needs));
-            } else {
-                site.ended.insert((order.id, Phase::Refused));
-            }
-        }
+        });
         let report = self.report_of(at);
         if is_due || self.sites[at].last.as_ref() != Some(&report) {
             let site = &mut self.sites[at];
@@ -247,7 +227,7 @@ impl Mesh {
         }
     }
 
-    fn report_of(&self, at: usize) -> Report {
+    fn report_of(&mut self, at: usize) -> Report {
         let site = &self.sites[at];
         let moving = self
             .kb
@@ -264,44 +244,20 @@ impl Mesh {
             nodes.map(|node| (node.number, distance_us(site, other)))
         });
         let rtt_us: BTreeMap<u32, u32> = rtt_us.collect();
-        let nodes = site.nodes.iter().map(|(node, has)| {
-            let report = NodeReport {
-                ready: true,
-                cpu_milli: has.cpu_milli,
-                memory_bytes: has.memory,
-                gpus: 0,
-                public_key: format!("{}/{node}", site.name),
-                tunnel: None,
-                underlay: Vec::new(),
-                used4: Vec::new(),
-                applied: (u64::MAX, 0),
-                rtt_us: rtt_us.clone(),
-                reached: reached.clone(),
-                draining_flows: draining_flows.clone(),
-            };
-            (node.clone(), report)
-        });
-        let runs = site.runs.iter().map(|(id, (node, _))| InstanceReport {
-            id: id.clone(),
-            node: node.clone(),
-            phase: Phase::Ready,
-            endpoint: Some(EndpointFact {
-                addr6: format!("fd12:3456:789a::{:x}", id.epoch).parse().unwrap(),
-                addr4: None,
-            }),
-            reason: String::new(),
-        });
-        let ended = site.ended.iter().map(|(id, phase)| InstanceReport {
-            id: id.clone(),
-            node: String::new(),
-            phase: *phase,
-            endpoint: None,
-            reason: String::new(),
-        });
-        Report {
-            nodes: nodes.collect(),
-            instances: runs.chain(ended).collect(),
+        let site = &mut self.sites[at];
+        for (name, node) in &mut site.cluster.nodes {
+            // Projecting every table takes too long: the first gives the addresses, the others count as applied.
+            if node.number().is_none()
+                && let Some(table) = table::project(&self.kb, &site.name, name)
+            {
+                node.apply(&table);
+            }
+            node.report.applied = (u64::MAX, 0);
+            node.report.rtt_us = rtt_us.clone();
+            node.report.reached = reached.clone();
+            node.report.draining_flows = draining_flows.clone();
         }
+        site.cluster.report()
     }
 
     fn lose(&mut self, at: usize) {
@@ -347,11 +303,7 @@ impl Mesh {
             if !site.is_there || known.drained_since_ms.is_some() {
                 continue;
             }
-            for (node, has) in &site.nodes {
-                let taken = site.runs.values().filter(|(on, _)| on == node);
-                let left = taken.fold(*has, |has, (_, load)| has.minus(*load));
-                free.insert((at, node.as_str()), left);
-            }
+            free.extend(room(&site.cluster).map(|(node, left)| ((at, node), left)));
         }
         let mut found = Vec::new();
         self.try_next(slots, &mut free, &mut found).then(|| {

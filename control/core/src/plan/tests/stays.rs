@@ -114,8 +114,8 @@ fn one_writer_is_updated_where_there_is_no_room_for_two() {
         "writers: one\n      constraints: { tier: [cloud] }",
     );
     let mut world = shop(&large);
-    let alone = world.agent("cloud").nodes.values_mut().skip(1);
-    alone.for_each(|node| node.cpu_milli = 1_000);
+    let alone = world.agent("cloud").cluster.nodes.values_mut().skip(1);
+    alone.for_each(|node| node.report.cpu_milli = 1_000);
     world.run(2);
     world
         .apply(&large.replace("[store]", "[store, --new]"))

@@ -74,7 +74,7 @@ fn two_services_that_a_limit_joins_leave_a_cluster_that_became_dear() {
 #[test]
 fn two_services_that_a_limit_joins_leave_a_node_that_is_away_together() {
     let mut world = pair();
-    for node in world.agent("cloud").nodes.values_mut() {
+    for node in world.agent("cloud").cluster.nodes.values_mut() {
         node.alive = false;
     }
     world.run(30);

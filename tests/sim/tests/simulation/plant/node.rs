@@ -1,21 +1,20 @@
 //! A node of a simulated cluster: attaches, applies its tables, says so, and measures.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use control_core::report::InstanceId;
-use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
+use control_core::{model, report::InstanceId};
 use netmanager_api::{
-    stream::{DrainingFlows, Endpoint, FromNode, Hello, InstanceRef, Measured},
-    table::{BackendState, Revision, Table},
+    stream::{DrainingFlows, FromNode, Hello, Measured},
+    table::Table,
 };
 use tokio::sync::{mpsc, watch};
-use weft_agent::{event::Event, nodes::instance_id};
+use weft_agent::event::Event;
 
 use super::Serving;
-use crate::random::Random;
+use crate::{
+    node_messages::{endpoints, hello, instance_ref},
+    random::Random,
+};
 
 /// How often a node says what it measured, milliseconds.
 const MEASURES: u64 = 1_000;
@@ -63,12 +62,11 @@ pub(super) struct Node {
     pub(super) table: Option<Arc<Table>>,
     /// What comes next, and when it is applied.
     next: Option<(u64, Arc<Table>)>,
-    endpoints: BTreeMap<InstanceId, u32>,
-    last_endpoint: u32,
+    model: model::Node,
     told_endpoints: Option<BTreeMap<InstanceId, u32>>,
     measured_at: u64,
     /// Until when draining backends have flows.
-    flows: BTreeMap<InstanceRef, u64>,
+    flows: BTreeMap<InstanceId, u64>,
 }
 
 impl Node {
@@ -77,13 +75,12 @@ impl Node {
         if self.table.is_none() {
             return false;
         }
-        self.last_endpoint = self.last_endpoint.max(NODE_ENDPOINT) + 1;
-        self.endpoints.insert(id.clone(), self.last_endpoint);
+        self.model.attach(id);
         true
     }
 
     pub(super) fn detach(&mut self, id: &InstanceId) {
-        self.endpoints.remove(id);
+        self.model.endpoints.remove(id);
     }
 
     /// Its agent is no more.
@@ -94,12 +91,8 @@ impl Node {
     /// Its power goes; what the kernel shall match is on its disk.
     pub(super) fn cut_power(&mut self) {
         self.part();
-        self.endpoints.clear();
+        self.model.endpoints.clear();
         self.next = None;
-    }
-
-    fn applied(&self) -> Option<Revision> {
-        self.table.as_ref().map(|table| table.revision)
     }
 
     /// Does what is to be done now.
@@ -107,6 +100,7 @@ impl Node {
         let now = around.now;
         if let Some((_, table)) = self.next.take_if(|(at, _)| *at <= now) {
             let revision = table.revision;
+            self.model.apply(&table);
             self.table = Some(table);
             if let Some((stream, _)) = &self.stream {
                 around.say(name, *stream, FromNode::Applied { revision });
@@ -136,13 +130,9 @@ impl Node {
         let (tables, table) = watch::channel(None);
         let (conditions, _) = watch::channel(Default::default());
         let hello = Hello {
-            node: name.to_owned(),
             public_key: format!("key of {name}"),
-            tunnel_port: 51_900,
-            underlay: vec![[192, 0, 2, 1].into()],
-            applied: self.applied(),
-            version: "0".to_owned(),
-            hears_revoked: true,
+            applied: self.table.as_ref().map(|table| table.revision),
+            ..hello(name)
         };
         around.send(Event::Connected {
             node: name.to_owned(),
@@ -158,74 +148,35 @@ impl Node {
 
     /// Says what is new, and every second what it measured.
     fn speak(&mut self, name: &str, around: &mut Around<'_>) {
-        let (Some((stream, _)), Some(table)) = (&self.stream, self.table.clone()) else {
+        let (Some((stream, _)), Some(_)) = (&self.stream, &self.table) else {
             return;
         };
         let stream = *stream;
-        if self.told_endpoints.as_ref() != Some(&self.endpoints) {
-            let endpoints = self.endpoints(&table);
-            self.told_endpoints = Some(self.endpoints.clone());
-            around.say(name, stream, FromNode::Endpoints { endpoints });
+        if self.told_endpoints.as_ref() != Some(&self.model.endpoints) {
+            self.told_endpoints = Some(self.model.endpoints.clone());
+            around.say(name, stream, endpoints(&self.model));
         }
         if around.now >= self.measured_at + MEASURES {
             self.measured_at = around.now;
-            let measured = self.measure(&table, around);
+            let measured = self.measure(around);
             around.say(name, stream, FromNode::Measured(measured));
         }
     }
 
-    fn endpoints(&self, table: &Table) -> Vec<Endpoint> {
-        let space = Mesh6::new(table.mesh.prefix6.network().to_bits());
-        let space = space.expect("the mesh has a prefix");
-        let endpoints = self.endpoints.iter().map(|(id, number)| {
-            let name = Name6::Endpoint {
-                node: table.node.number,
-                endpoint: *number,
-            };
-            let instance = InstanceRef {
-                service: id.service.clone(),
-                instance: id.instance,
-                epoch: id.epoch,
-            };
-            Endpoint {
-                pod: String::new(),
-                number: *number,
-                addr6: space.encode(name).into(),
-                addr4: None,
-                instance: Some(instance),
-            }
-        });
-        endpoints.collect()
-    }
-
-    fn measure(&mut self, table: &Table, around: &mut Around<'_>) -> Measured {
+    fn measure(&mut self, around: &mut Around<'_>) -> Measured {
         let mut measured = Measured::default();
-        let mut draining = BTreeSet::new();
-        for service in &table.services {
-            for backend in &service.backends {
-                let id = InstanceRef {
-                    service: service.name.clone(),
-                    instance: backend.instance,
-                    epoch: backend.epoch,
-                };
-                match backend.state {
-                    BackendState::Probing => {
-                        let answers = around.serving.contains(&instance_id(&id));
-                        measured.reached.extend(answers.then_some(id));
-                    }
-                    BackendState::Draining => _ = draining.insert(id),
-                    BackendState::Ready => {}
-                }
-            }
-        }
-        self.flows.retain(|id, _| draining.contains(id));
-        for id in draining {
+        let probing = self.model.report.reached.iter();
+        let reached = probing.filter(|id| around.serving.contains(id));
+        measured.reached.extend(reached.map(instance_ref));
+        let draining: BTreeMap<_, _> = self.model.report.draining_flows.iter().cloned().collect();
+        self.flows.retain(|id, _| draining.contains_key(id));
+        for id in draining.keys() {
             let until = self
                 .flows
                 .entry(id.clone())
                 .or_insert_with(|| around.now + around.random.within(0, FLOWS));
             measured.draining_flows.push(DrainingFlows {
-                instance: id,
+                instance: instance_ref(id),
                 flows: u64::from(around.now < *until),
             });
         }

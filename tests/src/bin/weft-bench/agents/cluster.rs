@@ -1,73 +1,44 @@
-//! A simulated cluster: it takes what it is ordered, and what runs has an endpoint as soon as its node has a number.
+//! The model cluster behind a simulated agent. Instances go to its nodes in turn.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{Ipv4Addr, Ipv6Addr},
 };
 
 use anyhow::{Context, Result};
 use control_api::stream::Assignments;
 use control_core::{
-    assignment::Want,
-    report::{
-        ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report, Tier,
-    },
+    model::{self, Node, Schedule},
+    report::{ClusterFacts, Report, Tier},
 };
-use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
 use netmanager_api::table::Table;
 
 use super::shape::cluster_name;
 
-/// What a node has: twice what runs on it.
-const CPU_MILLI: u64 = 4_000;
-const MEMORY: u64 = 8 << 30;
-/// How many nodes of its cluster a node says to have measured.
+/// Each node reports round-trip times to this many nodes of its cluster.
 const MEASURED: usize = 8;
 
-/// One cluster, as its agent knows it.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    number: usize,
-    nodes: BTreeMap<String, Node>,
-    instances: BTreeMap<InstanceId, Instance>,
-    /// Stopped, and not yet forgotten by the leads.
-    stopped: BTreeSet<InstanceId>,
-    /// Instances that were ever started: the next one's node.
+    model: model::Cluster,
+    /// Instances started so far.
     started: usize,
-    space6: Option<Mesh6>,
-    /// Of the newest assignments.
+    /// The revision of the newest assignments.
     pub(super) revision: Option<(u64, u64)>,
-}
-
-#[derive(Debug, Default)]
-struct Node {
-    /// Given by the leads.
-    number: Option<u32>,
-    applied: (u64, u64),
-    last_endpoint: u32,
-}
-
-#[derive(Debug)]
-struct Instance {
-    node: String,
-    addr6: Option<Ipv6Addr>,
 }
 
 impl Cluster {
     pub(super) fn new(number: usize, nodes: usize) -> Self {
-        let node = |node| (format!("n{node:03}"), Node::default());
+        let mut node = Node::default();
+        node.report.underlay = vec![Ipv4Addr::LOCALHOST.into()];
+        let names = (0..nodes).map(|node| format!("n{node:03}"));
         Self {
-            number,
-            nodes: (0..nodes).map(node).collect(),
-            instances: BTreeMap::new(),
-            stopped: BTreeSet::new(),
+            model: model::Cluster::new(&cluster_name(number), names, &node),
             started: 0,
-            space6: None,
             revision: None,
         }
     }
 
-    /// What its operator says of it.
     pub(super) fn facts(number: usize) -> ClusterFacts {
         ClusterFacts {
             tier: Tier::Edge,
@@ -82,155 +53,67 @@ impl Cluster {
         }
     }
 
-    /// Makes what runs what is ordered.
     pub(super) fn order(&mut self, orders: &Assignments) {
         if self.revision > Some(orders.revision) {
             return;
         }
         self.revision = Some(orders.revision);
-        let named: BTreeSet<&InstanceId> = orders.list.iter().map(|it| &it.id).collect();
-        self.stopped.retain(|id| named.contains(id));
-        self.instances.retain(|id, _| named.contains(id));
-        for order in &orders.list {
-            match order.want {
-                Want::Stop => {
-                    self.instances.remove(&order.id);
-                    self.stopped.insert(order.id.clone());
-                }
-                Want::Run(_) if self.instances.contains_key(&order.id) => {}
-                Want::Run(_) => {
-                    let node = self.nodes.keys().nth(self.started % self.nodes.len());
-                    let node = node.cloned().expect("a cluster has nodes");
-                    self.started += 1;
-                    let instance = Instance { node, addr6: None };
-                    self.instances.insert(order.id.clone(), instance);
-                }
-            }
-        }
-        self.attach();
+        self.model.follow(&orders.list, |cluster, _, _| {
+            let node = cluster.nodes.keys().nth(self.started % cluster.nodes.len());
+            self.started += 1;
+            node.cloned().map_or(Schedule::Later, Schedule::On)
+        });
     }
 
-    /// Takes the tables to the nodes.
     pub(super) fn tabled(&mut self, tables: &BTreeMap<String, Table>) {
         for (name, table) in tables {
-            let Some(node) = self.nodes.get_mut(name) else {
-                continue;
-            };
-            let revision = (table.revision.incarnation, table.revision.index);
-            node.applied = node.applied.max(revision);
-            node.number = Some(table.node.number);
-            self.space6 = Mesh6::new(table.mesh.prefix6.network().to_bits());
-        }
-        self.attach();
-    }
-
-    /// Every instance has an endpoint, if its node has a number.
-    fn attach(&mut self) {
-        let Some(space6) = self.space6 else {
-            return;
-        };
-        for instance in self.instances.values_mut() {
-            if instance.addr6.is_none()
-                && let Some(node) = self.nodes.get_mut(&instance.node)
+            if let Some(node) = self.model.nodes.get_mut(name)
+                && node.report.applied <= (table.revision.incarnation, table.revision.index)
             {
-                instance.addr6 = node.endpoint(space6);
+                node.apply(table);
             }
         }
     }
 
     /// Gives an instance another endpoint on its node.
     pub(super) fn attach_anew(&mut self, service: &str, number: u32) -> Result<Ipv6Addr> {
-        let found = self
-            .instances
-            .iter_mut()
-            .find(|(id, _)| id.service == service && id.instance == number);
-        let (_, instance) = found.with_context(|| format!("{service}#{number} does not run"))?;
-        let node = self.nodes.get_mut(&instance.node);
-        instance.addr6 = self
-            .space6
-            .zip(node)
-            .and_then(|(space6, node)| node.endpoint(space6));
-        instance.addr6.context("the node has no number")
+        let mut running = self.model.running.iter();
+        let found = running.find(|(id, _)| id.service == service && id.instance == number);
+        let (id, (node, _)) = found.with_context(|| format!("{service}#{number} does not run"))?;
+        let node = self.model.nodes.get_mut(node).context("its node is gone")?;
+        node.attach(id);
+        node.address(id).context("the node has no number")
     }
 
-    /// How many instances have an endpoint.
+    /// Counts the instances that have an address.
     pub(super) fn attached(&self) -> usize {
-        let all = self.instances.values();
-        all.filter(|instance| instance.addr6.is_some()).count()
+        let numbered = self.model.nodes.values().filter(|it| it.number().is_some());
+        numbered.map(|node| node.endpoints.len()).sum()
     }
 
     /// The nodes on which a service has instances.
     pub(super) fn nodes_of(&self, service: &str) -> BTreeSet<String> {
-        self.instances
-            .iter()
-            .filter(|(id, _)| id.service == service)
-            .map(|(_, instance)| instance.node.clone())
-            .collect()
+        let running = self.model.running.iter();
+        let instances = running.filter(|(id, _)| id.service == service);
+        instances.map(|(_, (node, _))| node.clone()).collect()
     }
 
-    /// What the agent says.
     pub(super) fn report(&self) -> Report {
-        let running = self.instances.iter().map(|(id, instance)| InstanceReport {
-            id: id.clone(),
-            node: instance.node.clone(),
-            phase: if instance.addr6.is_some() {
-                Phase::Ready
-            } else {
-                Phase::Starting
-            },
-            endpoint: instance
-                .addr6
-                .map(|addr6| EndpointFact { addr6, addr4: None }),
-            reason: String::new(),
-        });
-        let stopped = self.stopped.iter().map(|id| InstanceReport {
-            id: id.clone(),
-            node: String::new(),
-            phase: Phase::Stopped,
-            endpoint: None,
-            reason: String::new(),
-        });
-        let numbers: Vec<u32> = self.nodes.values().filter_map(|node| node.number).collect();
-        let nodes = self.nodes.iter().map(|(name, node)| {
-            let report = NodeReport {
-                ready: true,
-                cpu_milli: CPU_MILLI,
-                memory_bytes: MEMORY,
-                gpus: 0,
-                public_key: format!("{}/{name}", cluster_name(self.number)),
-                tunnel: None,
-                underlay: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
-                used4: Vec::new(),
-                applied: node.applied,
-                rtt_us: numbers.iter().take(MEASURED).map(|it| (*it, 300)).collect(),
-                reached: Vec::new(),
-                draining_flows: Vec::new(),
-            };
-            (name.clone(), report)
-        });
-        Report {
-            nodes: nodes.collect(),
-            instances: running.chain(stopped).collect(),
+        let numbers = self.model.nodes.values().filter_map(Node::number);
+        let mut report = self.model.report();
+        for node in report.nodes.values_mut() {
+            node.rtt_us = numbers.clone().take(MEASURED).map(|it| (it, 300)).collect();
         }
-    }
-}
-
-impl Node {
-    /// The next endpoint's address.
-    fn endpoint(&mut self, space6: Mesh6) -> Option<Ipv6Addr> {
-        let node = self.number?;
-        self.last_endpoint = self.last_endpoint.max(NODE_ENDPOINT) + 1;
-        let endpoint = Name6::Endpoint {
-            node,
-            endpoint: self.last_endpoint,
-        };
-        Some(space6.encode(endpoint).into())
+        report
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use control_core::assignment::Assignment;
+    use control_core::{
+        assignment::{Assignment, Want},
+        report::{InstanceId, Phase},
+    };
 
     use super::*;
 
