@@ -72,8 +72,6 @@ boot() {
 
 connect() {
   retry on "$1" systemctl is-active multi-user.target
-  # Writable as on a real host: the agent names instances through this file, which is per UTS namespace.
-  on "$1" sh -ec 'f=/proc/sys/kernel/hostname; mount --bind $f $f; mount -o remount,bind,rw $f'
   on "$1" sh -ec "ip address add $2/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.254"
 }
 

@@ -47,7 +47,7 @@ impl InstanceSandbox {
         }
         own_mounts(&self.pods)?;
         unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
-        fs::write("/proc/sys/kernel/hostname", &self.host)?;
+        nix::unistd::sethostname(&self.host)?;
         // The network namespace is private, so any user may bind any port.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         self.mount(words)?;
