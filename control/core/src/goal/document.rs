@@ -129,7 +129,7 @@ pub(super) struct ServiceDoc {
     /// Restarts the process on failure; checked once the instance has been ready.
     #[serde(default, alias = "livenessProbe")]
     pub(super) liveness: Option<ProbeDoc>,
-    /// The time that an instance may take to get ready; 30 when it is left out.
+    /// The time that an instance may take to get ready; by default 60 s until it runs, and 600 s from then on.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1, "maximum" = 86400))]
     pub(super) startup_seconds: Option<Whole>,
