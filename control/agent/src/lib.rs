@@ -99,8 +99,8 @@ pub enum AgentError {
     Credentials(#[source] IdentityError),
     /// The certificate is not for this cluster's agent.
     #[error(
-        "the certificate says {found}, and cluster {cluster:?} needs role agent: issue one with weft cert --role \
-         agent --name {cluster}"
+        "the certificate says {found}, but the configuration is for the agent of cluster {cluster:?}: correct `cluster` in the \
+         configuration, or issue a certificate with weft cert --role agent --name {cluster}"
     )]
     Role { found: Identity, cluster: String },
     #[error("the state does not serve")]
