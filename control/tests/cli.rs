@@ -103,7 +103,10 @@ impl Leads {
                 .args(["--data", &format!("data-{name}")])
                 .args(["--credentials", &format!("lead-{name}")])
                 .args(["--listen", &address.to_string()])
-                .env("WEFT_LOG", "info,weft=debug,weft_lead=debug,control_raft=debug")
+                .env(
+                    "WEFT_LOG",
+                    "info,weft=debug,weft_lead=debug,control_raft=debug",
+                )
                 .stderr(log);
             if first {
                 command.args(["--mesh", "ca/mesh.json"]);

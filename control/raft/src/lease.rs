@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A leader may act as leader while a majority's grants last. No other lead can be elected in that time: it needs a
-//! majority too, the two majorities share a voter, and that voter votes for it only after r + L, which is not before s
-//! + L. The request carries L, so this holds whatever either side measured and however the timers adapt meanwhile. It
+//! majority too, the two majorities share a voter, and that voter votes for it only after r + L, which is not before
+//! s + L. The request carries L, so this holds whatever either side measured and however the timers adapt meanwhile. It
 //! rests on three conditions:
 //!
 //! - A promise is never withdrawn: a later, shorter one does not end it sooner ([`Promise::give`]).

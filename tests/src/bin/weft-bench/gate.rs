@@ -1,4 +1,4 @@
-//! The performance gates, each with its source.
+//! The performance gates.
 //!
 //! A gate passes when the end of its 95 % interval that is nearer to the bound does.
 
@@ -19,7 +19,6 @@ pub(crate) struct Gate {
     metric: Option<&'static str>,
     against: GateBaseline,
     bound: Bound,
-    source: &'static str,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,12 +51,7 @@ pub(crate) struct Verdict {
     pub(crate) family: Family,
     pub(crate) value: Interval,
     pub(crate) passes: bool,
-    pub(crate) source: &'static str,
 }
-
-const SAME_NODE: &str = "issue 3, done when, same node";
-const TWO_NODES: &str = "issue 3, done when, two nodes";
-const PACKETS: &str = "issue 3, done when, packets";
 
 const fn at_least(case: &'static str, metric: Metric, against: &'static str, least: f64) -> Gate {
     Gate {
@@ -65,7 +59,6 @@ const fn at_least(case: &'static str, metric: Metric, against: &'static str, lea
         metric: Some(metric.name()),
         against: GateBaseline::Case(against),
         bound: Bound::RatioAtLeast(least),
-        source: SAME_NODE,
     }
 }
 
@@ -82,7 +75,6 @@ pub(crate) const VIP: &[Gate] = &[
 
 /// Small datagrams through a VIP beside the direct route.
 const UDP: Gate = Gate {
-    source: PACKETS,
     ..at_least(case::VIP, Metric::Datagrams, case::DIRECT, 0.95)
 };
 
@@ -92,14 +84,12 @@ pub(crate) const DATAPATH: &[Gate] = &[
         metric: None,
         against: GateBaseline::Ipv4,
         bound: Bound::RatioAtMost(1.05),
-        source: PACKETS,
     },
     UDP,
 ];
 
 pub(crate) const TUNNEL: &[Gate] = &[
     Gate {
-        source: TWO_NODES,
         ..at_least(
             tunnel::VIP_USERSPACE,
             Metric::Throughput,
@@ -108,7 +98,6 @@ pub(crate) const TUNNEL: &[Gate] = &[
         )
     },
     Gate {
-        source: TWO_NODES,
         ..at_least(
             tunnel::VIP_KERNEL,
             Metric::Throughput,
@@ -121,14 +110,12 @@ pub(crate) const TUNNEL: &[Gate] = &[
         metric: Some(Metric::Latency.name()),
         against: GateBaseline::Case(tunnel::PLAIN_USERSPACE),
         bound: Bound::RatioAtMost(1.03),
-        source: TWO_NODES,
     },
     Gate {
         case: Some(tunnel::VIP_KERNEL),
         metric: Some(Metric::Latency.name()),
         against: GateBaseline::Case(tunnel::PLAIN_KERNEL),
         bound: Bound::MoreAtMost(2.0),
-        source: TWO_NODES,
     },
 ];
 
@@ -140,11 +127,8 @@ pub(crate) const TABLE: &[Gate] = &[
         metric: Some(table::PACKET),
         against: GateBaseline::Case(table::ONE),
         bound: Bound::RatioAtMost(1.03),
-        source: SCALE,
     },
 ];
-
-const SCALE: &str = "issue 3, scale";
 
 const fn at_most(metric: &'static str, most: f64) -> Gate {
     Gate {
@@ -152,7 +136,6 @@ const fn at_most(metric: &'static str, most: f64) -> Gate {
         metric: Some(metric),
         against: GateBaseline::Nothing,
         bound: Bound::AtMost(most),
-        source: SCALE,
     }
 }
 
@@ -253,7 +236,6 @@ const fn weft(metric: &'static str, against: GateBaseline, bound: Bound) -> Gate
         metric: Some(metric),
         against,
         bound,
-        source: "issue 4, done when",
     }
 }
 
@@ -312,7 +294,6 @@ impl Gate {
             family: own.family,
             value,
             passes,
-            source: self.source,
         })
     }
 }

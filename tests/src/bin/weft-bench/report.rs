@@ -46,14 +46,13 @@ impl Report {
         }
         for verdict in &self.gates {
             println!(
-                "{} {}, {}: {:.3} [{:.3}, {:.3}] ({})",
+                "{} {}, {}: {:.3} [{:.3}, {:.3}]",
                 if verdict.passes { "holds " } else { "MISSED" },
                 verdict.gate,
                 verdict.family.name(),
                 verdict.value.median,
                 verdict.value.low,
-                verdict.value.high,
-                verdict.source
+                verdict.value.high
             );
         }
     }
