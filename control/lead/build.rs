@@ -1,5 +1,5 @@
-//! Says what the state of a lead and its encoding follow from, and what agents are told by it: leads compare their states, and go
-//! on where another was, only where that is the same.
+//! Hashes the sources that determine a lead's state and the tables that it sends. Leads compare their states, and
+//! resume each other's agent streams, only if these hashes match.
 
 use std::{
     fs, io,
@@ -14,7 +14,7 @@ const STATE: &[&str] = &[
     "../raft/src/snapshot/checkpoint.rs",
     "../raft/src/codec.rs",
 ];
-/// Beside the state.
+/// Sources that determine tables and assignments, in addition to [`STATE`].
 const TOLD: &[&str] = &[
     "src/tables.rs",
     "src/revoked.rs",
@@ -39,7 +39,6 @@ fn files(path: &Path, all: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-/// The hash of all that is in `parts`.
 fn source(parts: &[&str]) -> io::Result<u64> {
     let mut all = Vec::new();
     for part in parts {

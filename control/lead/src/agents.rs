@@ -1,4 +1,4 @@
-//! The door for agents: one stream per cluster, on whatever lead the agent dialled.
+//! The gRPC service for agents: one stream per cluster, on whichever lead the agent dialled.
 //!
 //! ```text
 //!  Hello --> register (log) --> Welcome
@@ -56,20 +56,19 @@ mod declared;
 mod facts;
 mod report;
 
-/// How long an agent may take to say hello.
+/// Timeout for an agent's first message.
 const HELLO: Duration = Duration::from_secs(10);
 /// Messages that wait for a slow agent.
 const QUEUE: usize = 16;
-/// So many changes may follow any report, however small it was.
+/// Number of changes that may follow a full report, however small it was.
 const CHANGED: usize = 1_000;
 /// Changes within this time are sent together.
 const COALESCE: Duration = Duration::from_millis(20);
-/// So many agents come to the other leads in one second when a lead falls, if their lease allows it.
+/// Target rate of agent reconnections per second after a lead fails, as far as the lease allows.
 const RETURNS: u64 = 200;
 /// Sessions are random numbers below 2^53, so that every JSON reader keeps them exact.
 const SESSION_BITS: u32 = 53;
 
-/// The door for agents.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentDoor {
     pub(crate) lead: Arc<Lead>,
@@ -213,7 +212,7 @@ async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
     outbound.send(Ok(message)).await.map_err(gone)
 }
 
-/// Continues the session that the agent had, or begins a new one; with what it was sent in that.
+/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has.
 async fn register(lead: &Lead, cluster: &Name, hello: Hello) -> Result<(Welcome, Sent), Status> {
     lead.catch_up().await.map_err(unavailable)?;
     let now_ms = lead.log_now_ms();
@@ -243,13 +242,13 @@ async fn register(lead: &Lead, cluster: &Name, hello: Hello) -> Result<(Welcome,
                 session,
                 facts: Box::new(hello.facts),
             };
-            // A new cluster changes the mesh; that an agent is back does not.
+            // A new cluster is audited; a returning agent is not.
             let command = match is_known {
                 true => command,
                 false => once::sign(lead, &format!("cluster:{cluster}"), command),
             };
             let index = commit(lead, command).await?;
-            // What follows reads this lead's own replica.
+            // The code below reads the local replica.
             lead.replica.reach(index, HELLO).await;
             session
         }
@@ -278,13 +277,12 @@ async fn register(lead: &Lead, cluster: &Name, hello: Hello) -> Result<(Welcome,
     Ok((welcome, sent))
 }
 
-/// Within what time the agents of so many clusters come to another lead, milliseconds. The rest of the lease is for renewing it
-/// there.
+/// The window over which agents spread their reconnections. The rest of the lease is left for the renewal.
 fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
     (clusters as u64 * 1_000 / RETURNS).min(lease_ms / 2)
 }
 
-/// Lets everybody see when the certificate ends that an agent has shown.
+/// Records the expiry of the agent's certificate in the Knowledge Base.
 async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
     let is_new = lead.replica.read(|base| {
         let known = base.clusters.get(cluster);
@@ -299,12 +297,12 @@ async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
         ends_ms,
     };
     if let Err(status) = commit(lead, command).await {
-        // The next stream says it again.
+        // The next stream retries.
         tracing::debug!(%cluster, reason = status.message(), "the end of a certificate is not noted");
     }
 }
 
-/// A number that no session had. Who shows it shows a certificate, too, so nobody gains by guessing it.
+/// A random session number. It is no secret: the agent also presents a certificate.
 fn new_session() -> u64 {
     RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
 }
@@ -335,7 +333,7 @@ async fn listen(
     mut inbound: Streaming<FromAgent>,
     heard: Heard,
 ) -> Result<(), Status> {
-    // How many nodes and instances were named since the last whole report.
+    // Nodes and instances changed since the last full report.
     let mut changed = 0;
     while let Some(message) = inbound.message().await? {
         if let Some(limits) = limits {
@@ -379,7 +377,7 @@ async fn listen(
     Ok(())
 }
 
-/// Makes the newest report what it is with `changes`, so that who logs it may miss some in between.
+/// Merges `changes` into the latest report, so that its consumer may skip versions.
 fn take(
     reports: &watch::Sender<Option<Arc<Report>>>,
     changes: Changes,
@@ -392,7 +390,7 @@ fn take(
         };
         let report = Arc::make_mut(report);
         report.take(changes);
-        // What is said whole is bounded by the size of a message, and what is not, by this.
+        // The message size bounds a full report; this bounds its growth through deltas.
         let most = report.nodes.len() + report.instances.len();
         taken = if changed > most.max(CHANGED) {
             Err(Status::invalid_argument(format!(
@@ -405,7 +403,7 @@ fn take(
     taken
 }
 
-/// Brings the newest sign of life to the leader.
+/// Forwards the latest heartbeat to the leader.
 async fn renew(
     lead: &Lead,
     (cluster, session): (&Name, u64),
@@ -435,14 +433,14 @@ async fn renew(
     Ok(())
 }
 
-/// Brings an agent's conditions to the leader's board, and what stands there to the agent.
+/// Sends an agent's conditions to the leader, and the mesh's conditions back.
 struct Exchange<'a> {
     lead: &'a Lead,
     cluster: &'a Name,
     session: u64,
-    /// What the cluster's tables name.
+    /// The nodes and backends that the cluster's tables refer to.
     concern: ConditionsFilter,
-    /// The entry up to which they were looked at.
+    /// The log index at which `concern` was computed.
     seen: Option<u64>,
 }
 
@@ -476,7 +474,7 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Finds out what the tables name, where that may be something else than before.
+    /// Recomputes the filter if the tables may have changed.
     fn look(&mut self) {
         let (cluster, seen) = (self.cluster, self.seen);
         let is_same = |base: &KnowledgeBase| {
@@ -497,7 +495,7 @@ impl Exchange<'_> {
     }
 }
 
-/// Sends what is new, whenever the replica changes; `reached` says up to where everything is sent.
+/// Sends updates whenever the replica changes, and publishes the resume point in `reached`.
 async fn push(
     lead: &Lead,
     cluster: &Name,
@@ -526,8 +524,8 @@ async fn push(
     }
 }
 
-/// Looks for what is new. Those who have much to look at, as where many agents come at once, take turns beside what must be
-/// answered meanwhile: the other leads wait for no tables.
+/// Computes the next updates. Large rounds take turns on the worker pool, so that a reconnection storm does not delay
+/// Raft.
 async fn look(lead: &Lead, cluster: &Name, mut sent: Sent) -> Result<(Sent, Vec<ToAgent>), Status> {
     if !sent.has_much() {
         let messages = lead.replica.read(|base| sent.look(base, cluster));

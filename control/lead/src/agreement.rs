@@ -1,7 +1,7 @@
-//! Whether the leads have the same Knowledge Base: each compares its own checkpoints with those that the others tell.
+//! Detects diverged replicas: each lead compares its checkpoint hashes with those of its peers.
 //!
-//! A lead whose state is not that of a majority of the voters ends, and does not start again: it would answer with what nobody
-//! agreed on, or lead with it. Without a majority nobody knows who is right: all go on, and say so.
+//! A lead that differs from a majority of the voters stops and refuses to restart, since it would serve state that
+//! nobody agreed on. Without a majority all leads continue and log an error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,25 +14,25 @@ use tokio::time::sleep;
 
 use crate::lead::Lead;
 
-/// How often the others are asked while they have not all come by a checkpoint.
+/// Polling interval while some peers have not reached a checkpoint.
 const ROUND: Duration = Duration::from_secs(1);
-/// So many rounds the others get before what they have not said counts as nothing.
+/// Rounds after which silent peers are ignored.
 const PATIENCE: u32 = 10;
 
 /// What a lead's state is, seen by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// As a majority's.
+    /// This lead's hash is the majority's.
     Agrees,
     /// A majority has another.
     Odd { majority: String, leads: Vec<u64> },
     /// There are several, and none of a majority so far.
     Split,
-    /// Too few have said theirs.
+    /// Too few leads have reported a hash.
     Open,
 }
 
-/// Judges lead `own` by what the state of each is at one checkpoint; `configs` are the voters (two sets in the midst of a change).
+/// Judges lead `own` by the hashes at one checkpoint. `configs` are the voter sets, two during joint consensus.
 fn judge(own: u64, configs: &[BTreeSet<u64>], hashes: &BTreeMap<u64, String>) -> Verdict {
     let mut by_hash: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (id, hash) in hashes {
@@ -54,7 +54,7 @@ fn judge(own: u64, configs: &[BTreeSet<u64>], hashes: &BTreeMap<u64, String>) ->
     }
 }
 
-/// What each lead says of entry `index`, as far as it encodes its state as this one does.
+/// The hashes at `index` of the leads that use the same state encoding.
 fn at(index: u64, shape: &str, said: &BTreeMap<u64, Checkpoints>) -> BTreeMap<u64, String> {
     let comparable = said.iter().filter(|(_, it)| it.shape == shape);
     comparable
@@ -73,7 +73,7 @@ pub(crate) async fn watch(lead: Arc<Lead>, condemned: Quarantine) {
         }
         for round in 0..PATIENCE {
             let own = lead.checks.known();
-            // Of several only the newest: what differed at one differs at all that follow.
+            // The newest suffices: a divergence persists in all later checkpoints.
             let Some(newest) = own.last.last() else {
                 break;
             };
@@ -86,7 +86,7 @@ pub(crate) async fn watch(lead: Arc<Lead>, condemned: Quarantine) {
     }
 }
 
-/// Whether nothing more is to be found out about the checkpoints in `own`.
+/// Returns whether the verdict on the checkpoints in `own` is final.
 async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last: bool) -> bool {
     let roll = Roster::of(&lead.group);
     let abouts = lead.abouts(&roll).await.into_iter();

@@ -49,20 +49,20 @@ use crate::{
     watches,
 };
 
-/// How long an answer waits for this lead's own replica.
+/// Maximum wait for the local replica before a response.
 const FOLLOW: Duration = Duration::from_secs(3);
 
 /// The largest backup that is restored, bytes: as large as a message between leads.
 pub(crate) const BACKUP: usize = 48 << 20;
 
-/// The largest goal file, bytes: what axum takes by itself.
+/// The largest goal file, bytes: axum's default body limit.
 const GOALS: usize = 2 << 20;
 
 type Answer<T> = Result<Json<T>, Refusal>;
 type Shared = State<Arc<Lead>>;
 type Read = Result<Query<ReadQuery>, QueryRejection>;
 
-/// Every route of the API, each behind [`guard`]; who may ask for it stands in `door/roles.rs`.
+/// The API's routes, each behind [`guard`], which applies the rules of `weft_lead_access::roles`.
 struct Routes {
     router: Router<Arc<Lead>>,
     listed: Vec<(String, &'static str)>,
@@ -179,7 +179,7 @@ fn all() -> Routes {
         .get("/openapi.json", document)
 }
 
-/// Every route of the API; a request carries its [`Caller`](crate::door::caller::Caller).
+/// The API's router. Requests must carry a `Caller` extension.
 pub(crate) fn routes(lead: Arc<Lead>) -> Router {
     all()
         .router
@@ -253,7 +253,6 @@ async fn document() -> Json<Value> {
     Json(described())
 }
 
-/// The whole description.
 fn described() -> Value {
     let routes = serde_json::to_value(Description::openapi());
     description::complete(routes.expect("a description is JSON"))
@@ -278,7 +277,6 @@ async fn read<T>(
     Ok(Json(lead.replica.read(|base| show(base, fresh))))
 }
 
-/// How fresh an answer is.
 #[derive(Clone, Copy, Debug)]
 struct Freshness {
     stale: bool,
@@ -298,7 +296,7 @@ impl Freshness {
         Ok(Self::stale(lead).await)
     }
 
-    /// An answer from what this lead knows.
+    /// For a response from the local replica.
     async fn stale(lead: &Lead) -> Self {
         let ms = |unheard: Duration| u64::try_from(unheard.as_millis()).unwrap_or(u64::MAX);
         Self {
@@ -454,9 +452,8 @@ async fn apply(
     outcome(&lead, &goals, settled).await
 }
 
-/// Whether these goals need no trial: a file of one application is taken or refused as one by the Knowledge Base itself,
-/// and what this replica would refuse is looked at once more when it has caught up. Without a key that must not be: a leader
-/// that is gone is found by catching up, and the change itself could not be sent to another.
+/// Whether the trial run can be skipped. The state machine accepts or refuses a single application atomically. The
+/// commands must have keys: without catching up they may go to a dead leader, and must be safe to resend.
 fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
     match goals {
         [goal] => lead
@@ -466,7 +463,6 @@ fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
     }
 }
 
-/// The answer to an apply, once it is planned for, which entry `shown` shows if that is known.
 async fn outcome(
     lead: &Lead,
     goals: &[Goal],
@@ -499,7 +495,7 @@ fn commands(goals: &[Goal]) -> Vec<Command> {
     goals.iter().map(apply).collect()
 }
 
-/// Makes `tried` what the Knowledge Base would be with `commands`; their outcomes.
+/// Applies `commands` to a scratch copy of the Knowledge Base.
 fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u64) -> Vec<Outcome> {
     let batch = Batch {
         log_time_ms: now,
@@ -508,7 +504,6 @@ fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u64) -> Vec<O
     tried.apply(tried.index + 1, &batch)
 }
 
-/// What would come of `goal`.
 fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
     match before.applications.get(&goal.name) {
         None => ApplyResult::Created,
@@ -578,7 +573,7 @@ async fn migrate(
         .map_err(|error| Refusal::name("to", &wish.to, &error))?;
     let request = key.request(&lead, format!("{slot} {to}").as_bytes());
     lead.catch_up().await?;
-    // What it was a moment ago is not what it is now: a move that runs is not asked for twice.
+    // Answer a retry from memory: the migration that it started would now refuse it.
     if let Some(outcomes) = request.recall(&lead, 1)? {
         return changed(outcomes, lead.replica.applied());
     }
@@ -589,7 +584,7 @@ async fn migrate(
     change(&lead, &request, command).await
 }
 
-/// That every lead knows `what`, which came with feature level `wanted`.
+/// Refuses `what` unless the mesh has reached feature level `wanted`.
 fn check_level(lead: &Lead, what: &str, wanted: u32) -> Result<(), Refusal> {
     let level = lead.replica.read(|base| base.level);
     if level < wanted {

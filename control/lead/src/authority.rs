@@ -1,4 +1,4 @@
-//! The mesh's certificate authority, as files: what `weft init` and `weft cert` do.
+//! The mesh's file-based certificate authority, behind `weft init` and `weft cert`.
 //!
 //! ```text
 //!  DIR/ca.crt  DIR/ca.key (0600)  DIR/mesh.json          by init
@@ -6,8 +6,7 @@
 //!  OUT/issuer.crt  OUT/issuer.key (0600)                 by cert --issuer; replaced by renew
 //! ```
 //!
-//! The CA's key stays where it was made: it is never sent and never in the log. Nothing here overwrites a file; what
-//! replaces some is [`rotation`].
+//! The CA key is never sent and never enters the log. Only [`rotation`] overwrites files.
 
 mod error;
 pub(crate) mod issuer;
@@ -34,9 +33,7 @@ use time::{Duration, OffsetDateTime};
 
 pub use self::{error::AuthorityError, issuer::delegate};
 
-/// How long the CA's certificate lasts.
 const CA_DAYS: i64 = 3650;
-/// How long a certificate lasts.
 const LEAF_DAYS: i64 = 365;
 /// The IPv4 space of a mesh unless its operator says otherwise.
 pub const DEFAULT_PREFIX4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 16, 0, 0), 12);
@@ -55,7 +52,7 @@ pub struct MeshFile {
     pub seed: u64,
 }
 
-/// What `weft init` is asked.
+/// The arguments of `weft init`.
 #[derive(Clone, Debug)]
 pub struct Wish {
     /// The mesh's name.
@@ -83,7 +80,7 @@ impl MeshFile {
 /// Makes the CA and the mesh file in `dir`.
 ///
 /// # Errors
-/// When the wish is not a mesh, or one of the files exists or cannot be written.
+/// If the options are invalid, or a file exists or cannot be written.
 pub fn init(dir: &Path, wish: &Wish) -> Result<MeshFile, AuthorityError> {
     let mesh = mesh(wish)?;
     let paths = ["ca.crt", "ca.key", "mesh.json"].map(|name| dir.join(name));
@@ -120,7 +117,7 @@ pub fn issue(ca: &Path, role: Role, out: &Path) -> Result<Identity, AuthorityErr
     Ok(identity)
 }
 
-/// What a holder gets: a certificate for `identity` with a key of its own, and every authority that counts.
+/// A new key and certificate for `identity`, with the trust bundle.
 fn sign(ca: &Path, identity: &Identity) -> Result<Files, AuthorityError> {
     let params = leaf_params(identity, Validity::days(LEAF_DAYS));
     let (certificate, key) = sign_as(ca, params)?;
@@ -273,7 +270,6 @@ fn named(common_name: &str) -> DistinguishedName {
     name
 }
 
-/// From when to when a certificate counts.
 #[derive(Clone, Copy, Debug)]
 struct Validity {
     issued: OffsetDateTime,
@@ -281,7 +277,6 @@ struct Validity {
 }
 
 impl Validity {
-    /// From now on.
     fn days(days: i64) -> Self {
         let issued = OffsetDateTime::now_utc();
         Self {

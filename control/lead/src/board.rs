@@ -1,7 +1,7 @@
-//! The board: what every cluster said last of load and coordinates. In the leader's memory only.
+//! The latest load figures and network coordinates of each cluster, in the leader's memory.
 //!
-//! None of it is worth a log entry: it is gone a minute later, and a new leader's board is full again as soon as
-//! every agent has repeated itself. A cluster speaks for its own nodes and for what is on them, and for nothing else.
+//! They are too short-lived for the log: a new leader has them again after one report from each agent. A cluster may
+//! report only its own nodes and backends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,21 +9,19 @@ use control_core::{base::KnowledgeBase, name::Name};
 use netmanager_api::conditions::{Conditions, STALE};
 use tokio::time::Instant;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     clusters: BTreeMap<Name, (Conditions, Instant)>,
 }
 
 impl Board {
-    /// Puts up what `cluster` says, and takes down what is too old.
+    /// Stores a cluster's conditions and evicts stale ones.
     pub(crate) fn put(&mut self, cluster: Name, conditions: Conditions, now: Instant) {
         self.clusters.insert(cluster, (conditions, now));
         self.clusters
             .retain(|_, (_, at)| now.saturating_duration_since(*at) < STALE);
     }
 
-    /// All that stands there.
     pub(crate) fn all(&self) -> Conditions {
         let clusters = self.clusters.values();
         clusters.fold(Conditions::default(), |all, (one, _)| {
@@ -32,7 +30,7 @@ impl Board {
     }
 }
 
-/// What of `conditions` is about `cluster`'s own nodes.
+/// The part of `conditions` that concerns the cluster's own nodes.
 pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditions) -> Conditions {
     let nodes = base.clusters.get(cluster).map(|it| &it.nodes);
     let numbers: BTreeSet<u32> = nodes

@@ -1,11 +1,11 @@
-//! Calls to instances: from the lead that was asked to the one that has the agent's stream, and down that.
+//! Routes calls to instances (logs, exec) through the lead that holds the agent's stream.
 //!
 //! ```text
 //!  Lead::call --> own streams --ToAgent::Call--> agent --CallDoor--> Line
 //!             '-> RelayDoor of each other lead in turn, until one has the stream
 //! ```
 //!
-//! Nothing of a call is in the log, and no lead reads what is said in it.
+//! Calls bypass the Raft log, and leads do not interpret their payload.
 
 use std::{
     collections::BTreeMap,
@@ -34,11 +34,11 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::{agents::cluster_of, authority, dial::dial, lead::Lead, problem::Refusal};
 
-/// How long an agent may take to answer a call, or another lead to pass it on.
+/// Timeout for an agent to answer a call, or for a peer to relay it.
 const ANSWER: Duration = Duration::from_secs(10);
 /// Frames that wait for a slow reader.
 const QUEUE: usize = 8;
-/// How many calls one cluster's agent answers at once.
+/// Maximum concurrent calls per cluster.
 const CALLS: u32 = 64;
 /// Bytes of a call's number.
 const NUMBER: usize = 16;
@@ -50,7 +50,7 @@ type Sender = mpsc::Sender<Result<ToAgent, Status>>;
 pub(crate) struct Line {
     pub(crate) from: Streaming<Frame>,
     pub(crate) to: mpsc::Sender<Frame>,
-    /// In the lead that has the agent's stream.
+    /// Held on the lead that has the agent's stream.
     _place: Option<KeyedPermit<Name>>,
 }
 
@@ -62,7 +62,6 @@ struct Agent {
     version: String,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Calls {
     agents: Mutex<BTreeMap<Name, Agent>>,
@@ -87,7 +86,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An agent's stream, for as long as it can be called by it.
+/// Unregisters an agent's stream on drop.
 #[derive(Debug)]
 pub(crate) struct Linked<'a> {
     calls: &'a Calls,
@@ -98,7 +97,7 @@ pub(crate) struct Linked<'a> {
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
         let mut agents = lock(&self.calls.agents);
-        // The agent may be here again.
+        // The agent may have reconnected.
         let is_it = |agent: &Agent| agent.stream.same_channel(&self.stream);
         if agents.get(self.cluster).is_some_and(is_it) {
             agents.remove(self.cluster);
@@ -242,7 +241,6 @@ async fn relay(
     })
 }
 
-/// The doors for agents that answer a call, and for leads that pass one on.
 #[derive(Clone, Debug)]
 pub(crate) struct CallDoors {
     pub(crate) lead: Arc<Lead>,
@@ -327,7 +325,7 @@ impl RelayDoor for CallDoors {
                 }
             };
             let both = async {
-                // Whoever goes first ends it for the other.
+                // Either side's end closes the call.
                 tokio::select! {
                     () = forth => {}
                     () = passed => {}

@@ -1,10 +1,8 @@
-//! What an agent may claim: its certificate is one cluster's, so what it says is about that cluster and nothing else; and
-//! what it hands on from a node is about that node.
+//! Confines an agent's report to its own cluster, and each node's part to that node.
 //!
-//! The Knowledge Base itself takes a report only for what is bound to the cluster. Here goes what a report says *by
-//! value* and could reach further by: an address or a key that is another node's, or an address that is no
-//! endpoint's of the mesh, which other nodes would send to. Such a claim is left out and named; the rest of
-//! the report counts.
+//! The Knowledge Base accepts reports only for instances bound to the cluster. This module checks the values that could
+//! attract other nodes' traffic: another node's key or address, or an address outside the mesh's endpoints. Such claims
+//! are dropped and logged; the rest of the report is kept.
 
 use std::{
     cell::LazyCell,
@@ -21,14 +19,14 @@ use control_core::{
 
 /// The most nodes of one cluster: each gets a number and an IPv4 block that others cannot have.
 pub(crate) const NODES: usize = 1_000;
-/// An epoch so far beyond the next one was never given: those that a lost log gave lie below (a restore leaves as
-/// many out).
+/// An epoch this far beyond the next one was never assigned. A restore skips as many, to stay above those of a lost
+/// log.
 const EPOCHS: u64 = 1 << 24;
 
-/// A node's name behind its cluster's.
+/// Cluster and node name.
 type Holder<'a> = (&'a Name, &'a str);
 
-/// What is whose, by what names it.
+/// The owning node of each public key, node number and IPv4 block.
 #[derive(Default)]
 struct Held<'a> {
     keys: BTreeMap<&'a str, Holder<'a>>,
@@ -37,7 +35,6 @@ struct Held<'a> {
 }
 
 impl<'a> Held<'a> {
-    /// What the nodes of those clusters hold that `is_meant`.
     fn by(base: &'a KnowledgeBase, is_meant: impl Fn(&Name) -> bool) -> Self {
         let mut held = Self::default();
         for (cluster, known) in base.clusters.iter().filter(|(name, _)| is_meant(name)) {
@@ -55,12 +52,11 @@ impl<'a> Held<'a> {
     }
 }
 
-/// What a cluster may claim, of what there is.
 struct Claims<'a, F: FnOnce() -> Held<'a>> {
     mesh: Option<&'a Mesh>,
     cluster: &'a Name,
     own: Held<'a>,
-    /// Looked at only where something is not its own: the whole mesh is large, and who is honest pays nothing.
+    /// Built lazily: the mesh is large, and honest reports do not need it.
     others: LazyCell<Held<'a>, F>,
 }
 
@@ -89,7 +85,7 @@ impl<'a, F: FnOnce() -> Held<'a>> Claims<'a, F> {
         self.free(node, &addr4.to_string(), holder)
     }
 
-    /// What is nobody's may be claimed, too: what was given before a restore is not known any more.
+    /// Unowned values may be claimed: a restore forgets later allocations.
     fn free(&self, node: &str, what: &str, holder: Option<&Holder<'_>>) -> Result<(), String> {
         match holder {
             Some((cluster, other)) if (*cluster, *other) != (self.cluster, node) => {
@@ -119,7 +115,7 @@ pub(crate) fn is_own(base: &KnowledgeBase, cluster: &Name, pod: &ExportedPod) ->
     })
 }
 
-/// Leaves out of `report` what is not `cluster`'s to say, or not that node's of it; what that was, for the log.
+/// Removes illegitimate claims from `report` and returns their descriptions.
 pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report) -> Vec<String> {
     let claims = Claims {
         mesh: base.mesh.as_ref(),

@@ -1,8 +1,8 @@
-//! The time of day as far as the other leads confirm it.
+//! Wall-clock time, checked against the other leads' clocks.
 //!
-//! The log takes no time back. One leader whose clock is months ahead would end every token, invitation and resting number for
-//! good. So the log follows no clock that is far ahead of most leads that it hears, and tokens are judged by theirs. Fences never
-//! go by another lead's clock. A lead alone, or among leads too old to tell their time, has only its own.
+//! Log time never goes back, so one leader whose clock is months ahead would expire every token, invitation and
+//! quarantined number for good. The log therefore follows no clock that is far ahead of most reachable leads, and
+//! tokens are judged by theirs. Fences never use another lead's clock. A lone lead has only its own.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Clocks may differ by so much, milliseconds.
 const TOLERANCE_MS: u64 = 60_000;
-/// How long a reading of another lead's clock counts.
+/// Lifetime of a reading of a peer's clock.
 const FRESH: Duration = Duration::from_secs(60);
 
 /// This lead's clock, and the last reading of each other's.
@@ -29,7 +29,7 @@ pub(crate) struct Clocks {
 struct Readings {
     by_lead: BTreeMap<String, (u64, Instant)>,
     is_ahead: bool,
-    /// When it last heard another lead, or saw that there is none.
+    /// The last time that a peer answered, or that there was no peer.
     checked: Option<Instant>,
 }
 
@@ -75,7 +75,7 @@ impl Clocks {
             .chain([own])
             .collect();
         times.sort_unstable();
-        // Of two the earlier one: that error can be made good.
+        // The lower median: a clock that is behind can be corrected later.
         let reached = times[(times.len() - 1) / 2];
         let ahead_ms = own.saturating_sub(reached);
         let is_ahead = ahead_ms > TOLERANCE_MS;

@@ -1,4 +1,4 @@
-//! Whether this lead is in touch with its group: what it answers with, and for how long it keeps its streams.
+//! Tracks whether this lead is in contact with its group.
 //!
 //! A leader that heard no majority for a lease may have been replaced: it refuses changes and consistent reads, and
 //! closes its streams, so that its agents find the next leader's side. A follower gives its leader and an election
@@ -14,15 +14,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::lead::{Answer, Ask, Lead, SeatOf};
 
-/// So many leases without a word of a majority end a leader's streams.
+/// Leases without a majority after which a leader closes its streams.
 const LEADS: u32 = 1;
-/// So many leases without a word of a leader end a follower's streams: an election takes two.
+/// Leases without a leader after which a follower closes its streams. An election takes two.
 const FOLLOWS: u32 = 4;
 /// A lead that heard no leader for so many leases asks whether it is still a member.
 const LONG_SILENCE: u32 = 4;
 
 impl Lead {
-    /// Whether this lead has its group.
     pub(crate) fn is_in_touch(&self) -> bool {
         *self.in_touch.borrow()
     }
@@ -35,26 +34,24 @@ impl Lead {
     }
 }
 
-/// When this lead last knew that it is one of the group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Contact {
-    /// When its leader, or as the leader a majority, was last heard.
+    /// The last message from the leader or, on the leader, from a majority.
     heard: Option<Instant>,
-    /// Since when it leads.
     leads_since: Option<Instant>,
-    /// For how long it may hear nobody, leases.
+    /// Tolerated silence, in leases.
     patience: u32,
 }
 
 impl Contact {
     fn is_kept(self, now: Instant, lease: Duration) -> bool {
-        // Who was just elected has heard a majority of voters, and gets a lease to hear them again.
+        // A new leader has just heard a majority, and gets one lease to hear it again.
         let last = self.heard.max(self.leads_since);
         last.is_some_and(|last| now.saturating_duration_since(last) <= self.patience * lease)
     }
 }
 
-/// Keeps [`Lead::in_touch`] true; runs until the task is dropped.
+/// Keeps [`Lead::in_touch`] up to date.
 pub(crate) async fn watch(lead: Arc<Lead>) {
     let mut contact = Contact::default();
     loop {

@@ -5,9 +5,9 @@
 //!     '------------------- the next part, on what came of this one <--------------------'
 //! ```
 //!
-//! It decides nothing itself: who is lost is said by the leases, what follows by control-core's plan. Placing a large
-//! mesh takes longer than a lease, so it holds up nothing: it is done beside everything else, on a copy, and in parts.
-//! A plan that was refused as a whole waits for the next tick, so that the loop cannot spin.
+//! The leases decide which clusters are lost, and control-core plans the rest. Placing a large mesh takes longer than a
+//! lease, so it runs on the worker pool, on a copy, and in parts. A plan that was refused entirely waits for the next
+//! tick, so that the loop cannot spin.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -25,16 +25,14 @@ use crate::{
     leases::{failover, ready},
 };
 
-/// How often the leader looks when nothing changes.
+/// Planning interval while nothing changes.
 const TICK: Duration = Duration::from_millis(250);
-/// How long the loop rests after a round, at least and at the most: as long as the round took, so that planning a large
-/// mesh leaves the leader half of its time for changes, and those that come meanwhile are planned for together.
+/// Bounds of the pause after a round. The pause is as long as the round, so that the leader keeps half its time for
+/// changes, which are then planned together.
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
-/// How long applications are placed before what was found is proposed: it is soon enough for those that wait for it, and
-/// long beside what it takes to begin a part.
+/// Time budget of one part of a plan: short for waiting clients, long compared with a part's setup.
 const PART: Duration = Duration::from_millis(100);
 
-/// What one round came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
     /// There is nothing to do, or not here.
@@ -50,11 +48,11 @@ enum Round {
 /// A plan that is made in parts.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The last entry that all of it knows.
+    /// The applied index when the pass began.
     seen: u64,
-    /// The application with which it goes on.
+    /// The application at which the next part starts.
     next: Option<AppName>,
-    /// The last entry that came of it.
+    /// The last entry that the pass committed.
     done: u64,
     has_proposed: bool,
     has_changed: bool,
@@ -111,7 +109,7 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     }
 }
 
-/// What to propose now: the part of the plan that begins with application `from`. Nothing when that was not found out.
+/// Computes the part of the plan that starts at application `from`; `None` on failure.
 async fn decide(
     lead: &Lead,
     mesh: Option<&Mesh>,
@@ -137,7 +135,7 @@ async fn decide(
     });
     let lost: Vec<_> = lost.collect();
     if !lost.is_empty() {
-        // At once: while the rest is planned, they may be heard again.
+        // Propose at once: the clusters might renew while the rest is planned.
         propose(lead, lost).await?;
     }
     let paused = lead.replica.read(|base| failover(base, lease_ms));
@@ -163,7 +161,7 @@ fn part(
     tried: &PlanCache,
     from: Option<AppName>,
 ) -> Part {
-    // Who applies the log waits as long as it takes to look at everything, and not while it is placed.
+    // The replica is locked for the draft only, not for the placement.
     let (follow_up, draft) = replica.read(|base| {
         let draft = Draft::of((base, inputs, now_ms), tried, from.as_ref());
         (plan::follow_up(base, inputs, now_ms), draft)
@@ -186,7 +184,7 @@ async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part) -> Round {
             tracing::info!(%slot, reason, "the planned moves of an application are given up");
         }
     }
-    // What is decided late is refused where it does not fit any more, and planned anew.
+    // The state machine refuses outdated decisions; the next round plans them again.
     for commands in pieces(part.commands) {
         let Some(done) = propose(lead, commands).await else {
             return Round::Stuck;
@@ -211,7 +209,7 @@ async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part) -> Round {
 
 /// Proposes what was decided here, if this lead still leads.
 async fn propose(lead: &Lead, commands: Vec<Command>) -> Option<Done> {
-    // A lead that was itself held up heard nobody meanwhile, and may lead all the same.
+    // A leader that was stalled has heard nobody meanwhile, but may still lead.
     lead.hear_majority().await;
     match lead.answer(Ask::Propose(commands.clone())).await {
         Ok(Answer::Done(done)) => {

@@ -1,8 +1,6 @@
-//! What this lead hands on to the leader, many requests in one message: changes that come at the same time, and what was
-//! asked about the same entry.
+//! Forwards changes to the leader through one queue, batching those that arrive together.
 //!
-//! Only changes with a key travel together: a message whose answer is lost is sent again, and each of them is carried
-//! out once.
+//! Only changes with idempotency keys are batched, because they are resent if the answer is lost.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +23,7 @@ use crate::lead::{ASK, Answer, Ask, AskError};
 type Answered = Result<Answer, AskError>;
 type Asked = Shared<BoxFuture<'static, Answered>>;
 
-/// By leader and entry.
+/// Keyed by leader name and log index.
 type Questions = Mutex<BTreeMap<(String, u64), Asked>>;
 
 struct Job {
@@ -37,16 +35,16 @@ struct Job {
     reply: oneshot::Sender<Answered>,
 }
 
-/// See the module.
 pub(crate) struct Courier {
     network: Network,
     jobs: mpsc::Sender<Job>,
-    /// Questions under way about what the control loop made of an entry.
+    /// [`Ask::Planned`] requests in flight. The members of a batch share one, so that a slow plan does not exhaust the
+    /// HTTP/2 streams to the leader.
     planned: Questions,
 }
 
 impl Courier {
-    /// A courier, and the task that it needs.
+    /// Returns the forwarder and the task that drives it.
     pub(crate) fn new(network: Network, group: Group) -> (Self, impl Future<Output = ()> + Send) {
         let (jobs, queue) = mpsc::channel(QUEUE);
         let courier = Self {
@@ -98,7 +96,7 @@ impl Courier {
     }
 }
 
-/// A question that is answered, or that one asker no longer waits for: who asks next asks anew.
+/// Removes a shared request once it is answered or one waiter gives up.
 struct Over<'a>(&'a Questions, (String, u64));
 
 impl Drop for Over<'_> {
@@ -162,7 +160,7 @@ async fn carry((network, group): (&Network, &Group), jobs: Vec<Job>) {
     }
 }
 
-/// Asks; an answer that does not come is as if nobody led: it is asked again.
+/// Sends an ask. A transport failure becomes a retryable error.
 async fn ask(network: &Network, leader: &Member, ask: Ask) -> Answered {
     match network
         .post(leader, ASK, &ask, ask.limit(std::time::Duration::ZERO))

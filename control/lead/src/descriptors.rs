@@ -1,8 +1,7 @@
-//! File descriptors: what the doors hold must fit into the process's limit (`RLIMIT_NOFILE`, getrlimit(2)).
+//! Fits the listeners' connection limits into `RLIMIT_NOFILE` (getrlimit(2)).
 //!
-//! The soft limit is 1,024 nearly everywhere, for programs that use select(2); a program that does not may raise it to
-//! the hard one by itself. Where even that is small, the door for agents takes fewer connections and says so: the disk and
-//! the other leads must never wait for a descriptor.
+//! The soft limit is usually 1,024 for the sake of select(2); a lead raises it. If the hard limit is low too, the main
+//! listener accepts fewer connections: the disk and Raft must never wait for a descriptor.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -11,15 +10,12 @@ use crate::{
     door::{CONNECTIONS, CONNECTIONS_BY_TOKEN},
 };
 
-/// What a lead needs beside its doors: its database, snapshots, the connections to the other leads.
+/// Descriptors for the database, snapshots and connections to peers.
 const OWN: usize = 256;
-/// The fewest connections with which the door of agents and leads is of use.
+/// The lowest useful connection limit of the main listener.
 const FEWEST: usize = 64;
 
-/// Raises this process's soft limit as far as a lead needs it; how many connections the door may hold.
-///
-/// # Errors
-/// When even the hard limit does not serve a lead.
+/// Raises the soft limit as needed and returns the main listener's connection limit.
 pub(crate) fn raise() -> Result<usize, LeadError> {
     let wanted = (CONNECTIONS + CONNECTIONS_BY_TOKEN + OWN) as u64;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -51,7 +47,7 @@ pub(crate) fn raise() -> Result<usize, LeadError> {
     Ok(room)
 }
 
-/// How many connections the door of agents and leads may hold; `None` where that is too few.
+/// The main listener's connection limit; `None` if it would be too low.
 fn room(limit: u64) -> Option<usize> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let room = limit.checked_sub(CONNECTIONS_BY_TOKEN + OWN)?;

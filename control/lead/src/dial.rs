@@ -1,4 +1,4 @@
-//! Knocking at a lead's door: one HTTP/2 connection over mutual TLS, kept and made again when it breaks.
+//! Client connections to a lead: HTTP/2 over mutual TLS, reconnected on failure.
 
 use std::{
     collections::BTreeMap,
@@ -32,9 +32,9 @@ use tower::{Service, ServiceExt};
 
 /// The limit of one connection attempt, TLS included.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How often a silent connection is probed, and how long it may not answer.
+/// Keep-alive interval and timeout.
 const PROBE: Duration = Duration::from_secs(2);
-/// How long data may stay unacknowledged.
+/// Maximum time that data may stay unacknowledged.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Larger messages to another lead take a connection of their own, bytes: no heartbeat waits behind them.
 const BULK: usize = 64 << 10;
@@ -45,8 +45,8 @@ const ANSWER_LIMIT: usize = 64 << 20;
 type Connecting =
     Pin<Box<dyn Future<Output = io::Result<TokioIo<VerifiedStream<TlsStream<TcpStream>>>>> + Send>>;
 
-/// A connection to `address`, made when it is first used, to whoever `accept` accepts there; it breaks when the
-/// certificate that was shown there is revoked or expires.
+/// A lazy connection to a server whose role passes `accept`. It closes when the server's certificate expires or is
+/// revoked.
 ///
 /// # Errors
 /// When the credentials do not serve for TLS.
@@ -59,7 +59,7 @@ pub fn dial(
     Ok(lazily(tls, credentials.revoked(), address, PROBE))
 }
 
-/// A connection to `address`, made when it is first used, by this TLS, of who has no list of what is revoked.
+/// A lazy connection for a client without a revocation list.
 pub fn dial_by(tls: Arc<ClientConfig>, address: SocketAddr) -> Channel {
     dial_for(tls, address, 0)
 }
@@ -114,7 +114,7 @@ pub async fn follow(
     Ok((status, Lines { body, read }))
 }
 
-/// Sends `request` with what comes out of `parts`, and reads the answer while it is still sent.
+/// Streams the request body while reading the response.
 ///
 /// # Errors
 /// When the connection cannot be made.
@@ -141,12 +141,12 @@ async fn send(
 #[derive(Debug)]
 pub struct Lines {
     body: BodyDataStream,
-    /// What was read and not yet given.
+    /// Buffered bytes.
     read: BytesMut,
 }
 
 impl Lines {
-    /// What comes next, wherever it is cut; `None` after the end.
+    /// The next chunk, regardless of line ends.
     ///
     /// # Errors
     /// When the connection breaks.
@@ -176,7 +176,7 @@ impl Lines {
         Ok(all.freeze())
     }
 
-    /// The next line, without its end; `None` after the last. Nothing is lost where a call is given up.
+    /// The next line, without its newline. Cancel-safe.
     ///
     /// # Errors
     /// When the connection breaks, or a line is larger than 64 MiB.
@@ -230,7 +230,7 @@ impl Connections {
             let ping = if is_bulk { line::BUSY_PING } else { PROBE };
             lazily(tls, self.credentials.revoked(), address, ping)
         };
-        // What is under way on an old one is answered there.
+        // Requests in flight finish on the old connection.
         let now = self.credentials.generation();
         match channels.get(&key) {
             Some((made, channel)) if *made == now => channel.clone(),

@@ -1,4 +1,4 @@
-//! The lead's one door: a TLS port for users, agents and leads.
+//! The lead's TLS listeners and their routes. Users, agents and leads share one port.
 //!
 //! ```text
 //!  TCP --> TLS (certificate of this mesh required, not revoked) --> HTTP/2 or HTTP/1.1
@@ -6,10 +6,9 @@
 //!                                         '--> roles::authorise(access, method, route, namespace)
 //! ```
 //!
-//! Who asks for it in the handshake (ALPN) shows no certificate and gets to another door, [`joins`], whose routes are its own.
+//! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].
 //!
-//! A connection's certificate says who it is; every request is checked against it, and a connection ends with its
-//! certificate. What a request means is not known here.
+//! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 
 pub(crate) mod caller;
 pub(crate) mod joins;
@@ -78,49 +77,44 @@ pub(crate) struct Peer(pub(crate) SocketAddr);
 
 /// The limit of one TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// How many requests a connection carries at once.
+/// Maximum concurrent requests per connection.
 const STREAMS: u32 = 256;
-/// How often a silent connection is probed.
+/// Keep-alive interval.
 const PROBE: Duration = Duration::from_secs(5);
-/// How long to wait when the system gives no more connections.
+/// Back-off after a failed accept.
 const EXHAUSTED: Duration = Duration::from_millis(100);
 
-/// How many connections the leads' and agents' door holds: 1,000 agents, and room for who comes and goes.
+/// Connection limit of the main listener: 1,000 agents, with headroom.
 pub(crate) const CONNECTIONS: usize = 4_096;
-/// How many the door for tokens holds, which opens for who shows nothing at first: so few that the descriptors of the
-/// process are left for the others.
+/// Connection limit of the token listener. It is low because its clients start unauthenticated.
 pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
 
-/// What the door needs.
 pub(crate) struct Door {
     pub(crate) listener: TcpListener,
     pub(crate) tls: Arc<ServerConfig>,
-    /// What is revoked; `None` at the door for who shows no certificate.
+    /// `None` on the token listener, which asks for no certificate.
     pub(crate) revoked: Option<RevokedList>,
     pub(crate) routes: Router,
-    /// Where clusters join, behind the same port; `None`: nowhere.
+    /// The join service on the same port.
     pub(crate) joins: Option<Joins>,
-    /// How many connections there are at once; who comes then waits.
+    /// Maximum concurrent connections; further clients wait.
     pub(crate) connections: usize,
-    /// How many of them an address may have that have not shown a certificate.
+    /// Maximum connections without a certificate per address.
     pub(crate) strangers: u32,
-    /// What one caller may take of it.
     pub(crate) limits: Arc<Limits>,
 }
 
-/// TLS as the door speaks it.
 pub(crate) fn tls(credentials: &Credentials) -> Result<Arc<ServerConfig>, IdentityError> {
     credentials.server(&[b"h2", b"http/1.1"])
 }
 
-/// TLS for who shows no certificate.
+/// TLS without client certificates.
 pub(crate) fn tls_for_tokens(
     credentials: &Credentials,
 ) -> Result<Arc<ServerConfig>, IdentityError> {
     credentials.server_for_all(&[b"h2", b"http/1.1"])
 }
 
-/// Everything that can be asked here.
 pub(crate) fn routes(lead: &Arc<Lead>, agents: AgentDoor, calls: CallDoors) -> Router {
     let agents = LeadDoorServer::new(agents)
         .max_decoding_message_size(MESSAGE_LIMIT)
@@ -191,7 +185,7 @@ impl Door {
                     continue;
                 }
             };
-            // Here, so that of too many the last ones are refused.
+            // Checked before the spawn, so that the newest connections are the ones refused.
             let Some(stranger) = behind.strangers.take(host(peer.ip())) else {
                 // At this level, so that a flood does not fill the log.
                 tracing::debug!(%peer, "refused: its address has too many connections that showed no certificate");
@@ -225,7 +219,7 @@ async fn accept(
     Ok((place, tcp, peer))
 }
 
-/// What a connection finds.
+/// State shared by a listener's connections.
 struct Behind {
     tls: Arc<ServerConfig>,
     revoked: Option<RevokedList>,
@@ -236,13 +230,13 @@ struct Behind {
 }
 
 impl Behind {
-    /// `stranger` is the place of who has shown no certificate yet.
+    /// The permit `stranger` is held until the client presents a certificate.
     async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: KeyedPermit<IpAddr>) {
-        // It serves without, too.
+        // Tuning is best effort.
         let _ = line::tune(&tcp, 2 * PROBE);
         let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp)).await {
             Ok(Ok(accepted)) => accepted,
-            // Who only looks whether the port is open, as a probe does.
+            // A port probe.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 return tracing::debug!(%peer, "gone before the TLS handshake");
             }
@@ -279,7 +273,7 @@ impl Behind {
         speak(VerifiedStream::new(stream, shown, revoked), peer, routes).await;
     }
 
-    /// The handshake; with the door for joins, if that was asked for.
+    /// Runs the handshake. Also returns the join service if the client selected it.
     async fn accept(&self, tcp: TcpStream) -> io::Result<(TlsStream<TcpStream>, Option<&Joins>)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
         let joins = self
@@ -291,8 +285,8 @@ impl Behind {
     }
 }
 
-/// HTTP on a connection, until it ends. What is known of the connection is around the `routes`: as a layer of theirs each thing
-/// would have them copied for every request.
+/// Serves HTTP until the connection ends. Per-connection extensions wrap `routes` from outside: router layers would
+/// clone the routes for every request.
 pub(crate) async fn speak<S, R>(stream: S, peer: SocketAddr, routes: R)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -1,12 +1,12 @@
-//! Letting another lead lead, in a task of its own: an asker that goes away leaves nothing half done.
+//! Leadership transfer. It runs in its own task, so that a cancelled request leaves nothing half done.
 //!
 //! ```text
 //!  asker --oneshot--> queue --> wait until an heir could win --> take no more changes --> hand over --> all askers
 //! ```
 //!
-//! While a lead gives way it refuses changes and sends no heartbeats; both end with it, whatever comes of it. Who asks
-//! meanwhile hears the same answer: a wish is about the lead that led when it was made, so that two of them at a time
-//! move the lead once. How the heir is found and told is [`HandOver`]'s.
+//! During a transfer the leader refuses changes and sends no heartbeats. A request refers to the lead that led when it
+//! was made, so concurrent requests move the leadership once and share the result. [`HandOver`] picks and notifies the
+//! successor.
 
 use std::sync::{
     Arc,
@@ -24,24 +24,22 @@ use crate::{
     members::ABOUT_LEASES,
 };
 
-/// Who leads after a hand-over, by name.
+/// The new leader's name.
 type Outcome = Result<String, AskError>;
-/// Somebody who waits for one.
 pub(crate) type Asker = oneshot::Sender<Outcome>;
 
-/// Somebody's wish that another lead leads.
 pub(crate) struct Wish {
-    /// Instead of this one; of whoever leads, where nobody was known to.
+    /// The lead that should step down; `None` if no leader was known.
     name: Option<String>,
-    /// What comes of the hand-over that was under way.
+    /// The result of a transfer that was already running.
     joined: Option<oneshot::Receiver<Outcome>>,
 }
 
-/// So many leases a hand-over takes at most, beside round trips: what is on its way is written within one, and where no
-/// other leads then, a majority is heard again within another.
+/// Maximum duration of a transfer in leases, excluding round trips. It includes one to flush pending proposals, and one
+/// to hear a majority again after a failure.
 pub(crate) const LEASES: u32 = ABOUT_LEASES + 1 + HandOver::LEASES + 1;
 
-/// A lead that gives way, until this is dropped.
+/// Marks a transfer as running until it is dropped.
 struct GivesWay<'a>(&'a AtomicBool);
 
 impl<'a> GivesWay<'a> {
@@ -58,7 +56,7 @@ impl Drop for GivesWay<'_> {
 }
 
 impl Lead {
-    /// Notes who is to lead no more: `name`, or who leads now. A hand-over of this lead's that is under way is joined.
+    /// Fixes the lead that should step down: `name`, or the current leader. Joins a running transfer of this lead.
     pub(crate) fn wish(&self, name: Option<String>) -> Wish {
         let gives_way = self.gives_way.load(Ordering::Relaxed);
         let leader = || match gives_way {
@@ -70,14 +68,14 @@ impl Lead {
         let is_meant = name.as_ref() == Some(&self.name);
         let joined = (gives_way && is_meant).then(|| {
             let (asker, outcome) = oneshot::channel();
-            // Where too many wait it is asked for once more.
+            // If the queue is full, the request is sent normally.
             self.drain.try_send(asker).map(|()| outcome).ok()
         });
         let joined = joined.flatten();
         Wish { name, joined }
     }
 
-    /// Has another lead, wherever the leader is; who leads then.
+    /// Has the leader transfer its leadership, and returns the new leader.
     pub(crate) async fn fulfil(&self, wish: Wish) -> Result<Answer, AskError> {
         if let Some(joined) = wish.joined {
             match joined.await {
@@ -88,7 +86,7 @@ impl Lead {
         self.ask(Ask::HandOver { name: wish.name }).await
     }
 
-    /// Lets another lead, if this one is meant; who leads then. It goes on when nobody waits for it any more.
+    /// Transfers the leadership if this lead is meant. The transfer continues if the caller is cancelled.
     pub(crate) async fn hand_over(&self, name: Option<String>) -> Outcome {
         match name {
             Some(name) if Roster::of(&self.group).named(&name).is_none() => {
@@ -108,7 +106,7 @@ impl Lead {
             return Err(MemberError::Busy("a change is under way".to_owned()).into());
         };
         let roll = Roster::of(&self.group);
-        // Nobody waits for it yet: until its own vote is free no heir could count on it.
+        // Wait before blocking changes: a successor needs this lead's vote to be free.
         let freed = async { sleep(self.election.is_bound_for().await).await };
         let (alive, ()) = tokio::join!(self.heirs(&roll), freed);
         let term = self.group.see(|standing| standing.term());
@@ -125,7 +123,7 @@ impl Lead {
             alive,
         };
         let _gives_way = GivesWay::new(&self.gives_way);
-        // What is on its way into the log is written first: an heir that has not got it could not win.
+        // Flush pending proposals first: a successor without them could not win.
         let written = timeout(self.pace.lease(), self.proposing.write()).await;
         let heir = match written.map(drop) {
             Ok(()) => hand_over.run().await,
@@ -134,13 +132,12 @@ impl Lead {
         if let Some(heir) = heir {
             return Ok(heir);
         }
-        // One that goes on leading has a lease to hear a majority again, before it is held to that.
+        // After a failed transfer the leader gets one lease to hear a majority again.
         let _ = timeout(self.pace.lease(), self.hear_majority()).await;
         Err(MemberError::NoHeir(self.name.clone()).into())
     }
 }
 
-/// Gives way for whoever asks; runs until the task is dropped.
 pub(crate) async fn run(lead: Arc<Lead>, mut queue: mpsc::Receiver<Asker>) {
     while let Some(first) = queue.recv().await {
         let outcome = lead.give_way().await;

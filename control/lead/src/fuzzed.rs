@@ -1,5 +1,4 @@
-//! What others' bytes become here, for who looks for bytes that break it (`tests/fuzz`): each function reads them as a
-//! door does.
+//! Entry points for `tests/fuzz`. Each decodes untrusted bytes as the server does.
 
 use control_raft::fuzzed::survives;
 

@@ -1,12 +1,12 @@
-//! The grounds of decisions, beside the log: decisions name them by their hash, and every lead keeps the last ones.
+//! Stores the inputs ("grounds") of placement decisions outside the log. Decisions refer to them by hash, and every
+//! lead keeps the recent ones.
 //!
 //! ```text
 //!  a part of the plan --name--> its decisions --> log
 //!       '-- queue --> own shelf --> the other leads' shelves      weft explain --> own shelf, else another's
 //! ```
 //!
-//! Nothing waits for them: what a queue, a disk or another lead does not take is not kept there, and the decision stands all
-//! the same.
+//! Storage is best effort: a decision stands even if a queue, a disk or a peer drops its grounds.
 
 mod entry;
 mod shelf;
@@ -36,39 +36,34 @@ use control_raft::{Member, Storage};
 use self::{entry::Known, shelf::Shelf};
 use crate::lead::Lead;
 
-/// Where a lead is told grounds.
 pub(crate) const TELL: &str = "/raft/v1/grounds";
-/// Where it is asked for some, by their hash.
 pub(crate) const FIND: &str = "/raft/v1/grounds/find";
-/// How many may wait to be kept.
 const QUEUE: usize = 16;
-/// How long another lead may take.
+/// Timeout of a request to a peer.
 const LIMIT: Duration = Duration::from_secs(1);
-/// How long one that did not answer is told nothing.
+/// Time for which an unresponsive peer is skipped.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// How many are looked for together: each may take a look at every file.
+/// Maximum lookups per request; each may read every file.
 const SHOWN: usize = 16;
 
 /// Grounds, and the hash by which decisions name them.
 type Named = (Arc<Grounds>, String);
 
-/// What waits to be kept.
 pub(crate) type Queue = mpsc::Receiver<Named>;
 
-/// Those that a lead made or was told.
 #[derive(Debug)]
 pub(crate) struct Keeper {
-    /// What was named last: equal ones are hashed once.
+    /// The last grounds, so that equal ones are hashed once.
     named: Mutex<Option<Named>>,
     queue: mpsc::Sender<Named>,
     storage: Arc<dyn Storage>,
-    /// Nothing is kept where there is no place for files. Who waits for it holds no thread: the log's writes need them.
+    /// `None` without a data directory. The mutex is async, so that waiters hold no thread that log writes need.
     shelf: Option<Arc<sync::Mutex<Shelf>>>,
 }
 
 impl Keeper {
-    /// One that keeps them beside the database in `storage`, and what it has yet to keep.
+    /// Stores grounds next to the database. The queue is for [`run`].
     pub(crate) fn new(storage: Arc<dyn Storage>) -> (Self, Queue) {
         let (queue, waiting) = mpsc::channel(QUEUE);
         let folder = storage.folder().map(|folder| folder.join("grounds"));
@@ -81,7 +76,7 @@ impl Keeper {
         (keeper, waiting)
     }
 
-    /// Has the decisions of a part name their grounds, which are kept.
+    /// Stamps the decisions of `part` with the hash of their grounds, and queues those for storage.
     pub(crate) fn name(&self, part: &mut Part) {
         let Some(grounds) = part.grounds.take() else {
             return;
@@ -101,7 +96,7 @@ impl Keeper {
         }
     }
 
-    /// Does something at the shelf, beside what must not wait for a disk; nothing where there is none, or it failed.
+    /// Runs `work` on a storage thread; `None` if it fails or there is no store.
     async fn at_shelf<R: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Shelf) -> io::Result<Option<R>> + Send + 'static,
@@ -109,7 +104,6 @@ impl Keeper {
         let mut shelf = self.shelf.clone()?.lock_owned().await;
         let (reply, result) = oneshot::channel();
         let work = Box::new(move || {
-            // Who asked may be gone.
             let _ = reply.send(work(&mut shelf));
         });
         self.storage.run(work).await;
@@ -124,7 +118,7 @@ impl Keeper {
         self.at_shelf(move |shelf| shelf.keep(&known, now_ms)).await
     }
 
-    /// Keeps what another lead tells; whether it is kept now. If not, it is told whole.
+    /// Stores a peer's entry. On `false` the peer resends it in full.
     pub(crate) async fn hear(&self, entry: Entry, now_ms: u64) -> bool {
         let kept = self.at_shelf(move |shelf| {
             let Some(known) = entry.read(shelf.last()) else {
@@ -136,14 +130,13 @@ impl Keeper {
         kept.await.is_some()
     }
 
-    /// What this lead has with `hash`.
     pub(crate) async fn find(&self, hash: String) -> Option<Value> {
         let found = self.at_shelf(move |shelf| shelf.find(&hash)).await;
         found.map(|known| known.value)
     }
 }
 
-/// Keeps what waits, and tells the others; runs until the task is dropped.
+/// Stores queued grounds and sends them to the peers.
 pub(crate) async fn run(lead: Arc<Lead>, mut queue: Queue) {
     let mut silent: BTreeMap<u64, Instant> = BTreeMap::new();
     while let Some((grounds, hash)) = queue.recv().await {
@@ -170,7 +163,7 @@ pub(crate) async fn run(lead: Arc<Lead>, mut queue: Queue) {
     }
 }
 
-/// Tells another lead what changed, or all where it does not have the last; whether it answered.
+/// Sends a delta, or the full grounds if the peer lacks its base. Returns whether the peer answered.
 async fn tell(lead: &Lead, member: &Member, entry: &Entry, known: &Known) -> bool {
     let tell = async |entry: &Entry| {
         lead.network

@@ -6,8 +6,7 @@
 //!  NodeRequest{node, request}, by the agent's certificate ------> sign --> the answer
 //! ```
 //!
-//! A certificate is given away when the log has it, and not before: of two requests with one token one wins, and what the
-//! log refuses nobody ever sees.
+//! An agent's certificate is released only after the commit. Of two requests with one token only one wins.
 
 use std::{
     collections::BTreeMap,
@@ -38,12 +37,11 @@ use crate::{
 
 /// The feature level that knows joins.
 pub(crate) const LEVEL: u32 = 4;
-/// How long what was proposed may take to be seen here.
+/// Maximum wait for the local replica after a commit.
 const FOLLOW: Duration = Duration::from_secs(5);
-/// How often a cluster's certificate is renewed at most, by one lead.
+/// Minimum interval between a cluster's renewals at one lead.
 const RENEWS: Duration = Duration::from_secs(10);
 
-/// What is asked by who has no certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Joins(pub(crate) Arc<Lead>);
 
@@ -112,11 +110,10 @@ async fn join(lead: &Lead, said: &JoinRequest) -> Result<Joined, Status> {
     Ok(Joined { chain, authorities })
 }
 
-/// What is asked by agents, with the certificate that ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Renewals {
     lead: Arc<Lead>,
-    /// When each cluster's was renewed last.
+    /// The time of each cluster's last attempt.
     last: Arc<Mutex<BTreeMap<Name, Instant>>>,
 }
 
@@ -261,7 +258,7 @@ async fn commit(lead: &Lead, cluster: &Name, command: Command) -> Result<(), Sta
     Ok(())
 }
 
-/// What another lead would refuse, too.
+/// Errors that any other lead would return too.
 fn refused(refusal: Refusal) -> Status {
     let text = refusal.to_string();
     match refusal {
@@ -271,7 +268,7 @@ fn refused(refusal: Refusal) -> Status {
     }
 }
 
-/// What another lead may be able to do.
+/// Signing errors. Another lead may have a working issuer.
 fn unsigned(error: IssueError) -> Status {
     match error {
         IssueError::Request(_) => Status::invalid_argument(error.to_string()),

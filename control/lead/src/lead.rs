@@ -1,8 +1,4 @@
-//! One lead: what its doors and its control loop share.
-//!
-//! Whatever only the leader may do is an [`Ask`]: a lead that is not the leader hands it on, so that any lead
-//! serves any client. An ask that failed is asked again until a leader is found or the limit passes, except where
-//! that could change something twice.
+//! The state of one member of the group.
 
 use std::{
     fmt,
@@ -46,75 +42,73 @@ use crate::{
     watches::Watches,
 };
 
-/// How long an ask looks for a leader that can serve it.
+/// Total time to find a leader that serves an ask.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// How long one lead may take to answer what waits for no lease; longer than an entry may take to be committed.
+/// Base timeout of an ask; longer than the commit timeout.
 const ANSWER: Duration = Duration::from_secs(4);
-/// Where a lead is asked what only the leader may do.
 pub(crate) const ASK: &str = "/raft/v1/ask";
-/// How long the leader may take to make sure that it still leads.
+/// Timeout for confirming the leadership.
 const CONFIRM: Duration = Duration::from_secs(2);
-/// How long to wait before the next attempt, unless the leader changes before.
+/// Retry interval, cut short by a change of leader.
 const AGAIN: Duration = Duration::from_millis(100);
-/// How long this lead's own log may lag behind the leader's.
+/// Maximum wait for the local replica to reach an index.
 pub(crate) const CATCH_UP: Duration = Duration::from_secs(3);
-/// How long the control loop may take over a change.
+/// Maximum wait for the control loop.
 const PLAN: Duration = Duration::from_secs(3);
-/// How long the answer to a change waits for the control loop; who waits longer asks again, for no more than that.
+/// Maximum wait of [`Ask::Settle`] for the control loop. After that the caller sends [`Ask::Planned`].
 const SOON: Duration = Duration::from_secs(1);
 /// The feature level whose leads answer a change once it is planned for.
 const SETTLES: u32 = 7;
 
-/// What any lead asks of the leader.
+/// A request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
     /// Propose these, in one entry.
     Propose(Vec<Command>),
     /// The same; answer when the control loop has seen them.
     Settle(Vec<Command>),
-    /// Which entry must be applied for a read to be consistent?
+    /// Get the index that a linearizable read must wait for.
     ReadIndex,
     /// A cluster's agent is alive.
     Renew { cluster: Name, session: u64 },
-    /// How do things stand in the mesh? With what the cluster says of itself.
+    /// Report a cluster's conditions and get those of the mesh.
     Exchange {
         cluster: Name,
         session: u64,
         conditions: Conditions,
     },
-    /// Which entry must be applied to see what the control loop made of this one?
+    /// Get the index at which the plan for entry `index` is visible.
     Planned { index: u64 },
-    /// Who is a member, and how far.
+    /// List the members and their progress.
     Seats,
-    /// Which member has this name or this id?
+    /// Look up a member.
     Seat(SeatOf),
-    /// A lead is to become a member, in the place of another where one is named.
+    /// Add a member, optionally as a replacement.
     Admit {
         name: String,
         address: SocketAddr,
         replaces: Option<String>,
     },
-    /// A lead is to leave.
+    /// Remove a member.
     Dismiss { name: String },
-    /// Another lead is to lead, if this one does, or if none is named.
+    /// Transfer the leadership, if the named lead has it or none is named.
     HandOver { name: Option<String> },
 }
 
 impl Ask {
-    /// Whether it may change something once more when it comes again.
+    /// Whether a retry could apply a change twice.
     fn counts_twice(&self) -> bool {
         let is_keyed = |command: &Command| matches!(command, Command::Once(_));
         let commands = self.commands();
         commands.is_some_and(|commands| !commands.iter().all(is_keyed))
     }
 
-    /// Whether it may be handed on in one message with others, which may be refused as a whole: what is urgent may not.
+    /// Whether it may be batched. Urgent commands may not: full disks refuse a batch as a whole.
     fn goes_with_others(&self) -> bool {
         let is_urgent = |commands: &[Command]| commands.iter().all(is_urgent);
         !self.counts_twice() && !self.commands().is_some_and(is_urgent)
     }
 
-    /// What is to be proposed.
     fn commands(&self) -> Option<&[Command]> {
         match self {
             Self::Propose(commands) | Self::Settle(commands) => Some(commands),
@@ -122,7 +116,7 @@ impl Ask {
         }
     }
 
-    /// How long the leader may take to answer.
+    /// The timeout for the leader's answer.
     pub(crate) fn limit(&self, lease: Duration) -> Duration {
         let leases = match self {
             Self::HandOver { .. } => drain::LEASES,
@@ -135,19 +129,17 @@ impl Ask {
     }
 }
 
-/// How a member is asked for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum SeatOf {
-    /// By a lead that joins, and has no id yet.
+    /// Used by a joining lead, which has no id yet.
     Name(String),
     Id(u64),
 }
 
-/// What the leader answers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Done(Done),
-    /// What was done, and what is applied with what the control loop made of it, unless that took long.
+    /// The outcomes, and a commit that includes their plan unless planning took too long.
     Settled(Done, Option<CommitNotice>),
     Index(u64),
     Renewed,
@@ -158,25 +150,19 @@ pub(crate) enum Answer {
     Leader(String),
 }
 
-/// Why an ask was not served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum AskError {
-    /// The proposer or Raft says so.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// No lead that leads was reached.
     #[error("no leader was reached: a majority of the leads ({0}) must be up and connected")]
     NoLeader(String),
     /// The cluster has another session, or is lost.
     #[error("session {session:x} of cluster {cluster} is over")]
     SessionOver { cluster: Name, session: u64 },
-    /// The group stays as it is.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// The control loop is late.
     #[error("the control loop is late")]
     Late,
-    /// This lead's log lags behind.
     #[error("this lead lags behind the leader")]
     Lagging,
 }
@@ -191,30 +177,28 @@ impl AskError {
     }
 }
 
-/// How far the control loop is.
+/// Progress of the control loop.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Planned {
     /// Everything up to this entry was planned for.
     pub(crate) seen: u64,
-    /// What came of it is applied with this entry.
+    /// The last entry of the resulting plan.
     pub(crate) done: u64,
 }
 
-/// One lead.
+/// One member of the group. Its Raft machinery and the leader's bookkeeping are private to this crate.
 pub(crate) struct Lead {
     pub(crate) name: String,
     pub(crate) id: u64,
-    /// This lead's part of the group.
     pub(crate) group: Group,
     pub(crate) replica: Arc<Replica>,
     pub(crate) proposer: Proposer,
     pub(crate) network: Network,
-    /// What goes to the leader together with others.
     pub(crate) courier: Courier,
     pub(crate) pace: Pace,
-    /// That of day, unless the log is ahead of it.
+    /// The later of wall-clock time and log time.
     pub(crate) clock: Clock,
-    /// By which others' tokens and certificates end.
+    /// The local wall clock, for the expiry of identity tokens and certificates.
     pub(crate) time_of_day: Clock,
     /// The other leads' clocks, by which its own is checked.
     pub(crate) clocks: Arc<Clocks>,
@@ -222,22 +206,21 @@ pub(crate) struct Lead {
     pub(crate) election: Election,
     pub(crate) leases: Mutex<Leases>,
     pub(crate) board: Mutex<Board>,
-    /// What is counted for scrapers.
     pub(crate) counters: Arc<Counters>,
-    /// By what decisions were made.
+    /// Inputs of recent placement decisions.
     pub(crate) grounds: Arc<Keeper>,
     pub(crate) planned: watch::Sender<Planned>,
-    /// How much room there is on the disks.
     pub(crate) rooms: watch::Sender<Rooms>,
-    /// What its state is at entries that every lead comes by.
+    /// State hashes at indexes that every lead passes.
     pub(crate) checks: CheckpointLog,
     pub(crate) server: Server,
     pub(crate) watches: Arc<Watches>,
     /// Whether this lead is handing over, and takes no more changes.
     pub(crate) gives_way: AtomicBool,
-    /// Who wants another lead to lead.
+    /// Requests for a leadership transfer.
     pub(crate) drain: mpsc::Sender<drain::Asker>,
-    /// Shared by who proposes, from before that look on; held alone by a leader that waits for what was proposed.
+    /// Proposers hold it shared, from before they check `gives_way`. A leader takes it exclusively to wait until all
+    /// pending proposals are in the log.
     pub(crate) proposing: tokio::sync::RwLock<()>,
     /// Keys for requests that come without one.
     pub(crate) keys: Keys,
@@ -245,11 +228,11 @@ pub(crate) struct Lead {
     pub(crate) in_touch: watch::Sender<bool>,
     /// Held by who works out many tables.
     pub(crate) turns: Semaphore,
-    /// Held by whoever changes the membership.
+    /// Serialises membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// What its doors take for revoked, and by which authorities they know anybody; nothing without a socket.
     pub(crate) revoked: OnceLock<RevokedList>,
-    /// What it signs certificates of agents with; nothing without a socket.
+    /// Unset if the lead runs without TLS, as in the simulation.
     pub(crate) issuer: OnceLock<Issuer>,
     /// Calls to instances.
     pub(crate) calls: Calls,
@@ -283,7 +266,7 @@ impl Lead {
                     Err(error) => {
                         tracing::debug!(%error, leader = member.name, "the leader did not answer");
                         if ask.counts_twice() && !error.never_arrived() {
-                            // A second time it could undo what others changed meanwhile.
+                            // A retry could undo later changes by others.
                             return Err(ProposeError::Unknown.into());
                         }
                         None
@@ -304,7 +287,7 @@ impl Lead {
         }
     }
 
-    /// Hands an ask on, with others where it may go with others.
+    /// Forwards an ask, batched where that is safe.
     async fn deliver(
         &self,
         leader: &Member,
@@ -353,7 +336,7 @@ impl Lead {
             Ask::Propose(commands) => Ok(Answer::Done(self.proposer.propose(commands).await?)),
             Ask::Settle(commands) => {
                 let done = self.proposer.propose(commands).await?;
-                // A hand-over waits for what is proposed, and for no plan.
+                // A leadership transfer waits for proposals, not for plans.
                 drop(proposing);
                 let shown = match done.outcomes.iter().any(Result::is_ok) {
                     true => timeout(SOON, self.shown(done.index)).await.ok(),
@@ -388,7 +371,7 @@ impl Lead {
         }
     }
 
-    /// Waits until the control loop has planned for entry `index`; the entry that shows what came of it.
+    /// Waits until the control loop has planned for entry `index`, and returns the plan's last entry.
     async fn planned(&self, index: u64) -> Result<u64, AskError> {
         let mut planned = self.planned.subscribe();
         let seen = async {
@@ -407,7 +390,7 @@ impl Lead {
         }
     }
 
-    /// What is applied once the control loop has planned for entry `index`.
+    /// A commit notice that covers the plan for entry `index`.
     async fn shown(&self, index: u64) -> Option<CommitNotice> {
         let shown = self.planned(index).await.ok()?;
         let is_over = |word: &Option<CommitNotice>| word.is_none_or(|word| word.index() >= shown);
@@ -416,7 +399,7 @@ impl Lead {
         known.await.ok()?
     }
 
-    /// What time it is by the log, by which fences end, milliseconds since the Unix epoch.
+    /// Log time, by which fences expire, in milliseconds since the Unix epoch.
     pub(crate) fn log_now_ms(&self) -> u64 {
         self.replica.time.now_ms(self.time_of_day.now_ms())
     }
@@ -480,7 +463,7 @@ impl Lead {
         }
     }
 
-    /// Proposes, wherever the leader is; with the entry that shows what the control loop made of it, if that is known.
+    /// Proposes, and also returns the index at which the resulting plan is visible, if it was ready in time.
     pub(crate) async fn settle(
         &self,
         commands: Vec<Command>,
@@ -513,7 +496,7 @@ impl Lead {
         self.reach(answer?).await
     }
 
-    /// Waits until this lead's replica shows what the control loop made of entry `index`: entry `shown`, if that is known.
+    /// Waits until the local replica shows the plan for entry `index`. Asks the leader unless `shown` names its index.
     pub(crate) async fn await_plan(&self, index: u64, shown: Option<u64>) -> Result<(), AskError> {
         match shown {
             Some(shown) => self.reach(Answer::Index(shown)).await,
@@ -542,20 +525,20 @@ impl Lead {
         self.group.see(|standing| standing.leads_up_to_date())
     }
 
-    /// Whether a majority promised this leader so lately to elect no other that no other can have been elected.
+    /// Whether this leader holds a lease from a majority, so that no other can have been elected.
     pub(crate) fn has_majority(&self) -> bool {
         let grants = &self.network.grants;
         self.group.see(|standing| standing.has_majority(grants))
     }
 
-    /// Waits until [`Lead::has_majority`], this lead leads no more, or it took too long: who was itself held up hears
-    /// its majority with the next heartbeat.
+    /// Waits for [`Lead::has_majority`], loss of leadership or a timeout. A stalled leader regains its lease with the
+    /// next heartbeat.
     pub(crate) async fn hear_majority(&self) {
         let grants = &self.network.grants;
         let mut standings = self.group.watch();
         let heard = standings
             .find(|standing| (!standing.leads() || standing.has_majority(grants)).then_some(()));
-        // Who proposes looks at what came of it.
+        // The proposal that follows checks the result.
         let _ = timeout(CONFIRM, heard).await;
     }
 
@@ -564,13 +547,11 @@ impl Lead {
         self.group.see(|standing| standing.leader())
     }
 
-    /// Every lead of the group.
     pub(crate) fn members(&self) -> Vec<Member> {
         let members = self.members_by_id().into_iter();
         members.map(|(_, member)| member).collect()
     }
 
-    /// Every lead of the group with its id.
     pub(crate) fn members_by_id(&self) -> Vec<(u64, Member)> {
         self.group.see(|standing| standing.members())
     }

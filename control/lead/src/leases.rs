@@ -1,4 +1,4 @@
-//! Which clusters are silent for too long, by the leader's own monotonic clock.
+//! Cluster leases, timed by the leader's monotonic clock.
 //!
 //! A cluster that the leader has not heard of yet gets one whole lease: a new leader therefore waits one lease
 //! before it calls anybody lost, and so does one that was itself stopped for a while. Deadlines are not

@@ -85,19 +85,17 @@ pub const DATABASE: &str = control_raft::FILE;
 pub struct Options {
     /// Its name; must be the one in its certificate.
     pub name: String,
-    /// Where its database is.
+    /// The data directory.
     pub data: PathBuf,
-    /// Where its certificate is.
+    /// The directory with its certificate and key.
     pub credentials: PathBuf,
-    /// Where its door is.
     pub listen: SocketAddr,
-    /// Where the others find its door; as `listen` unless it is said.
+    /// The address for the other leads; defaults to `listen`.
     pub advertise: Option<SocketAddr>,
-    /// Where it takes tokens for the control API; `None`: nowhere.
+    /// Address of the token listener.
     pub tokens: Option<SocketAddr>,
-    /// Where it serves its metrics; `None`: nowhere.
     pub metrics: Option<SocketAddr>,
-    /// The file that says whose identity tokens count there; `None`: nobody's.
+    /// The OIDC configuration file for the token listener.
     pub oidc: Option<PathBuf>,
     /// The mesh file; only used by the first command of the log.
     pub mesh: Option<PathBuf>,
@@ -105,120 +103,88 @@ pub struct Options {
     pub peers: BTreeMap<String, SocketAddr>,
     /// Leads of a group that this one joins; only used on a first start.
     pub join: BTreeMap<String, SocketAddr>,
-    /// Places of leads that are not where the group knows them: by name, an address or the name of a host, with a port.
+    /// `HOST:PORT` by lead name, tried when a lead does not answer at its known address.
     pub hosts: BTreeMap<String, String>,
-    /// How long a cluster may be silent; only used by the first command of the log.
+    /// The clusters' lease; only used by the first command of the log.
     pub lease: Duration,
-    /// How long Raft waits.
     pub timers: Timers,
-    /// Bytes of its disk that are not for changes; `None`: 256 MiB, or a twentieth of a smaller one.
+    /// Disk space in bytes below which changes are refused. Default: 256 MiB, or a twentieth of a smaller disk.
     pub reserve: Option<u64>,
-    /// How many requests a user, a token or an agent may make in a second, here.
+    /// Rate limit per user, token or agent.
     pub requests_per_second: NonZeroU32,
     /// The namespaces in which clusters may export Services and keep goals.
     pub shares: Vec<Share>,
 }
 
-/// Why a lead did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LeadError {
-    /// The credentials do not serve.
     #[error("the credentials in {} do not serve", dir.display())]
     Credentials {
-        /// The folder.
         dir: PathBuf,
-        /// Why.
         #[source]
         source: IdentityError,
     },
-    /// The certificate is of somebody else.
     #[error(
         "the certificate is {found}, not lead {name:?}: issue one with weft cert --role lead --name {name}"
     )]
     OtherRole {
-        /// Whose certificate it is.
         found: String,
-        /// Who was started.
         name: String,
     },
-    /// The mesh file does not serve.
     #[error(transparent)]
     Mesh(#[from] AuthorityError),
-    /// What identity tokens are judged by does not serve.
     #[error(transparent)]
     Oidc(#[from] OidcError),
-    /// The mesh file is of another mesh than the certificate.
     #[error("the mesh file is of mesh {file:?}, the certificate of {certificate:?}")]
     OtherMesh {
-        /// In the file.
         file: String,
-        /// In the certificate.
         certificate: String,
     },
-    /// The address of this lead is not the one that the others are told.
     #[error(
         "--peer {name}={listed} is not --advertise {advertised}: the others would not find this lead"
     )]
     OtherAddress {
-        /// This lead.
         name: String,
-        /// In the list of peers.
         listed: SocketAddr,
-        /// Where it says that it is.
         advertised: SocketAddr,
     },
-    /// The door cannot be opened.
     #[error("failed to listen on {address}")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// The process may not open enough files.
     #[error(
         "this process may open {limit} files, and a lead needs {needed}, {wanted} to hold every connection: raise the hard limit (LimitNOFILE= of systemd, ulimit -Hn)"
     )]
     Descriptors {
-        /// What it may open.
         limit: u64,
-        /// The least that serves.
         needed: u64,
-        /// What all connections take.
         wanted: u64,
     },
-    /// Raft did not start.
     #[error(transparent)]
     Start(#[from] StartError),
     /// Raft cannot go on, mostly because the disk failed.
     #[error("raft stopped: {0}")]
     Stopped(String),
-    /// There was no room left for what it had to write.
     #[error(transparent)]
     Full(Full),
-    /// Its data are not what it wrote.
     #[error("{damaged}; {replacement}")]
     Damaged {
-        /// What is wrong with them.
         damaged: Damaged,
-        /// What is to be done.
         replacement: Box<Replacement>,
     },
-    /// The others removed or replaced this lead.
     #[error(
         "lead {name} (member {id}) was removed from the group: its data may be deleted; to bring it back, delete them and run weft lead add"
     )]
     Removed {
-        /// Its name.
         name: String,
-        /// Its id.
         id: u64,
     },
 }
 
 impl LeadError {
-    /// Says what is to be done where the lead has no use for its data any more.
+    /// Adds recovery instructions to an error about damaged data.
     fn with(self, replacement: impl FnOnce() -> Replacement) -> Self {
         match self {
             Self::Start(StartError::Damaged(damaged)) => Self::Damaged {
@@ -363,7 +329,7 @@ pub async fn serve(
     ended.map_err(|error| error.with(|| Replacement::new(&said, running.members())))
 }
 
-/// Checks what was said against each other; the mesh of a first start.
+/// Checks the options against each other, and returns the mesh for a first start.
 fn check(options: &Options, credentials: &Credentials) -> Result<Option<Mesh>, LeadError> {
     let identity = &credentials.identity;
     let is_it = matches!(&identity.role, Role::Lead { name } if *name == options.name);

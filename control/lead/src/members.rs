@@ -1,7 +1,7 @@
-//! Changing the leads of the group: what users ask for, and the steward that carries it on.
+//! Membership changes.
 //!
-//! A user's wish is one change of the membership (a learner more, a voter less); what follows from it is decided by
-//! [`Roster::next_step`] on whoever leads, so that it goes on when the leader falls, and never two at a time.
+//! A user's request makes one change, such as adding a learner. The current leader derives the remaining steps from
+//! [`Roster::next_step`], one at a time, so that they survive a change of leader.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,17 +18,16 @@ use crate::{
     lead::{Answer, Ask, AskError, Lead, SeatOf},
 };
 
-/// Where a lead says how it is.
+/// The path of a lead's status.
 pub(crate) const ABOUT: &str = "/raft/v1/about";
-/// So many leases a member may take to say it: who is merely busy is not gone.
+/// Timeout of a status request in leases, long enough for a busy member.
 pub(crate) const ABOUT_LEASES: u32 = 2;
-/// How often the steward looks.
+/// Polling interval of [`steward`].
 const ROUND: Duration = Duration::from_millis(100);
-/// How long a change of the membership may take.
+/// Timeout of a membership change.
 const CHANGE: Duration = Duration::from_secs(3);
 
 impl Lead {
-    /// What this lead says of itself.
     pub(crate) fn about(&self) -> About {
         About {
             id: self.id,
@@ -56,7 +55,7 @@ impl Lead {
         answer.await.ok().filter(|about| about.id == id)
     }
 
-    /// What every member says of itself, in the order of their ids.
+    /// The status of every member, ordered by id.
     pub(crate) async fn abouts(&self, roll: &Roster) -> Vec<(u64, Option<About>)> {
         let asked = roll.nodes.iter().map(|(id, member)| async {
             let about = self.about_of(*id, member).await;
@@ -74,7 +73,7 @@ impl Lead {
             .collect()
     }
 
-    /// Who may lead instead of this one: of those that answer the ones with room on their disks, if any has it.
+    /// Candidates for a leadership transfer: the responsive members, preferring those with disk space.
     pub(crate) async fn heirs(&self, roll: &Roster) -> BTreeSet<u64> {
         let level = self.replica.read(|base| base.level);
         let abouts = self.abouts(roll).await.into_iter();
@@ -122,8 +121,7 @@ impl Lead {
         })
     }
 
-    /// Another member in the place of a learner that comes without the disk that it had: it never voted, so that nobody
-    /// counts on what it acknowledged.
+    /// Gives a new id to a learner that lost its disk. This is safe because it never counted towards a majority.
     async fn begin_again(&self, name: &str) -> Result<Option<(u64, Member)>, AskError> {
         let roll = Roster::of(&self.group);
         let Some((old, member)) = roll.learner(name) else {
@@ -176,7 +174,7 @@ impl Lead {
         if let Some((id, known)) = roll.made(&member) {
             return Ok(Answer::Seat(Some((id, known.clone()))));
         }
-        // Asked again after it was done: the lead that is there answers, so that it has its disk.
+        // A retry after completion: the lead at that address answers, so it has its data.
         let here = old.and_then(|id| Some((id, roll.nodes.get(&id)?)));
         if let Some((id, known)) = here
             && (&known.name, known.address) == (&member.name, member.address)
@@ -267,7 +265,7 @@ impl Lead {
     }
 }
 
-/// What is under way, for people.
+/// Describes the change in progress.
 fn moving(roll: &Roster) -> String {
     let voters = roll.voters();
     let mut learners = roll.nodes.iter().filter(|(id, _)| !voters.contains(id));
@@ -304,7 +302,7 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
     }
 }
 
-/// Carries changes of the membership on, on whoever leads; runs until the task is dropped.
+/// Drives membership changes to completion on the leader.
 pub(crate) async fn steward(lead: Arc<Lead>) {
     loop {
         sleep(ROUND).await;

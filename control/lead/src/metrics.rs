@@ -1,7 +1,6 @@
-//! What a lead counts and knows, for scrapers (`netmanager_api::metrics`).
+//! A lead's Prometheus metrics, listed in `docs/metrics.md`.
 //!
-//! What there is stands in `docs/metrics.md`. To count takes an atomic addition and no lock; all else is looked up when it is
-//! asked for.
+//! Counters are lock-free atomics; everything else is read at scrape time.
 
 mod families;
 
@@ -34,10 +33,9 @@ use crate::lead::Lead;
 
 /// Microseconds in a second.
 const SECOND_US: u32 = 1_000_000;
-/// How long Raft may take to say what it knows: it says nothing while it waits for the disk.
+/// Timeout for Raft's status, which blocks while Raft waits for the disk.
 const RAFT_LIMIT: Duration = Duration::from_secs(1);
 
-/// Who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Area {
     Users,
@@ -54,7 +52,6 @@ impl Area {
         (Self::Others, "others"),
     ];
 
-    /// Whose door `path` is behind.
     pub(crate) fn of(path: &str) -> Self {
         match path.split('/').nth(1).unwrap_or_default() {
             "v1" | "openapi.json" => Self::Users,
@@ -65,7 +62,6 @@ impl Area {
     }
 }
 
-/// What came of a command.
 #[derive(Clone, Copy)]
 enum Fate {
     Applied,
@@ -73,27 +69,24 @@ enum Fate {
     Failed,
 }
 
-/// What a lead counts.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    /// By [`Fate`].
+    /// Indexed by [`Fate`].
     commands: [AtomicU64; 3],
     entry_commands: Histogram<9>,
     commit_us: Histogram<14>,
     write_us: Histogram<14>,
     planning_us: Histogram<14>,
-    /// By [`Area`] and the first digit of the status.
+    /// Indexed by [`Area`] and the first digit of the status.
     requests: [[AtomicU64; 6]; 4],
     streams: AtomicU64,
     elections: AtomicU64,
     snapshot: Mutex<Snapshots>,
 }
 
-/// The snapshots that a lead has seen.
 #[derive(Debug, Default)]
 struct Snapshots {
     last: Option<u64>,
-    /// When the last one came.
     at: Option<Instant>,
 }
 
@@ -167,7 +160,7 @@ pub(crate) struct Counted<L> {
     pub(crate) counters: Arc<Counters>,
 }
 
-/// Commands of which nothing is known yet: who proposed them waits only so long.
+/// Counts commands as failed if the commit fails or is cancelled.
 struct Open<'a>(&'a Counters, usize);
 
 impl Drop for Open<'_> {
@@ -229,12 +222,11 @@ impl Storage for Timed {
     }
 }
 
-/// What a lead knows when it is asked.
 #[derive(Debug, Default)]
 struct Known {
     leads: bool,
     term: u64,
-    /// The last entries, by what is known of them.
+    /// The last log index in each state.
     log: Vec<(&'static str, u64)>,
     /// Entries that the others have yet to write.
     lag: BTreeMap<String, u64>,
@@ -293,7 +285,6 @@ impl Census {
     }
 }
 
-/// What scrapers are told.
 pub(crate) struct Exporter {
     pub(crate) lead: Arc<Lead>,
     pub(crate) credentials: Arc<Credentials>,
@@ -302,13 +293,12 @@ pub(crate) struct Exporter {
 }
 
 impl Exporter {
-    /// Everything, as text.
     pub(crate) async fn scrape(&self) -> String {
         let lead = &self.lead;
         let committed = timeout(RAFT_LIMIT, lead.group.committed()).await;
         let committed = committed.ok().flatten();
         let database = tokio::fs::metadata(&self.database).await;
-        // Raft waits for who looks at it, and this may wait for the replica.
+        // Read outside `see`: that blocks Raft, and this may wait for the replica.
         let census = lead.replica.read(Census::of);
         let known = lead.group.see(|standing| Known {
             leads: standing.leads(),
@@ -327,7 +317,7 @@ impl Exporter {
 fn log(standing: GroupStatus<'_>, committed: Option<u64>) -> Vec<(&'static str, u64)> {
     vec![
         ("written", standing.written()),
-        // What is applied is committed.
+        // Applied entries are committed.
         ("committed", committed.unwrap_or(standing.applied())),
         ("applied", standing.applied()),
         ("snapshot", standing.snapshot()),

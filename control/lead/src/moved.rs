@@ -1,4 +1,4 @@
-//! Leads that are not where the group's membership says: an address may change with the machine, the pod or the network.
+//! Follows leads whose address changed with their machine, pod or network.
 //!
 //! ```text
 //!  lead c, now at Y --HERE: Y--> another lead: does c still answer at X? no. At Y? yes --> what is for c goes to Y
@@ -18,15 +18,13 @@ use crate::lead::Lead;
 
 /// The path at which a lead says that it has another address.
 pub(crate) const HERE: &str = "/raft/v1/here";
-/// How often it is looked whether anybody has.
 const ROUND: Duration = Duration::from_secs(1);
-/// How long an answer may take.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// Announces a lead whose address is `own` where the group knows another, and finds those that moved where `told` says that they
-/// are; runs until the task is dropped.
+/// Announces `own` if the membership has another address for this lead, and looks for silent peers at the hosts in
+/// `told`.
 pub(crate) async fn run(lead: Arc<Lead>, own: SocketAddr, told: BTreeMap<String, String>) {
-    // Everywhere is nowhere.
+    // A wildcard address cannot be announced.
     let has_address = !own.ip().is_unspecified() && own.port() != 0;
     loop {
         sleep(ROUND).await;
@@ -66,7 +64,7 @@ async fn look(
     };
     let now = network.moves.now(&other.name, other.address);
     let heard = network.knock(&other.name, now, HERE, &own, LIMIT).await;
-    // Who is still reached where it was has two addresses, and the group keeps the one that it knows.
+    // A lead that still answers at its old address keeps that one.
     if heard.is_ok_and(|has_moved: bool| has_moved) {
         network.moves.note(&lead.name, was, own);
     }

@@ -1,4 +1,4 @@
-//! Identity tokens (OpenID Connect): who their holders are at the control API.
+//! Authentication by OpenID Connect identity tokens.
 //!
 //! ```text
 //!  issuer <--fetch (TLS)-- keys follow, in a task of their own
@@ -7,8 +7,8 @@
 //!              '--no such key--> one more look at the issuer, at a bounded rate
 //! ```
 //!
-//! Only who shows a token of a key that is not known yet waits for the issuer. While it does not answer, the keys that are known
-//! count on, for [`KEEP`] at most. Tokens are only checked here: to get one is the caller's business.
+//! Only a token with an unknown key waits for the issuer. During an outage the cached keys stay valid for up to
+//! [`KEEP`]. This module verifies tokens; it does not obtain them.
 
 mod claims;
 mod config;
@@ -34,20 +34,20 @@ pub use self::config::OidcError;
 use self::{config::Config, fetch::FetchError, keys::Keys};
 use crate::door::caller::Caller;
 
-/// How long the issuer may take for its keys.
+/// Timeout for fetching the keys.
 const ANSWER: Duration = Duration::from_secs(5);
-/// How long it is left alone after it was asked, whoever comes with whatever token.
+/// Minimum interval between fetches.
 const REST: Duration = Duration::from_secs(5);
-/// How long keys count before the issuer is asked again: a key that it withdrew opens nothing after that.
+/// Refresh interval, which bounds the life of a withdrawn key.
 const LIFETIME: Duration = Duration::from_secs(600);
-/// When an issuer is asked again that did not answer.
+/// Retry interval after a failed fetch.
 const AGAIN: Duration = Duration::from_secs(30);
-/// How long keys count whose issuer does not answer: its outage may last for a day.
+/// Lifetime of cached keys while the issuer is down.
 const KEEP: Duration = Duration::from_secs(86_400);
-/// How many may wait for the issuer at once; who comes then is refused at once.
+/// Maximum requests waiting for a fetch; further ones are refused.
 const WAITING: usize = 64;
 
-/// Why a token does not count: for the lead's own log.
+/// The reason that a token was rejected, for the lead's log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     #[error("it has {0} bytes, and {most} are read at most", most = keys::LONGEST)]
@@ -70,13 +70,13 @@ pub(crate) enum Denied {
     NoAccess(String),
 }
 
-/// The issuer whose identity tokens count, and its keys.
+/// The trusted issuer and its keys.
 #[derive(Debug)]
 pub(crate) struct Provider {
     config: Config,
     tls: Arc<ClientConfig>,
     keys: watch::Sender<Keys>,
-    /// Told by who shows a token of an unknown key.
+    /// Notified when a token names an unknown key.
     wanted: Notify,
     waiting: Semaphore,
 }
@@ -104,7 +104,7 @@ impl Provider {
         }
     }
 
-    /// Keeps the keys what the issuer publishes, for as long as it is polled.
+    /// Refreshes the keys for as long as it is polled.
     pub(crate) async fn follow(&self) {
         self.keep(|| fetch::keys(&self.tls, &self.config.issuer))
             .await;
@@ -133,7 +133,7 @@ impl Provider {
                     let issuer = &*self.config.issuer;
                     tracing::warn!(issuer, error, "failed to get the keys of identity tokens");
                     let are_old = heard.elapsed() >= KEEP;
-                    // Who waits for them is told in any case.
+                    // Wake the waiters in any case.
                     self.keys.send_modify(|keys| {
                         if are_old {
                             *keys = Keys::default();
@@ -148,12 +148,12 @@ impl Provider {
         }
     }
 
-    /// Who shows `token`, at `now_s` seconds since the Unix epoch, by the keys that are known.
+    /// Authenticates `token` with the cached keys, at Unix time `now_s`.
     pub(crate) fn known(&self, token: &str, now_s: u64) -> Result<Caller, Denied> {
         claims::judge(&self.keys.borrow().open(token)?, &self.config, now_s)
     }
 
-    /// Who shows `token`, at `now_s` seconds since the Unix epoch.
+    /// Like [`Self::known`], but fetches the keys if the token's key is unknown.
     pub(crate) async fn caller(&self, token: &str, now_s: u64) -> Result<Caller, Denied> {
         let mut keys = self.keys.subscribe();
         let judged = self.known(token, now_s);

@@ -1,7 +1,6 @@
-//! Idempotency keys: how a request is told from every other, so that asking again does nothing again.
+//! Idempotency keys, which make changes safe to retry.
 //!
-//! A caller who gives no key gets one of this lead's, so that at least the lead's own attempts (a leader that
-//! falls, an answer that is lost) carry a change out once.
+//! The lead generates a key for a request without one, so that its own retries apply the change once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,11 +23,10 @@ pub(crate) const LEVEL: u32 = 1;
 /// The feature level that knows who asked.
 pub(crate) const SIGNED: u32 = 2;
 
-/// `command`, with who asked for it; as it is while some lead does not know that.
+/// Attributes `command` to `by` in the audit log, if the mesh's feature level allows.
 pub(crate) fn sign(lead: &Lead, by: &str, command: Command) -> Command {
     let what = command.what();
     if lead.replica.read(|base| base.level) < SIGNED {
-        // Else the state keeps it: weft audit.
         tracing::info!(by, what, "a change is asked for");
         return command;
     }
@@ -39,7 +37,7 @@ pub(crate) fn sign(lead: &Lead, by: &str, command: Command) -> Command {
     }))
 }
 
-/// Notes what somebody asks of the group itself, before it is done: afterwards this lead may be no member any more.
+/// Writes an audit record before the action: afterwards this lead may no longer be a member.
 ///
 /// # Errors
 /// When it cannot be noted; nothing is done then.
@@ -58,8 +56,8 @@ pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refu
     Ok(())
 }
 
-/// Whether a command is taken also while changes are refused because the leads' disks are full: who asks for what is noted, because
-/// they may be on the way to mend that, and who is to be shut out is not let in until then.
+/// Whether a command is accepted while the disks are full. Audit records are, since they precede repairs such as
+/// replacing a lead. So are revocations, which cannot wait.
 pub(crate) fn is_urgent(command: &Command) -> bool {
     match command {
         Command::Once(once) => is_urgent(&once.command),
@@ -71,7 +69,7 @@ pub(crate) fn is_urgent(command: &Command) -> bool {
     }
 }
 
-/// Who asked for what, and with which key.
+/// Extracts a request's idempotency key, or generates one.
 pub(crate) struct Key {
     user: String,
     chosen: Option<String>,
@@ -127,8 +125,7 @@ impl Key {
     }
 }
 
-/// A key that no other user can choose: the first slash ends the name, in which others (an issuer's users may have some) are
-/// written as in an address. A long name is its SHA-256.
+/// Scopes a key to its user. Slashes in the name are percent-encoded, and a long name is replaced by its SHA-256.
 fn of_user(user: &str, key: &str) -> String {
     let written = user.replace('%', "%25").replace('/', "%2F");
     match written.len() + 1 + LONGEST <= KEY_LIMIT {
@@ -137,7 +134,7 @@ fn of_user(user: &str, key: &str) -> String {
     }
 }
 
-/// Numbers for the keys of requests that came without one: no two lives of a lead give the same.
+/// Generates keys that are unique across restarts of a lead.
 #[derive(Debug)]
 pub(crate) struct Keys {
     born_ms: u64,
@@ -168,7 +165,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// What came of its commands, if it was asked before.
+    /// The stored outcomes, if this request is a retry.
     pub(crate) fn recall(
         &self,
         lead: &Lead,

@@ -1,4 +1,4 @@
-//! How a refusal reaches a user: a status and a [`Problem`].
+//! Error responses of the control API: a status and a [`Problem`].
 
 use std::time::Duration;
 
@@ -19,12 +19,11 @@ use netmanager_api::identity::Identity;
 
 use crate::{door::caller::Caller, lead::AskError};
 
-/// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     status: StatusCode,
     problem: Box<Problem>,
-    /// How long to wait before it is asked again.
+    /// The value of `Retry-After`.
     wait: Option<Duration>,
 }
 
@@ -53,7 +52,6 @@ impl Refusal {
         refusal
     }
 
-    /// There is no such thing.
     pub(crate) fn missing(kind: &str, name: &str, hint: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("no {kind} {name}")).hint(hint)
     }
@@ -68,27 +66,23 @@ impl Refusal {
         }
     }
 
-    /// Nobody answers at this path.
     pub(crate) fn no_path(path: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("nothing is at {path}"))
             .hint("GET /openapi.json lists what is")
     }
 
-    /// The method does not fit the path.
     pub(crate) fn method(method: &str, path: &str) -> Self {
         let error = format!("{path} does not take {method}");
         Self::new(StatusCode::METHOD_NOT_ALLOWED, error)
             .hint("GET /openapi.json lists what it does")
     }
 
-    /// The certificate's role may not ask for this.
     pub(crate) fn role(identity: &Identity, expected: &str) -> Self {
         let error = format!("{identity} may not do this: it takes the role {expected}");
         Self::new(StatusCode::FORBIDDEN, error)
             .hint("weft cert --role ROLE issues a certificate for another role")
     }
 
-    /// Who asks may not.
     pub(crate) fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
         let place = namespace.map(|it| format!(" in namespace {it}"));
         let place = place.unwrap_or_default();
@@ -97,30 +91,25 @@ impl Refusal {
             .hint("ask an admin for a certificate (weft cert --role user --access ...) or a token (weft token create)")
     }
 
-    /// Nobody may ask for this.
     pub(crate) fn nobody() -> Self {
         Self::new(StatusCode::FORBIDDEN, "this opens for nobody")
     }
 
-    /// Nobody is known to ask.
     pub(crate) fn token(why: &str) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, why)
             .hint("this door takes a header Authorization: Bearer with NAME.SECRET (weft token create), or with an identity token where leads know its issuer")
     }
 
-    /// Whether an identity token counts cannot be said here.
     pub(crate) fn no_keys() -> Self {
         let error = "this lead does not reach the issuer of identity tokens";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again, or ask another lead")
     }
 
-    /// Somebody is known, and may do nothing.
     pub(crate) fn no_access(name: &str) -> Self {
         Self::new(StatusCode::FORBIDDEN, format!("{name} has no access"))
             .hint("ask an admin for a rule in the file of weft lead --oidc")
     }
 
-    /// Not every lead knows this yet.
     pub(crate) fn level(what: &str, wanted: u32, level: u32) -> Self {
         let error = format!("{what} wait for feature level {wanted}: the mesh is at {level}");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
@@ -136,7 +125,6 @@ impl Refusal {
         Some(first)
     }
 
-    /// A caller asks too often.
     pub(crate) fn too_many(caller: &str, wait: Duration) -> Self {
         let error = format!("{caller} asks too often: not again before {wait:.1?} have passed");
         let hint = "ask less often, or of several leads; the operator sets the rate with weft lead --requests-per-second";
@@ -146,14 +134,12 @@ impl Refusal {
         }
     }
 
-    /// A request takes too long.
     pub(crate) fn late(limit: Duration) -> Self {
         let error = format!("the request took longer than {limit:?}");
         Self::new(StatusCode::REQUEST_TIMEOUT, error)
             .hint("send it at once; a change may have been made all the same: look before it is asked again")
     }
 
-    /// An agent knows no calls.
     pub(crate) fn old_agent(cluster: &str, version: &str) -> Self {
         let error = format!(
             "the agent of cluster {cluster} has version {version}, which shows no output and runs no commands inside"
@@ -161,7 +147,6 @@ impl Refusal {
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances go on meanwhile")
     }
 
-    /// A lead knows no calls.
     pub(crate) fn old_lead(lead: &str, cluster: &str) -> Self {
         let error = format!(
             "the agent of cluster {cluster} is at another lead, and lead {lead} is of a version that passes no calls on"
@@ -169,20 +154,17 @@ impl Refusal {
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade the leads: weft lead list")
     }
 
-    /// No lead has the stream of an agent.
     pub(crate) fn no_agent(cluster: &str) -> Self {
         let error = format!("the agent of cluster {cluster} is at no lead");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
             .hint("ask again when it is back: weft get clusters")
     }
 
-    /// An agent does not answer a call.
     pub(crate) fn silent_agent(cluster: &str) -> Self {
         let error = format!("the agent of cluster {cluster} did not answer");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again")
     }
 
-    /// An agent says why there is no call.
     pub(crate) fn of_instance(problem: Problem) -> Self {
         Self {
             status: StatusCode::CONFLICT,
@@ -191,32 +173,27 @@ impl Refusal {
         }
     }
 
-    /// An instance cannot be called.
     pub(crate) fn no_instance(error: String, hint: &str) -> Self {
         Self::new(StatusCode::CONFLICT, error).hint(hint)
     }
 
-    /// Somebody calls too many instances.
     pub(crate) fn too_many_calls(who: &str, most: u32) -> Self {
         let error = format!("{who} has {most} calls to instances at once, which is the most");
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
             .hint("end one: each log that is followed, and each command that runs, is one")
     }
 
-    /// A caller watches too much.
     pub(crate) fn too_many_watches(caller: &str, most: u32) -> Self {
         let error = format!("{caller} has {most} watches here, which is the most");
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
             .hint("end one, or watch at another lead; one watch can serve many readers")
     }
 
-    /// What happened after a revision is not known any more.
     pub(crate) fn compacted(from: Revision) -> Self {
         let error = format!("what changed after revision {from} is not known here any more");
         Self::new(StatusCode::GONE, error).hint(ANEW)
     }
 
-    /// A revision is of another life of the mesh.
     pub(crate) fn other_incarnation(from: Revision, now: Revision) -> Self {
         let error = format!(
             "revision {from} is of another incarnation: the mesh was restored or recovered, and is at {now}"
@@ -224,19 +201,16 @@ impl Refusal {
         Self::new(StatusCode::GONE, error).hint(ANEW)
     }
 
-    /// This lead does not know what the watcher knows.
     pub(crate) fn behind(from: Revision, now: Revision) -> Self {
         let error = format!("this lead is at revision {now}, before {from}");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again, or ask another lead")
     }
 
-    /// This lead does not know what it misses.
     pub(crate) fn out_of_touch() -> Self {
         let error = "this lead is out of touch with the others: what changes is not known here";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("go on at another lead")
     }
 
-    /// A watcher leaves too much unread.
     pub(crate) fn too_slow(at: Revision, now: Revision) -> Self {
         let error =
             format!("read too slowly: at {now} what changed after {at} is not kept any more");
@@ -244,7 +218,6 @@ impl Refusal {
             .hint("go on from there: each thing that changed is told once then, as it is")
     }
 
-    /// The refusal as an answer.
     pub(crate) fn answer(self) -> Response {
         let mut answer = (self.status, Json(self.problem)).into_response();
         if let Some(wait) = self.wait {
@@ -256,7 +229,7 @@ impl Refusal {
     }
 }
 
-/// How a watch goes on that cannot go on.
+/// The hint for a watch that cannot resume.
 const ANEW: &str = "begin anew, without from: the watch tells first what there is";
 
 impl From<Refusal> for Problem {
@@ -361,7 +334,6 @@ impl From<GoalErrors> for Refusal {
 }
 
 impl Refusal {
-    /// A name in the path is none.
     pub(crate) fn name(field: &str, value: &str, error: &NameError) -> Self {
         Self::field(field, value, error)
     }

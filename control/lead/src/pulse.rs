@@ -1,7 +1,7 @@
-//! Measures how long messages take to the other leads and back, which is what the timers go by.
+//! Measures the round trips to the other leads, from which Raft's timers are derived.
 //!
-//! Every lead asks every other one now and then, whoever leads: who elects the next leader, or is elected, has to know
-//! before, and a lead that cannot be reached in time would never hear who leads.
+//! Every lead probes every other: voters and candidates need the figures before an election, and a distant lead might
+//! otherwise never hear a leader in time.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::lead::Lead;
 
-/// How often each lead is asked: a longer way is known within three of these.
+/// Probe interval. A longer round trip is detected within three.
 const OFTEN: Duration = Duration::from_millis(500);
-/// How often while its way is not known well.
+/// Probe interval while there are too few samples.
 const SOON: Duration = Duration::from_millis(50);
-/// How long an answer may take, with the connection to be made: much longer than the timers follow.
+/// Probe timeout including connection setup, far above the round trips that the timers adapt to.
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// Measures until the task is dropped; a lead that has heard of no member yet asks those it was started with.
@@ -43,7 +43,7 @@ pub(crate) async fn run(lead: Arc<Lead>, introduced: Vec<Member>) {
         }
         let pause = if lead.pace.is_known() { OFTEN } else { SOON };
         let end = Instant::now() + pause;
-        // Who does not answer holds nobody else's turn up.
+        // A silent peer does not delay the other probes.
         while let Ok(Some(address)) = timeout_at(end, under_way.next()).await {
             asked.remove(&address);
         }
@@ -51,7 +51,6 @@ pub(crate) async fn run(lead: Arc<Lead>, introduced: Vec<Member>) {
     }
 }
 
-/// Asks one lead; which it was.
 async fn ask(lead: &Lead, member: Member) -> SocketAddr {
     let sent = Instant::now();
     let pulse = lead.network.post::<_, Pulse>(&member, PULSE, &(), LIMIT);

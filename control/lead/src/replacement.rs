@@ -1,10 +1,9 @@
-//! The commands by which another member takes the place of a lead whose data do not serve any more.
+//! The shell commands that replace a lead whose data are damaged.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf};
 
 use crate::Options;
 
-/// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     name: String,
@@ -21,7 +20,6 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Of the lead that was started with `options`, in the group of `members`.
     pub(crate) fn new(options: &Options, members: BTreeMap<String, SocketAddr>) -> Self {
         let mut others = match members.is_empty() {
             true => options

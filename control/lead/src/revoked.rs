@@ -1,4 +1,4 @@
-//! What is revoked, from the Knowledge Base to the doors.
+//! Propagates revocations from the Knowledge Base to the listeners and the agents.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -37,22 +37,20 @@ impl Known {
     }
 }
 
-/// What an agent must know: of the leads that it dials, of the nodes that dial it, and of those that they took for it before.
-/// Looked for again only when something was revoked.
+/// Caches the revocations that concern an agent: those of leads, of its nodes, and of its own earlier certificates.
 #[derive(Debug, Default)]
 pub(crate) struct Concerning {
     looked_at: Option<Known>,
     found: Found,
 }
 
-/// What concerns a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) revoked: Revoked,
-    /// Which list that is, by its SHA-256; `None` where it is empty.
+    /// SHA-256 of the list; `None` if it is empty.
     pub(crate) print: Option<String>,
-    /// Whether the agent itself may trust one of them: what is revoked of its own name is its nodes' concern, and each join
-    /// leaves that behind.
+    /// Whether the list names a peer that the agent might trust. Its own earlier certificates, which every join
+    /// revokes, matter only to its nodes.
     pub(crate) is_urgent: bool,
 }
 
@@ -73,7 +71,6 @@ impl Found {
 }
 
 impl Concerning {
-    /// What concerns `cluster` now.
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> &Found {
         let known = Known::of(base);
         if self.looked_at.as_ref().is_none_or(|last| !last.is(&known)) {
@@ -91,13 +88,13 @@ impl Concerning {
     }
 }
 
-/// Makes `list` what the replica says.
+/// Copies the replica's revocations into `list`.
 pub(crate) fn show(replica: &Replica, list: &RevokedList) {
     let known = replica.read(Known::of);
     list.set(known.where_holder(|_| true));
 }
 
-/// Keeps `list` what the lead's replica says.
+/// Keeps `list` in sync with the replica.
 pub(crate) async fn follow(lead: Arc<Lead>, list: RevokedList) {
     let mut applied = lead.replica.watch();
     let mut shown: Option<Known> = None;

@@ -1,4 +1,4 @@
-//! Room on the disks: below a reserve there are no more changes, so that what Raft itself writes still finds room.
+//! The disk reserve: changes are refused below it, so that Raft's own writes still succeed.
 //!
 //! ```text
 //!  a lead:      free < reserve --> short --> free >= 1.25 reserve --> has room
@@ -8,8 +8,7 @@
 //!               no majority has room, it gave way in vain --> closed: changes are refused, reads go on
 //! ```
 //!
-//! Votes, what was in the log already, changes of the leads themselves, revocations and snapshots are written all the same:
-//! that is what the reserve is for.
+//! The reserve is for votes, entries already in the log, membership changes, revocations and snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +16,6 @@ use control_raft::DiskReserve;
 
 pub(crate) mod watch;
 
-/// What a leader does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// It takes changes.
@@ -28,8 +26,8 @@ pub(crate) enum Verdict {
     Closed,
 }
 
-/// What leader `own` does: `configs` are the voters (two sets in the midst of a change), `rooms` what each says. Who does not
-/// answer, or is older, counts as one with room, unless another is known to be short.
+/// Decides for leader `own`. `configs` are the voter sets, two during joint consensus. A silent member counts as having
+/// space unless another is known to be short.
 pub(crate) fn verdict(
     own: u64,
     configs: &[BTreeSet<u64>],

@@ -1,4 +1,4 @@
-//! A lead without its socket: Raft, the control loop and the routes of its door.
+//! A lead without its sockets: Raft, the control loop and the routes.
 
 use std::{
     collections::BTreeMap,
@@ -52,29 +52,25 @@ use crate::{
     watches::Watches,
 };
 
-/// How long the parts of a lead may take to end.
+/// Timeout for the tasks to stop.
 const END: Duration = Duration::from_secs(5);
 
-/// What a lead is, wherever it runs.
+/// Settings that do not depend on sockets or files.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its name.
     pub name: String,
     /// Every lead of the group, this one among them; only used on a first start.
     pub peers: BTreeMap<String, SocketAddr>,
-    /// How it gets into a group that there is; only used on a first start.
+    /// The existing group to join; only used on a first start.
     pub join: Join,
-    /// How long Raft waits.
     pub timers: Timers,
-    /// When the log is compacted.
     pub compaction: Compaction,
-    /// Bytes of the disk that are not for changes; `None`: 256 MiB, or a twentieth of a smaller one.
+    /// Disk space in bytes below which changes are refused. Default: 256 MiB, or a twentieth of a smaller disk.
     pub reserve: Option<u64>,
     /// The mesh; only used by the first command of the log.
     pub mesh: Option<Mesh>,
 }
 
-/// A lead that runs.
 #[derive(Debug)]
 pub struct Running {
     lead: Arc<Lead>,
@@ -89,7 +85,7 @@ impl Running {
     /// Starts a lead; it ends with `shutdown`.
     ///
     /// # Errors
-    /// When the disk does not serve, or what was said contradicts what is on it.
+    /// If the disk fails, or the settings contradict its data.
     pub async fn start(
         settings: Settings,
         world: World,
@@ -209,7 +205,7 @@ impl Running {
         })
     }
 
-    /// Everything that can be asked of it; a request carries the identity of who asks as an extension.
+    /// The routes of the main listener. Requests must carry an [`Identity`] extension.
     pub fn routes(&self) -> Router {
         let agents = AgentDoor {
             lead: self.lead.clone(),
@@ -224,7 +220,7 @@ impl Running {
         door::routes(&self.lead, agents, calls)
     }
 
-    /// Serves who is known as `identity` on a connection of theirs, as its door does behind the handshake, until it ends.
+    /// Serves a connection that is already authenticated as `identity`.
     pub fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -234,7 +230,6 @@ impl Running {
         door::speak(stream, peer, Extension(identity).layer(self.routes()))
     }
 
-    /// What can be asked of it by who shows a token, an identity token of `issuer` among them.
     pub(crate) fn token_routes(&self, issuer: Option<Provider>) -> Router {
         let issuer = issuer.map(Arc::new);
         if let Some(issuer) = issuer.clone() {
@@ -244,12 +239,11 @@ impl Running {
         door::tokens::routes(&self.lead, issuer)
     }
 
-    /// What can be asked of it by who has no certificate and joins.
     pub(crate) fn join_routes(&self) -> Router {
         door::joins::routes(&self.lead)
     }
 
-    /// Lets it sign certificates of agents with what is in `dir`, if its doors go by what they signed.
+    /// Signs certificates with the intermediate CA in `dir`.
     pub(crate) fn sign_with(&self, dir: PathBuf, doors: RevokedList) {
         let issuer = Issuer {
             dir,
@@ -264,7 +258,7 @@ impl Running {
         self.lead.caller.get_or_init(|| credentials);
     }
 
-    /// Tells scrapers what it counts and knows; `database` is its file.
+    /// Serves the metrics. `database` is the file whose size they report.
     pub(crate) fn export(
         &self,
         listener: TcpListener,
@@ -284,7 +278,7 @@ impl Running {
         self.tasks.spawn(until(self.shutdown.clone(), serving));
     }
 
-    /// Keeps `list` what the leads have revoked.
+    /// Keeps `list` in sync with the replica.
     pub(crate) fn follow_revocations(&self, list: RevokedList) {
         revoked::show(&self.lead.replica, &list);
         self.lead.revoked.get_or_init(|| list.clone());
@@ -292,8 +286,7 @@ impl Running {
         self.tasks.spawn(until(self.shutdown.clone(), following));
     }
 
-    /// Finds leads that get other addresses, and lets them know that this one is at `own`; `told` says where each of them may be,
-    /// by names of hosts or addresses.
+    /// Announces this lead's address `own`, and looks for silent peers at the hosts in `told`.
     pub(crate) fn follow_moves(&self, own: SocketAddr, told: BTreeMap<String, String>) {
         let finding = moved::run(self.lead.clone(), own, told);
         self.tasks.spawn(until(self.shutdown.clone(), finding));
@@ -350,7 +343,7 @@ async fn stopped(lead: &Lead) -> String {
     }
 }
 
-/// Says who leads, whenever that changes; returns why Raft stopped, when it did.
+/// Logs each new leader. Returns the reason when Raft stops.
 async fn watch_raft(lead: &Lead) -> String {
     let mut standings = lead.group.watch();
     let mut known = None;

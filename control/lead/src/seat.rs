@@ -1,4 +1,4 @@
-//! Joining a group that there is: a first start without a list of all leads asks the group which member it is.
+//! Joins an existing group: on its first start the lead asks the group for its member id.
 //!
 //! It waits until somebody adds it (`weft lead add`); its id comes from the membership, and stays on its disk.
 
@@ -9,19 +9,16 @@ use tokio::time::sleep;
 
 use crate::lead::AskError;
 
-/// Where a lead asks for its seat.
 pub(crate) const SEAT: &str = "/raft/v1/seat";
-/// How long one lead may take to answer: as long as it looks for the leader, and a little.
+/// Slightly longer than the peer's search for a leader.
 const ANSWER: Duration = Duration::from_secs(8);
-/// How long between two rounds of asking.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// How a lead gets into a group that there is.
 #[derive(Clone, Debug, Default)]
 pub struct Join {
     /// Leads of the group by name; none where this lead does not join.
     pub leads: BTreeMap<String, SocketAddr>,
-    /// Where the others will find this lead.
+    /// This lead's address for its peers.
     pub advertised: Option<SocketAddr>,
 }
 

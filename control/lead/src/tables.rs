@@ -1,6 +1,6 @@
-//! What a cluster is sent: its assignments and its nodes' tables, as far as they changed.
+//! Computes the updates for an agent's stream: assignments and node tables.
 //!
-//! Only what the Knowledge Base says may have changed since the stream looked last is looked at.
+//! Only tables that the Knowledge Base marks as changed are projected.
 //!
 //! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
 //! acknowledge a newer revision.
@@ -23,32 +23,31 @@ use control_core::{
 
 use crate::revoked::Concerning;
 
-/// So many tables are worked out at a time: others use the Knowledge Base in between.
+/// Tables projected per hold of the replica's lock.
 const AT_ONCE: usize = 8;
 
 /// A state of the Knowledge Base, (incarnation, log index).
 type State = (u64, u64);
 
-/// What tables and orders follow from, beside the state.
+/// Hash of the sources that determine tables and assignments (see `build.rs`).
 const TOLD: &str = env!("WEFT_TOLD");
 
-/// What one stream was sent last.
+/// The state last sent on one stream.
 ///
-/// It looks in rounds: what may have changed since the last one, table after table, and then the orders.
+/// Updates go in rounds: first the tables that may have changed, then the assignments.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     orders: Option<Ordered>,
-    /// Which list of revoked certificates it was told.
+    /// Fingerprint of the revocation list last sent.
     told: Option<String>,
     revoked: Concerning,
     tables: BTreeMap<Atom, Told>,
     keys: RandomState,
-    /// The state up to which everything was looked at.
+    /// The state covered by the last complete round.
     seen: Option<State>,
     round: Option<Round>,
 }
 
-/// A look at everything that may have changed.
 #[derive(Debug)]
 struct Round {
     upto: State,
@@ -56,25 +55,25 @@ struct Round {
     nodes: vec::IntoIter<Atom>,
 }
 
-/// What is known of the orders that the agent has: those of all clusters are larger than the Knowledge Base.
+/// A digest of the agent's assignments. Full copies for all clusters would outgrow the Knowledge Base.
 #[derive(Debug)]
 struct Ordered {
-    /// The entry up to which it stands.
+    /// The index up to which they are current.
     index: u64,
-    /// Of the list, with keys of the stream's own; `None` where another lead sent it.
+    /// Keyed per stream; `None` if another lead sent them.
     hash: Option<u64>,
 }
 
-/// What is known of a table that was sent: the tables of all nodes together are large.
+/// A digest of a sent table. Full copies for all nodes would be large.
 #[derive(Debug)]
 struct Told {
     revision: Revision,
-    /// Of what it shows, with keys of the stream's own: nobody can make two that have the same.
+    /// Keyed per stream, so that collisions cannot be crafted.
     hash: u64,
 }
 
 impl Sent {
-    /// What an agent has that was told everything up to `reached`.
+    /// The state of an agent that resumes from `reached`.
     pub(crate) fn up_to(
         base: &KnowledgeBase,
         cluster: &Name,
@@ -101,7 +100,6 @@ impl Sent {
         self.orders.is_some()
     }
 
-    /// Up to where the agent was told everything.
     pub(crate) fn reached(&self) -> Option<ResumePoint> {
         self.seen.map(|state| ResumePoint {
             state,
@@ -110,7 +108,7 @@ impl Sent {
         })
     }
 
-    /// Begins a round, unless one is under way; with orders that do not wait for its end.
+    /// Starts a round unless one is running. Returns urgent assignments, which do not wait for its end.
     pub(crate) fn begin(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
         if self.round.is_some() {
             return None;
@@ -129,7 +127,7 @@ impl Sent {
         orders.flatten().map(ToAgent::Assignments)
     }
 
-    /// Whether something runs there that must not, or a certificate counts no more and the agent was not told.
+    /// Whether the agent is owed stops or an urgent revocation.
     fn has_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> bool {
         let revoked = self.revoked.look(base, cluster);
         base.owed_stops.contains_key(cluster) || revoked.is_urgent && self.told != revoked.print
@@ -146,7 +144,7 @@ impl Sent {
         nodes.is_some_and(|nodes| nodes > AT_ONCE)
     }
 
-    /// Goes on with the round; what is new for `cluster`.
+    /// Continues the round and returns its next messages.
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<ToAgent> {
         let Some(mut round) = self.round.take() else {
             return Vec::new();
@@ -471,8 +469,7 @@ spec:
         assert_eq!(news(&base, &edge(), &mut there), told);
         assert_eq!(tables(&told), ["n10"]);
 
-        // Others are told all: who was told by a Knowledge Base of which this one is not a later state, by another version, or
-        // nothing at all.
+        // Everything is resent for a resume point from another history or version, and without one.
         let at = |state, by: &str| {
             let by = by.to_owned();
             let revoked = None;

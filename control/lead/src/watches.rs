@@ -1,11 +1,11 @@
-//! What changes, for who watches: found once for each applied entry, and read by everybody at their own pace.
+//! Change feeds for watches: computed once per applied entry, and read by each watcher at its own pace.
 //!
 //! ```text
 //!  Replica::write --names of what changed--> Feed of each kind that is watched --steps--> Watcher ... Watcher
 //! ```
 //!
-//! While nobody watches, an entry costs a look at a flag. A watcher has no queue of its own: whoever reads so slowly that a
-//! step is gone before they took it is cut off, and goes on from what they know by the names alone.
+//! Without watchers an entry costs one flag check. Watchers have no queues: one that falls behind the retained steps is
+//! cut off, and resumes from the keys of the changed objects.
 
 mod feed;
 
@@ -33,13 +33,12 @@ pub(crate) fn revision(base: &KnowledgeBase) -> Revision {
     }
 }
 
-/// How much a watcher may leave unread, bytes of one kind: the changes of a second on a busy lead. Who is cut off misses nothing.
+/// Bytes retained per kind: about a second of changes on a busy lead.
 const UNREAD: usize = 1 << 20;
 
-/// Who watches this lead's Knowledge Base.
 #[derive(Debug)]
 pub(crate) struct Watches {
-    /// How much each of them may leave unread, bytes.
+    /// Bytes that a watcher may leave unread.
     unread: usize,
     /// Whether there is any feed; changed only while the Knowledge Base is locked, or when it does no harm to be late.
     is_watched: AtomicBool,
@@ -59,17 +58,16 @@ impl Default for Watches {
     }
 }
 
-/// A kind that is watched.
 #[derive(Debug)]
 struct Watched {
     feed: Feed,
-    /// How far each watcher is: the entry up to which it has taken everything.
+    /// The log index that each watcher has consumed.
     watchers: BTreeMap<u64, u64>,
     /// Told of every step, and closed with the feed.
     news: watch::Sender<()>,
 }
 
-/// What happened after a revision is not known any more.
+/// The changes after the requested revision are no longer known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Compacted;
 
@@ -78,7 +76,7 @@ pub(crate) struct Compacted;
 pub(crate) struct CutOff;
 
 impl Watches {
-    /// Finds what the last entry changed; whoever wrote it still holds the Knowledge Base.
+    /// Records the changes of the last entry. The caller still holds the replica's lock.
     pub(crate) fn tell(&self, base: &KnowledgeBase) {
         if !self.is_watched.load(Ordering::Relaxed) {
             return;
@@ -88,8 +86,8 @@ impl Watches {
         self.is_watched.store(!feeds.is_empty(), Ordering::Relaxed);
     }
 
-    /// Watches a kind from entry `from`, or from what there is; with what is to be told at first, to be called where `base` is
-    /// read, so that nothing changes meanwhile.
+    /// Starts a watch at entry `from`, or with a full listing, and returns its initial events. Call it under the
+    /// replica's lock.
     pub(crate) fn watch(
         self: &Arc<Self>,
         base: &KnowledgeBase,
@@ -134,7 +132,7 @@ impl Watches {
 }
 
 impl Watched {
-    /// Looks at what changed; whether anybody is left who watches.
+    /// Updates the feed, and returns whether any watcher is left.
     fn tell(&mut self, base: &KnowledgeBase) -> bool {
         if !self.feed.is_of(base) {
             return false;
@@ -148,7 +146,6 @@ impl Watched {
     }
 }
 
-/// Somebody who watches one kind.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     watches: Arc<Watches>,
@@ -177,7 +174,7 @@ impl Watcher {
 
     /// Returns when there may be something to take.
     pub(crate) async fn news(&mut self) {
-        // Closed: there is something to be learnt, too.
+        // A closed channel is reported by `take`.
         let _ = self.news.changed().await;
     }
 }

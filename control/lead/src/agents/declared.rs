@@ -1,6 +1,7 @@
 //! A cluster's exports and goals on their way into the log, and their results on the way back.
 //!
-//! Each round compares the agent's newest word with the replica, so a restore or a lost answer needs no special case.
+//! Each round compares the agent's latest message with the replica, so a restore or a lost answer needs no special
+//! case.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -36,7 +37,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The most declarations in one proposal.
 const BATCH: usize = 64;
 
-/// The agent's newest word; `None` before its first.
+/// The agent's latest declarations; `None` before the first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inbox {
     pub(super) exports: Option<Arc<Exports>>,

@@ -1,4 +1,4 @@
-//! What a cluster's operator says of it while its agent runs, on its way into the log.
+//! Commits changes to a cluster's facts while its agent is connected.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use super::commit;
 use crate::{door::limits::Limits, lead::Lead};
 
-/// From one try to the next while there is no leader, or no room.
+/// Back-off while there is no leader or no disk space.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Logs the newest facts, for as long as there are any; the session goes on.

@@ -1,4 +1,4 @@
-//! What an agent says of its cluster, on its way into the log: what changed of it, and now and then all.
+//! Commits an agent's reports: usually as deltas, periodically in full.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,39 +16,35 @@ use crate::{claims, door::limits::Limits, lead::Lead};
 
 /// A report that says the same is logged again after this, so that it does not look stale.
 const REFRESH: Duration = Duration::from_secs(8);
-/// After this, or up to twice as long, a report is logged whole again, and not what changed of it: nothing that the log has
-/// wrong stays so.
+/// A full report is logged after one to two times this interval, which repairs any drift.
 const RESYNC: Duration = Duration::from_secs(300);
-/// How many refused claims of one report are named in the log.
+/// Maximum number of refused claims logged per report.
 const CLAIMS: usize = 10;
-/// How long what is refused because disks are full waits.
+/// Back-off while the leads' disks are full.
 const NO_ROOM: Duration = Duration::from_secs(1);
 
-/// What the log says of a cluster.
+/// The last committed report of a cluster.
 struct Logged {
-    /// The entry that said it last.
     index: u64,
     report: Arc<Report>,
-    /// What of it is said each time ([`KnowledgeBase::unsettled`]).
+    /// Instances that every delta repeats ([`KnowledgeBase::unsettled`]).
     unsettled: BTreeSet<InstanceId>,
-    /// Of the Knowledge Base that took it.
     incarnation: u64,
 }
 
 impl Logged {
-    /// As the Knowledge Base has it: another lead may have logged it.
+    /// Reads it from the Knowledge Base: another lead may have committed it.
     fn by_anybody(base: &KnowledgeBase, cluster: &Name, session: u64) -> Option<Self> {
         let (index, report) = base.reported(cluster, session)?;
         Some(Self {
             index,
             report: Arc::new(report),
-            // It leaves them out.
             unsettled: BTreeSet::new(),
             incarnation: base.revision().incarnation,
         })
     }
 
-    /// Whether what changed since may be logged alone.
+    /// Whether a delta against this report may be committed.
     fn stands(&self, base: &KnowledgeBase) -> bool {
         base.level >= BASE_LEVEL && base.revision().incarnation == self.incarnation
     }
@@ -62,11 +58,11 @@ pub(super) async fn keep(
     mut newest: watch::Receiver<Option<Arc<Report>>>,
 ) -> Result<(), Status> {
     let mut logged: Option<Logged> = None;
-    // When all of it was logged last, as far as is known; not all clusters do so at once where many began together.
+    // Time of the last full report. The interval is jittered, so that clusters do not resync together.
     let mut whole_at = Instant::now();
     let resync = RESYNC + RESYNC.mul_f64((session % 1024) as f64 / 1024.0);
     let mut says_all = false;
-    // What the agent said last of what is logged, and when that was.
+    // The last committed report as the agent sent it, and the time of the commit.
     let mut last: Option<(Arc<Report>, Instant)> = None;
     while newest.changed().await.is_ok() {
         if let Some(limits) = limits {
@@ -132,7 +128,7 @@ pub(super) async fn keep(
                 says_all = true;
                 newest.mark_changed();
             }
-            // The agent stays, and its lease with it: it need not come back when there is room.
+            // Keep the stream, and with it the lease, until there is space again.
             Err(status) if status.code() == Code::ResourceExhausted => {
                 tracing::debug!(%cluster, reason = status.message(), "a report waits");
                 logged = known;
@@ -145,7 +141,7 @@ pub(super) async fn keep(
     Ok(())
 }
 
-/// What an agent says, without what is not its cluster's to say.
+/// The report without the claims that its cluster may not make.
 fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Report>, Status> {
     if said.nodes.len() > claims::NODES {
         return Err(Status::invalid_argument(format!(
@@ -164,7 +160,7 @@ fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Repor
         let more = claims.len() - CLAIMS;
         tracing::warn!(%cluster, more, "refused more claims of the same report");
     }
-    // Those of all clusters are large: the same is kept once.
+    // Reports are large: share the allocation if nothing was removed.
     Ok(match report == **said {
         true => said.clone(),
         false => Arc::new(report),

@@ -54,7 +54,7 @@ pub(super) async fn restore(
     let (read, body) = read.ok_or(AskError::Propose(ProposeError::Stopped))?;
     let (header, base) = read.map_err(|error| Refusal::field("backup", "", error))?;
     lead.catch_up().await?;
-    // A lead that does not know what is in it would drop that, and differ from the others for good.
+    // An older lead would drop the fields that it does not know, and diverge.
     let needed = LEVEL.max(header.level);
     check_level(&lead, "a restore of this backup", needed)?;
     tracing::warn!(index = header.index, "restoring a backup");

@@ -34,7 +34,7 @@ use crate::{
     problem::Refusal,
 };
 
-/// How often it is looked whether a caller still may.
+/// Interval at which the caller's token is revalidated.
 const LOOK: Duration = Duration::from_secs(1);
 /// The longest that a call lasts.
 const LASTS: Duration = Duration::from_secs(24 * 3600);
@@ -194,7 +194,7 @@ fn take_place(
     place.transpose()
 }
 
-/// Finds the instance that is meant; says why there is none to be called.
+/// Resolves the instance to call, or explains why there is none.
 fn open(lead: &Lead, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
     lead.replica.read(|base| opening(base, slot, wish))
 }
@@ -207,7 +207,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     let lives = base.slots.get(slot);
     let found = match epoch {
         Some(epoch) => lives.and_then(|lives| Some((epoch, &**lives.get(&epoch)?))),
-        // Where nothing takes traffic, whatever is there.
+        // Without a live instance, take the newest.
         None => base.live(slot).or_else(|| {
             let last = lives?.iter().next_back();
             last.map(|(epoch, binding)| (*epoch, &**binding))
@@ -254,14 +254,14 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     })
 }
 
-/// A call as its caller hears it.
+/// The user's side of a call.
 struct Call {
     lead: Arc<Lead>,
     standing: Option<Standing>,
     line: Line,
     ends: Instant,
     is_over: bool,
-    /// Passes on what the caller says.
+    /// Forwards the user's input.
     listening: Option<tokio::task::JoinHandle<()>>,
     _place: Option<KeyedPermit<String>>,
 }
@@ -297,7 +297,7 @@ impl Call {
         self
     }
 
-    /// What is said next; nothing after the end. An error breaks the answer off, so that nobody takes it for whole.
+    /// The next frame. An error aborts the response, so that it is not mistaken for complete.
     async fn next(&mut self) -> Option<Result<Frame, String>> {
         if self.is_over {
             return None;

@@ -30,10 +30,8 @@ use crate::{
 /// The feature level that knows drained clusters.
 const DRAINS: u32 = 3;
 
-/// What came with it.
 const WHAT: &str = "draining and forgetting clusters";
 
-/// What came with [`joins::LEVEL`].
 const JOINING: &str = "joining and leaving";
 
 /// The longest life of an invitation, minutes.

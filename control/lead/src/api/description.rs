@@ -1,13 +1,12 @@
-//! Shared parts of all operations in the API's own description: who may ask, how a change is asked for once, and the refusals that come
-//! before any route.
+//! Parts that all operations of the OpenAPI document share: security schemes, the idempotency key, and middleware
+//! errors.
 
 use control_api::http::KEY;
 use serde_json::{Map, Value, json};
 
-/// Changes without a key: what they ask for is of the leads themselves, or a conversation.
+/// Changes that take no idempotency key: membership changes and interactive streams.
 const WITHOUT_KEY: [&str; 2] = ["/v1/leads", "/v1/exec"];
 
-/// Adds it to the description that is made of the routes.
 pub(super) fn complete(mut api: Value) -> Value {
     api["components"]["securitySchemes"] = json!({
         "certificate": { "type": "mutualTLS", "description": "role user: weft cert, at the leads' own door" },

@@ -1,4 +1,4 @@
-//! The leads of the group: who they are, one more, one less, another leader.
+//! Routes for the group's membership: list, add, remove, and transfer leadership.
 
 use axum::{
     Json,
@@ -47,7 +47,7 @@ fn show(seat: &Seat, all: &[Seat]) -> Shown {
     }
 }
 
-/// Its state at its last checkpoint, beside what the others have there.
+/// A lead's last checkpoint, compared with those of its peers.
 fn state(about: &About, all: &[Seat]) -> Option<LeadState> {
     let own = about.checkpoints.as_ref()?;
     let last = own.last.last()?;
@@ -156,7 +156,7 @@ pub(super) async fn add(
     }))
 }
 
-/// Where a new lead finds the group: at the members beside itself and the one that leaves.
+/// The `--join` list for a new lead: all members except itself and the one that it replaces.
 fn join(lead: &Lead, leaving: u64, own: u64) -> Vec<String> {
     let members = lead.members_by_id().into_iter();
     members
@@ -175,12 +175,12 @@ pub(super) async fn remove(
     Path(name): Path<String>,
 ) -> Answer<Changed> {
     let what = format!("ask to remove lead {name}");
-    // As of now: this lead may have heard of no member yet.
+    // Catch up first: this lead may not know any member yet.
     lead.catch_up().await?;
     let was_member = lead.members().iter().any(|member| member.name == name);
     note(&lead, &asking.caller.name, what).await?;
     match lead.ask(Ask::Dismiss { name }).await {
-        // A leader that removed it fell before it said so, and the next one knows it no more.
+        // A leader removed it and failed before answering; the retry finds it gone.
         Err(AskError::Member(MemberError::Unknown(_))) if was_member => {}
         answer => drop(answer?),
     }
@@ -214,7 +214,7 @@ async fn hand_over(lead: &Lead, asking: &Asking, name: Option<String>) -> Answer
         Some(name) => format!("ask lead {name} to let another lead"),
         None => "ask the leader to let another lead".to_owned(),
     };
-    // Noting it may take until another leads.
+    // Resolve the target first: the leader may change while the audit record is committed.
     let wish = lead.wish(name);
     note(lead, &asking.caller.name, what).await?;
     match lead.fulfil(wish).await? {

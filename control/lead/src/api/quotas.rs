@@ -1,4 +1,4 @@
-//! Quotas: what the goals of a namespace may ask for together, and what they ask for now.
+//! Routes for namespace quotas and their usage.
 
 use axum::{
     Json,
@@ -15,7 +15,6 @@ use control_core::{
 use super::{Answer, Read, Shared, change, check_level, list};
 use crate::{once::Key, problem::Refusal};
 
-/// What came with [`BASE_LEVEL`].
 const WHAT: &str = "quotas";
 
 fn namespace(text: &str) -> Result<Name, Refusal> {

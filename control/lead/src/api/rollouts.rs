@@ -1,4 +1,4 @@
-//! Rollouts: what an application still waits for, and what its owner does to a service beside its goals.
+//! Routes for rollout status, restarts and scaling.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use control_core::{
 use super::{Answer, Read, Shared, change, check_level, read};
 use crate::{lead::Lead, once::Key, problem::Refusal};
 
-/// So many names stand in a hint.
+/// Maximum number of names in a hint.
 const NAMES: usize = 10;
 
 /// How far an application is from what its owner wants, and what each slot that is not there waits for.
@@ -56,7 +56,7 @@ pub(crate) fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Opti
         waiting.extend(slots.filter_map(|slot| Some((wait(base, app, &slot)?, slot))));
     }
     let updated = wanted - u32::try_from(waiting.len()).unwrap_or(wanted);
-    // Those with news first: who waits for their turn has none.
+    // Stuck slots first; slots that only wait for their turn last.
     waiting.sort_by_key(|(wait, _)| (!wait.is_stuck, wait.state == SlotState::Outdated));
     waiting.truncate(NAMED);
     let mut verdicts = None;
@@ -79,7 +79,7 @@ pub(crate) fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Opti
     })
 }
 
-/// What a slot waits for; `None` where it runs as it should.
+/// The reason that a slot is not done; `None` if it is ready and up to date.
 fn wait(base: &KnowledgeBase, app: &AppState, slot: &Slot) -> Option<WaitingSlot> {
     let service = base.services.get(&slot.service)?;
     let live = base.live(slot).map(|(_, binding)| binding);
@@ -126,7 +126,7 @@ fn wait(base: &KnowledgeBase, app: &AppState, slot: &Slot) -> Option<WaitingSlot
     }
 }
 
-/// Says what keeps every cluster from taking a slot; nothing where one may.
+/// Marks a slot as stuck, with the reasons, if no cluster can take it.
 fn look_around(wait: &mut WaitingSlot, verdicts: BTreeMap<control_core::name::Name, Verdict>) {
     let mut reasons = Vec::new();
     for (cluster, verdict) in verdicts {
@@ -178,7 +178,7 @@ pub(super) async fn scale(
     change(&lead, &request, Command::Scale { service, replicas }).await
 }
 
-/// The service that a path names; who names none is told which there are.
+/// The service that a path names, or an error that lists existing ones.
 async fn known(
     lead: &Lead,
     (namespace, application, service): (String, String, String),

@@ -1,4 +1,4 @@
-//! Secrets: set and deleted by who deploys in their namespace. No route gives a value back.
+//! Routes for secrets. None of them returns a value.
 
 use axum::{
     body::Bytes,
@@ -15,7 +15,6 @@ use control_core::{
 use super::{Answer, Read, Shared, change, check_level, list};
 use crate::{once::Key, problem::Refusal};
 
-/// What came with [`LEVEL`].
 const WHAT: &str = "secrets";
 
 fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> {

@@ -24,7 +24,6 @@ use crate::{
 const DAYS: u64 = 365;
 const DAY_MS: u64 = 86_400_000;
 
-/// What came with [`SIGNED`].
 const WHAT: &str = "tokens and revocations";
 
 fn name(text: &str) -> Result<Name, Refusal> {

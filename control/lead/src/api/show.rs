@@ -1,4 +1,4 @@
-//! The Knowledge Base in the words of the control API.
+//! Converts the Knowledge Base to the control API's types.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn word<T: Serialize>(value: T) -> String {
     }
 }
 
-/// What there is of a kind.
+/// The keys of all objects of a kind.
 pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
     let nodes = |(cluster, it): (&Name, &base::Cluster)| {
         let node = |node: &Atom| ObjectKey::Node(cluster.clone(), node.clone());
@@ -74,7 +74,6 @@ pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
     }
 }
 
-/// A thing as it is now; `None` where it is no more.
 pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
     Some(match thing {
         ObjectKey::Application(name) => {
@@ -114,7 +113,7 @@ fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Applicat
     }
 }
 
-/// Why slots of a service still run an old version.
+/// The reasons that slots of a service still run an old version.
 fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     let replicas = base.goal(name).map_or(0, |goal| goal.replicas);
     let Some(service) = base.services.get(name) else {
@@ -226,7 +225,7 @@ pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
         .collect()
 }
 
-/// Every life of a service's slots.
+/// All bindings of a service's slots, of every epoch.
 pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Binding> {
     let slots = base.slots.range(service.slots());
     slots
@@ -347,7 +346,7 @@ fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
     }
 }
 
-/// Where each slot of a goal runs, or why it does not.
+/// The placement of each slot of a goal, or the reasons that it is pending.
 pub(super) fn placed(base: &KnowledgeBase, goal: &Goal, now_ms: u64) -> Vec<PlacedSlot> {
     let services = goal.services.keys();
     let services = services.map(|service| goal.name.service(service));

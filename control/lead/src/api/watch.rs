@@ -1,6 +1,7 @@
-//! Watches: what there is of a kind and how it changes, told until the watcher or the lead has enough.
+//! The watch route: streams the objects of a kind, then their changes.
 //!
-//! The answer is pulled out by its reader: who reads nothing costs nothing, and is cut off once more has changed than is kept.
+//! The client pulls the response. A stalled client costs nothing, and is cut off once it falls behind the retained
+//! changes.
 
 use std::{convert::Infallible, sync::Arc, time::Duration, vec};
 
@@ -33,11 +34,11 @@ use crate::{
     watches::{self, CutOff, Line, Watcher},
 };
 
-/// After so long without a change a bookmark is told, so that a watcher knows that it still hears the lead.
+/// Idle time after which a bookmark is sent as a keep-alive.
 const QUIET: Duration = Duration::from_secs(5);
-/// How often it is looked whether a watcher still may.
+/// Interval at which the watcher's token is revalidated.
 const LOOK: Duration = Duration::from_secs(1);
-/// So much of what there is at first is written at once, bytes.
+/// Chunk size of the initial listing, bytes.
 const CHUNK: usize = 64 << 10;
 
 /// Tells what there is of a kind and how it changes, an event a line, until it is ended.
@@ -84,7 +85,7 @@ pub(super) async fn watch(
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-/// Begins to watch, once this lead knows what the watcher knows.
+/// Starts a watch once the replica has reached the watcher's revision.
 async fn begin(
     lead: &Lead,
     kind: Kind,
@@ -93,7 +94,7 @@ async fn begin(
     let now = || lead.replica.read(watches::revision);
     match from {
         None => lead.catch_up().await?,
-        // An index says nothing where another incarnation took its place.
+        // Indexes of different incarnations are not comparable.
         Some(from) if from.incarnation < now().incarnation => {}
         Some(from) if lead.replica.reach(from.index, CATCH_UP).await => {}
         Some(from) => return Err(Refusal::behind(from, now())),
@@ -109,21 +110,19 @@ async fn begin(
     })
 }
 
-/// A watch that is being told.
 struct Telling {
     lead: Arc<Lead>,
     standing: Option<Standing>,
     watcher: Watcher,
-    /// What is to be told before any step.
+    /// The rest of the initial listing.
     first: Option<vec::IntoIter<Line>>,
-    /// Where the watcher can go on.
+    /// The revision from which the watcher can resume.
     told: Option<Revision>,
     is_over: bool,
     _place: Option<KeyedPermit<String>>,
 }
 
 impl Telling {
-    /// What is told next; nothing after the end.
     async fn next(&mut self) -> Option<Bytes> {
         if self.is_over {
             return None;
@@ -144,7 +143,7 @@ impl Telling {
     async fn lines(&mut self) -> Result<Bytes, Refusal> {
         let quiet = Instant::now() + QUIET;
         loop {
-            // Before anything is told: nobody hears more than they may.
+            // Check before sending anything, so that a revoked token gets no more events.
             self.check()?;
             if let Some(first) = self.first.take() {
                 return Ok(self.begin(first));
@@ -173,7 +172,7 @@ impl Telling {
         standing.map_or(Ok(()), |standing| standing.check(&self.lead))
     }
 
-    /// The next part of what there was when the watch began.
+    /// The next chunk of the initial listing.
     fn begin(&mut self, mut first: vec::IntoIter<Line>) -> Bytes {
         let mut text = Vec::with_capacity(CHUNK);
         while text.len() < CHUNK {

@@ -1,12 +1,12 @@
-//! What a lead signs with for the authority, and what it signs: certificates of agents, for those who join by a token.
+//! A lead's intermediate CA, which signs the certificates of agents and nodes.
 //!
 //! ```text
 //!  ca.key --weft cert --issuer--> LEAD/issuer.crt issuer.key (0600)     it may sign, and nothing below it may
 //!            a request (CSR) --sign--> tls.crt: the agent's certificate, then issuer.crt
 //! ```
 //!
-//! The issuer's certificate names the lead, so that what is revoked of the lead's is revoked of all that it signed. Who
-//! checks a chain takes agents and nodes from it and nobody else (`netmanager_api::identity`).
+//! The intermediate's certificate names the lead, so revoking the lead revokes everything that it signed. Verifiers
+//! accept only agents and nodes below it (`netmanager_api::identity`).
 
 use std::{
     path::{Path, PathBuf},
@@ -34,13 +34,12 @@ use super::{
 const CERTIFICATE: &str = "issuer.crt";
 const KEY: &str = "issuer.key";
 
-/// How long a certificate lasts that a lead signs: its holder renews it by itself.
+/// Lifetime of the certificates that a lead signs. Their holders renew them automatically.
 const LASTS: Duration = Duration::from_secs(30 * 86_400);
 /// The longest request, bytes: one for an elliptic curve has less than one KiB.
 const LONGEST: usize = 4_096;
 
-/// Lets the lead `name` sign: what it signs with goes into `out`, beside its own certificate, which is issued, too, where
-/// there is none.
+/// Writes an intermediate CA for lead `name` into `out`, and the lead's own certificate if it is missing.
 ///
 /// # Errors
 /// When it may sign already, `out` is of somebody else, or a file cannot be written.
@@ -70,7 +69,7 @@ pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, Authority
     Ok(identity)
 }
 
-/// What takes the place of what the lead `identity` signs with, if `dir` holds that; written, and not yet in its place.
+/// Stages a new intermediate CA for the lead, if `dir` holds one.
 pub(super) fn renewed(
     ca: &Path,
     identity: &Identity,
@@ -102,61 +101,53 @@ fn params(identity: &Identity) -> Result<CertificateParams, rcgen::Error> {
     Ok(params)
 }
 
-/// Why a lead signs nothing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssueError {
-    /// It may not.
     #[error(
         "lead {0} signs no certificates: give it an issuer (weft cert --ca ca --role lead --name {0} --issuer --out \
          its credentials folder)"
     )]
     None(String),
-    /// What was asked for.
     #[error("the request for a certificate does not serve: {0}")]
     Request(String),
-    /// What it signs with.
     #[error("the issuer of lead {name} does not serve: {why}; weft renew makes another")]
     Issuer {
-        /// Which lead.
         name: String,
-        /// Why.
         why: String,
     },
 }
 
-/// A certificate that was signed.
 #[derive(Clone, Debug)]
 pub(crate) struct Issued {
-    /// With the issuer's, PEM.
+    /// The certificate followed by the issuer's, PEM.
     pub(crate) chain: String,
-    /// What it says.
     pub(crate) shown: CertificateInfo,
 }
 
-/// Which request this is: its SHA-256.
+/// The SHA-256 of a certificate request.
 pub(crate) fn request_print(request: &str) -> String {
     fingerprint(request.trim().as_bytes())
 }
 
-/// What a lead signs with, read whenever it signs: it may be renewed meanwhile.
+/// A lead's intermediate CA. Its files are read for each signature, since they may be renewed.
 #[derive(Debug)]
 pub(crate) struct Issuer {
-    /// Its credentials.
+    /// The lead's credentials directory.
     pub(crate) dir: PathBuf,
     /// The lead's name.
     pub(crate) name: String,
-    /// By which authorities its doors go: what they would not take is not given away.
+    /// The listeners' trust roots and revocations. A certificate that they reject is not handed out.
     pub(crate) doors: RevokedList,
 }
 
 impl Issuer {
-    /// When it ends, milliseconds since the Unix epoch; `None` where the lead may not sign.
+    /// Expiry in milliseconds since the Unix epoch; `None` if the lead has no intermediate CA.
     pub(crate) fn ends_ms(&self) -> Option<u64> {
         let shown = CertificateInfo::of_file(&self.dir.join(CERTIFICATE)).ok();
         shown.map(|shown| shown.expires_ms)
     }
 
-    /// The authorities that count, PEM.
+    /// The trust bundle, PEM.
     pub(crate) fn authorities(&self) -> Result<String, IssueError> {
         self.read("ca.crt")
     }
@@ -225,8 +216,8 @@ impl Issuer {
     }
 }
 
-/// When a certificate counts as issued that is signed now, a whole second: at log time, by which revocations go, so that
-/// each one from now on revokes it, however far this lead's clock is ahead; and behind what is revoked of its holder.
+/// The issue time of a new certificate, in whole seconds. It does not exceed log time, so later revocations cover it
+/// even if the local clock is ahead, but it follows the holder's last revocation.
 pub(crate) fn issued_at(now_ms: u64, log_time_ms: u64, revoked_until_ms: u64) -> u64 {
     let second = now_ms.min(log_time_ms) / 1_000;
     let behind = revoked_until_ms / 1_000 + u64::from(revoked_until_ms > 0);
@@ -237,7 +228,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A request, of which only the key counts, and that its sender has it.
+/// Parses a CSR. Only its public key and proof of possession are used.
 pub(crate) fn parse(request: &str) -> Result<CertificateSigningRequestParams, IssueError> {
     let bad = |why: String| IssueError::Request(why);
     if request.len() > LONGEST {
@@ -343,7 +334,7 @@ mod tests {
             // This lead's clock is ahead, or behind.
             (99_000, 7_200, 0, 7_000),
             (5_500, 7_200, 0, 5_000),
-            // What was revoked a moment ago does not concern it.
+            // An earlier revocation does not cover it.
             (7_300, 7_200, 7_100, 8_000),
             (7_300, 7_200, 6_999, 7_000),
         ] {

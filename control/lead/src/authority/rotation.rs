@@ -1,4 +1,4 @@
-//! Another authority in the place of the mesh's, in three steps, at no moment of which two certificates do not meet.
+//! Rotates the mesh's CA in three steps. All holders trust each other throughout.
 //!
 //! ```text
 //!            ca.crt (who counts)   ca.key (who signs)
@@ -26,7 +26,7 @@ use super::{
 
 const END: &str = "-----END CERTIFICATE-----\n";
 
-/// Makes the next authority, which counts from now on and does not sign yet.
+/// Creates the next CA, which is trusted from now on but does not sign yet.
 ///
 /// # Errors
 /// When a rotation is under way, or a file cannot be read or written.
@@ -96,7 +96,7 @@ pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
     })
 }
 
-/// From now on only the authority that signs counts.
+/// Removes all but the signing CA from the trust bundle.
 ///
 /// # Errors
 /// When there is no other, the next one does not sign yet, or a file cannot be read or written.
@@ -119,8 +119,7 @@ pub fn retire(ca: &Path) -> Result<(), AuthorityError> {
     }
 }
 
-/// Issues another certificate to the holder of the one in `dir`, with another key, in its place; with what it signs with,
-/// if it has that.
+/// Replaces the certificate and key in `dir`, and the intermediate CA if there is one.
 ///
 /// # Errors
 /// When there is none of this mesh, or a file cannot be read or written.
@@ -139,7 +138,7 @@ pub fn renew(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
     Ok(identity)
 }
 
-/// Whom the certificate in `dir` names, of this authority's mesh.
+/// The identity of the certificate in `dir`, which must belong to this mesh.
 pub(super) fn holder(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
     let path = dir.join("tls.crt");
     let shown = CertificateInfo::of_file(&path).map_err(|source| AuthorityError::Holder {
@@ -206,7 +205,7 @@ fn order(ca: &Path, problem: &'static str, first: &'static str) -> AuthorityErro
     }
 }
 
-/// Writes a file in the place of another: whoever reads sees the one or the other.
+/// Replaces a file atomically.
 fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
     files::write_beside(path.to_owned(), content.as_bytes(), mode)
         .and_then(files::StagedFile::put)

@@ -1,4 +1,4 @@
-//! Who asks for something at the control API, and what they may.
+//! The authenticated caller of the control API, and the middleware that authorises it.
 
 use std::{fmt, sync::Arc};
 
@@ -13,12 +13,10 @@ use netmanager_api::identity::{Access, Identity, Role};
 use super::{limits, roles};
 use crate::{lead::Lead, problem::Refusal};
 
-/// Who asks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
-    /// Their name: of a certificate as it is there, `token:NAME` of a token.
+    /// The name in the certificate, `token:NAME` or `oidc:NAME`.
     pub(crate) name: String,
-    /// What they may do.
     pub(crate) access: Access,
 }
 
@@ -43,12 +41,11 @@ impl fmt::Display for Caller {
 
 type Check = dyn Fn(&Lead) -> Result<(), Refusal> + Send + Sync;
 
-/// Whether a caller still counts, for what lasts longer than a request; a certificate's connection ends with it.
+/// Revalidates a token during a long-lived request. Certificates need none: their connection closes.
 #[derive(Clone)]
 pub(crate) struct Standing(Arc<Check>);
 
 impl Standing {
-    /// For as long as `check` does not refuse.
     pub(crate) fn new(
         check: impl Fn(&Lead) -> Result<(), Refusal> + Send + Sync + 'static,
     ) -> Self {
@@ -67,7 +64,7 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
 }
 
-/// Who asks for which route: what a handler asks again with, once it knows the namespaces.
+/// Caller and route, for handlers that authorise the namespaces in a body.
 #[derive(Clone, Debug)]
 pub(crate) struct Asking {
     pub(crate) caller: Caller,
@@ -100,7 +97,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Asking {
     }
 }
 
-/// Lets a request pass whose caller may ask for this route, as far as the path says what for; it ends in time.
+/// Authorises a request by its route and path, and applies the request timeout.
 pub(crate) async fn guard(
     State(route): State<Route>,
     params: RawPathParams,

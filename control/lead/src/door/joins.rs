@@ -1,11 +1,10 @@
-//! The door for who has no certificate yet: clusters that join by a token, and nothing else.
+//! Serves clusters that join with a token and have no certificate yet.
 //!
 //! ```text
 //!  TCP --> TLS (ALPN weft-join/1; the lead shows its certificate and the authorities) --> JoinDoor/Join
 //! ```
 //!
-//! It is behind the same port as the others, and apart from them: its connections get a router with the one route, are
-//! few at once, and are let go after a short time.
+//! These connections share the main port, but reach a single route, and are few and short-lived.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -27,14 +26,13 @@ use tower::Layer;
 use super::{Peer, speak};
 use crate::{joins, lead::Lead};
 
-/// How many connections there are at once: who comes then is let go, so that nobody keeps the others' places.
+/// Maximum concurrent connections. Further ones are closed, so that they cannot fill the main listener.
 const CONNECTIONS: usize = 32;
-/// How many of them an address may have.
+/// The same per address.
 const CONNECTIONS_OF_ONE: u32 = 8;
-/// How long one lasts: it looks for a leader meanwhile, and writes to the log.
+/// Lifetime of a connection: enough to find a leader and commit.
 const LASTS: Duration = Duration::from_secs(15);
 
-/// The door.
 pub(crate) struct Joins {
     pub(super) tls: Arc<ServerConfig>,
     routes: Router,
@@ -42,12 +40,10 @@ pub(crate) struct Joins {
     addresses: Arc<KeyedSemaphore<IpAddr>>,
 }
 
-/// TLS for who joins.
 pub(crate) fn tls(credentials: &Credentials) -> Result<Arc<ServerConfig>, IdentityError> {
     credentials.server_that_introduces(&[ALPN])
 }
 
-/// All that can be asked here.
 pub(crate) fn routes(lead: &Arc<Lead>) -> Router {
     let door = JoinDoorServer::new(joins::Joins(lead.clone()))
         .max_decoding_message_size(MESSAGE_LIMIT)
@@ -58,7 +54,7 @@ pub(crate) fn routes(lead: &Arc<Lead>) -> Router {
         .layer(DefaultBodyLimit::max(MESSAGE_LIMIT))
 }
 
-/// Whether a client asks for this door, and for no other.
+/// Whether the client offers only the join protocol.
 pub(super) fn is_asked_for(hello: &ClientHello<'_>) -> bool {
     hello
         .alpn()

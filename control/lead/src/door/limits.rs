@@ -1,4 +1,4 @@
-//! How much one caller may take of a lead's door, so that there is something left for the others.
+//! Per-caller rate and concurrency limits.
 //!
 //! | bound | of | beyond it |
 //! |---|---|---|
@@ -11,7 +11,7 @@
 //! | messages in a second ([`MESSAGES`]), and reports for the log ([`REPORTS`]), four times as many at once | an agent | the next one waits |
 //! | time of one request ([`LASTS`], and what its body takes on a slow line) | everybody, at the control API; a watch, once it is answered, goes on | 408 |
 //!
-//! Each lead counts for itself. Leads among themselves are not bounded: what they send holds the group together.
+//! Each lead counts separately. Requests between leads are not limited, since the group depends on them.
 
 use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
@@ -27,33 +27,30 @@ use netmanager_api::identity::{Identity, Role};
 use super::shares::Share;
 use crate::{api::BACKUP, problem::Refusal};
 
-/// How many requests a caller may make in a second, unless the operator says otherwise: several times what one lead
-/// carries out, so that it stops a runaway and no work.
+/// Default requests per second and caller. Several times a lead's throughput, so it stops only runaway clients.
 pub const REQUESTS: NonZeroU32 = NonZeroU32::new(5_000).unwrap();
-/// How many tokens that do not count an address may show in a second.
+/// Invalid tokens per second and address.
 const MISTAKES: NonZeroU32 = NonZeroU32::new(5).unwrap();
-/// How many connections one identity may have at once: an eighth of the door.
+/// Connections per identity: an eighth of the listener's.
 const CONNECTIONS: u32 = 512;
-/// How many connections an address may have at once that have not shown a certificate yet: a sixteenth of the door. A
-/// thousand agents behind one address that come back within five seconds are a few dozen at any time.
+/// Connections per address that have not presented a certificate yet: a sixteenth of the listener's. A thousand agents
+/// behind one address that reconnect within five seconds need a few dozen.
 pub(crate) const STRANGERS: u32 = 256;
-/// The same at the door for tokens, where nobody ever shows one: a quarter of it.
+/// The same for the token listener, where no client presents one: a quarter of its connections.
 pub(crate) const STRANGERS_BY_TOKEN: u32 = 64;
-/// How many messages of an agent are read in a second: many times what one says that works.
+/// Messages read per second and agent, far above the normal rate.
 const MESSAGES: NonZeroU32 = NonZeroU32::new(100).unwrap();
-/// How many of an agent's reports go into the log in a second. Only its newest waits, so that one that has much to say
-/// is heard a fifth of a second later at the most.
+/// Reports committed per second and agent. Only the newest waits, so the added delay is at most 200 ms.
 const REPORTS: NonZeroU32 = NonZeroU32::new(5).unwrap();
-/// How many watches a user or a token may have at once: every kind for ten programs.
+/// Watches per caller: every kind for ten programs.
 const WATCHES: u32 = 64;
-/// How many calls to instances a user or a token may have at once: the output of all that a large service runs.
+/// Calls to instances per caller: enough for the logs of a large service.
 const CALLS: u32 = 64;
-/// How long a request of the control API may take, from its head to the answer, beside the time for its body.
+/// Request timeout of the control API, excluding the body's transfer time.
 const LASTS: Duration = Duration::from_secs(120);
 const TWICE: NonZeroU32 = NonZeroU32::new(2).unwrap();
 const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
 
-/// What is counted at the doors of one lead.
 #[derive(Debug)]
 pub(crate) struct Limits {
     requests: Rates<String>,
@@ -67,7 +64,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Nothing was asked yet; a caller may ask so often in a second.
+    /// `requests` is per caller and second.
     pub(crate) fn new(requests: NonZeroU32) -> Self {
         Self {
             requests: Rates::new(requests, TWICE),
@@ -101,7 +98,7 @@ impl Limits {
         counted.map_err(|wait| Refusal::too_many(caller, wait))
     }
 
-    /// Counts a request of who shows a certificate.
+    /// Counts a request that is authenticated by a certificate.
     pub(crate) fn ask_as(&self, identity: &Identity) -> Result<(), Refusal> {
         match identity.role {
             Role::Lead { .. } => Ok(()),
@@ -109,25 +106,22 @@ impl Limits {
         }
     }
 
-    /// Counts a token that does not count; refused where there were too many.
+    /// Counts an invalid token.
     pub(crate) fn mistake(&self, address: IpAddr) -> Result<(), Refusal> {
         let address = host(address);
         let counted = self.mistakes.count(&address);
         counted.map_err(|wait| Refusal::too_many(&address.to_string(), wait))
     }
 
-    /// A place for one more connection of `identity`; `None` where it has all that it may.
     pub(crate) fn connect(&self, identity: &Identity) -> Option<KeyedPermit<String>> {
         self.connections.take(identity.to_string())
     }
 
-    /// A place for one more watch of `caller`; refused where it has all that it may.
     pub(crate) fn watch(&self, caller: &str) -> Result<KeyedPermit<String>, Refusal> {
         let place = self.watches.take(caller.to_owned());
         place.ok_or_else(|| Refusal::too_many_watches(caller, WATCHES))
     }
 
-    /// A place for one more call of `caller`; refused where it has all that it may.
     pub(crate) fn call(&self, caller: &str) -> Result<KeyedPermit<String>, Refusal> {
         let place = self.calls.take(caller.to_owned());
         place.ok_or_else(|| Refusal::too_many_calls(caller, CALLS))
@@ -144,7 +138,7 @@ impl Limits {
     }
 }
 
-/// The answer to a request that announces `size` bytes, which ends where it takes too long.
+/// Applies the timeout for a request body of `size` bytes.
 pub(super) async fn in_time(size: u64, answer: impl Future<Output = Response>) -> Response {
     let size = usize::try_from(size).unwrap_or(usize::MAX).min(BACKUP);
     let limit = LASTS + change_time(size);

@@ -1,4 +1,4 @@
-//! The door's part for the other leads: Raft's messages, and asks for the leader.
+//! Routes for the other leads: Raft messages and requests to the leader.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ async fn raft(State(lead): State<Arc<Lead>>, head: Parts, body: Bytes) -> Reply 
     lead.server.answer(&Request::from_parts(head, body)).await
 }
 
-/// What a lead asks of the leader may change the Knowledge Base: who is no member asks only whether it is one.
+/// Asks can change the Knowledge Base, so a non-member may only ask whether it is a member.
 async fn ask(
     State(lead): State<Arc<Lead>>,
     Extension(identity): Extension<Identity>,
@@ -81,7 +81,7 @@ fn stranger(identity: &Identity) -> (StatusCode, String) {
     (StatusCode::FORBIDDEN, error)
 }
 
-/// A lead that joins asks for its own seat, and for nobody else's: who asks has no disk.
+/// A joining lead may ask only about itself: the request implies that it has no data.
 async fn seat(
     State(lead): State<Arc<Lead>>,
     Extension(identity): Extension<Identity>,
@@ -103,7 +103,7 @@ async fn pulse(State(lead): State<Arc<Lead>>) -> Reply {
     write(&lead.pace.pulse(lead.id, lead.time_of_day.now_ms()))
 }
 
-/// A lead says where it is, and nobody else does for it.
+/// A lead may announce only its own address.
 async fn here(
     State(lead): State<Arc<Lead>>,
     Extension(identity): Extension<Identity>,

@@ -1,4 +1,4 @@
-//! Who may ask for what: the one place that says so.
+//! All authorisation rules.
 //!
 //! ```text
 //!  a certificate's role --admit--> one area of the door: leads, agents, or the control API
@@ -11,14 +11,14 @@
 //! | deployer | yes | yes | no |
 //! | admin | yes | yes, in all | yes |
 //!
-//! A route that is not named here opens for nobody.
+//! A route that is not listed here is denied to everybody.
 
 use axum::http::Method;
 use netmanager_api::identity::{Access, Role};
 
-/// Whether a holder of `role` may ask for `path`; else which role may.
+/// Checks that `role` may request `path`; the error names the required role.
 ///
-/// That an agent speaks only for its own cluster is checked by the stream's first message.
+/// The stream's first message checks that an agent speaks only for its own cluster.
 pub(crate) fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
     let area = path.split('/').nth(1).unwrap_or_default();
     match (area, role) {
@@ -37,16 +37,14 @@ pub(crate) fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
     }
 }
 
-/// What a route of the control API takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Takes {
-    /// To be let in at all.
+    /// Any authenticated user.
     Reading,
-    /// To deploy in the namespace that the path names.
+    /// A deployer of the namespace in the path.
     Deploying,
-    /// To deploy in every namespace that the body names: its handler asks for each of them.
+    /// A deployer of every namespace in the body, which the handler checks.
     DeployingByBody,
-    /// To be an admin.
     Administration,
 }
 
@@ -107,14 +105,12 @@ fn takes(method: &Method, route: &str) -> Option<Takes> {
     }
 }
 
-/// Whether somebody with this access may ask for this; else which access may.
-///
 /// `namespace` is the one that the path names. For the routes whose body names it, it is `None` at first, which lets
 /// every deployer pass to where the body is read, and the handler asks again for each namespace there. A route that
 /// must name it in its path and does not opens for admins only.
 ///
 /// # Errors
-/// With the access that it takes, for people.
+/// The required access, as text for the user.
 pub(crate) fn authorise(
     access: &Access,
     method: &Method,
@@ -195,7 +191,7 @@ mod tests {
         }
     }
 
-    /// Who may: a viewer, a deployer of the namespace, a deployer of another one, an admin.
+    /// Permission of a viewer, a deployer of the namespace, a deployer of another one, and an admin.
     const EVERYBODY: [bool; 4] = [true; 4];
     const DEPLOYERS: [bool; 4] = [false, true, false, true];
     const ADMINS: [bool; 4] = [false, false, false, true];

@@ -1,4 +1,4 @@
-//! The door for callers who show a token in the place of a certificate: the control API and nothing else.
+//! Bearer token authentication for the control API.
 //!
 //! ```text
 //!  TCP --> TLS (the lead shows its certificate) --> Authorization: Bearer
@@ -6,8 +6,7 @@
 //!      an identity token  --> the issuer's keys and the rules of `crate::oidc` --------'
 //! ```
 //!
-//! It is open only where the lead was told so, on a port of its own: the leads' and the agents' door never speaks to
-//! who shows no certificate.
+//! Tokens are accepted only on an optional port of their own.
 
 use std::{
     sync::{
@@ -40,10 +39,10 @@ use crate::{
     problem::Refusal,
 };
 
-/// How long a connection may last on which nobody has shown a token that counts: pings alone would keep it, and its place.
+/// Lifetime of a connection without a valid token. Pings alone would keep it open.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Whether somebody has shown a token that counts on a connection.
+/// Set once a connection has presented a valid token.
 #[derive(Clone, Default)]
 pub(super) struct Welcome(Arc<AtomicBool>);
 
@@ -52,7 +51,7 @@ impl Welcome {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Ends where nobody has after [`PATIENCE`], and never else.
+    /// Completes only if no valid token arrived within [`PATIENCE`].
     pub(super) async fn fails_to_come(&self) {
         tokio::time::sleep(PATIENCE).await;
         if self.0.load(Ordering::Relaxed) {
@@ -61,23 +60,20 @@ impl Welcome {
     }
 }
 
-/// What the door knows callers by.
 #[derive(Clone)]
 struct Known {
     lead: Arc<Lead>,
-    /// Whose identity tokens count; `None`: nobody's.
     issuer: Option<Arc<Provider>>,
 }
 
-/// Why a token does not count.
 struct Refused {
     /// For the log.
     why: String,
-    /// For who showed it.
+    /// For the client.
     answer: Refusal,
 }
 
-/// The control API, for who shows a token of the leads' own, or an identity token of `issuer`.
+/// Guards `api` with the leads' own tokens and the identity tokens of `issuer`.
 pub(crate) fn routes(lead: &Arc<Lead>, issuer: Option<Arc<Provider>>) -> Router {
     let lead = lead.clone();
     api::routes(lead.clone()).layer(from_fn_with_state(Known { lead, issuer }, count))
@@ -127,7 +123,6 @@ async fn admit(
     }
 }
 
-/// What somebody shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token<'a> {
     /// A token of the leads' own.
@@ -137,7 +132,7 @@ enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// What the log calls it.
+    /// The name for the log.
     fn name(self) -> &'a str {
         match self {
             Self::Own { name, .. } => name,
@@ -170,7 +165,7 @@ impl Known {
                 let now_s = |lead: &Lead| lead.time_of_day.now_ms() / 1_000;
                 let caller = issuer.caller(token, now_s(&self.lead)).await?;
                 let (issuer, token) = (issuer.clone(), token.to_owned());
-                // A signature is not looked at more than once in a second.
+                // Verify the signature at most once per second.
                 let looked_s = AtomicU64::new(0);
                 let standing = Standing::new(move |lead| {
                     let now_s = now_s(lead);
@@ -210,22 +205,20 @@ impl From<Denied> for Refused {
 }
 
 impl Denied {
-    /// What who showed the token is told.
     fn refusal(&self) -> Refusal {
         match self {
             Self::Expired => Refusal::token("the identity token has expired"),
             Self::NoKeys => Refusal::no_keys(),
             Self::NoAccess(name) => Refusal::no_access(name),
-            // Who made it up learns nothing.
+            // Reveal nothing to a forger.
             _ => Refusal::token("the identity token does not count: the lead's log says why"),
         }
     }
 }
 
-/// One answer for every token that does not count: it tells nobody which names there are.
+/// One message for all invalid tokens, so that names cannot be probed.
 const UNKNOWN: &str = "the token does not count (any more)";
 
-/// A token of the leads' own that counts.
 fn token(lead: &Lead, name: &Name) -> Option<security::Token> {
     let now = lead.clock.now_ms();
     lead.replica.read(|base| {
@@ -234,11 +227,10 @@ fn token(lead: &Lead, name: &Name) -> Option<security::Token> {
     })
 }
 
-/// Who shows a token of the leads' own.
 fn own(lead: &Lead, name: &str, secret: &str) -> Result<(Caller, Standing), &'static str> {
     let name: Name = name.parse().map_err(|_| UNKNOWN)?;
     let known = token(lead, &name).ok_or(UNKNOWN)?;
-    // Hashes are compared, of secrets nobody can guess: how long that takes says nothing.
+    // The comparison need not take constant time: these are hashes of unguessable secrets.
     if fingerprint(secret.as_bytes()) != known.hash {
         return Err(UNKNOWN);
     }
@@ -246,7 +238,7 @@ fn own(lead: &Lead, name: &str, secret: &str) -> Result<(Caller, Standing), &'st
         name: format!("token:{name}"),
         access: known.access.parse().map_err(|_| UNKNOWN)?,
     };
-    // Another may get its name.
+    // The name may be reused for another token.
     let standing = Standing::new(move |lead| match token(lead, &name) {
         Some(now) if now == known => Ok(()),
         _ => Err(Refusal::token(UNKNOWN)),

@@ -1,13 +1,12 @@
-//! Grounds as they are written and sent: what changed since the last ones.
+//! Delta encoding of grounds, for disk and network.
 //!
-//! In a large mesh two rounds differ in a few clusters, so a JSON merge patch (RFC 7396) of the last says it in little. What
-//! comes of it must have the hash that the entry names, so that no damage and no other order of entries goes unnoticed.
+//! Consecutive rounds differ in few clusters, so an entry is a JSON merge patch (RFC 7396). The result must match the
+//! entry's hash, which detects corruption and reordering.
 
 use netmanager_api::identity::fingerprint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Grounds, whole, and their name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     /// SHA-256 of their JSON with sorted names and without spaces, in hexadecimal digits.
@@ -25,18 +24,16 @@ impl Known {
     }
 }
 
-/// What makes grounds of others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// Of what comes of it.
+    /// Hash of the result.
     pub(super) hash: String,
-    /// Of what it is a patch of; `None`: of nothing.
+    /// Hash of the base; `None` for a full entry.
     pub(super) since: Option<String>,
     patch: Value,
 }
 
 impl Entry {
-    /// Says `known` by itself.
     pub(super) fn whole(known: &Known) -> Self {
         Self {
             hash: known.hash.clone(),
@@ -45,7 +42,6 @@ impl Entry {
         }
     }
 
-    /// Says `known` to who has `last`.
     pub(super) fn after(last: &Known, known: &Known) -> Self {
         Self {
             hash: known.hash.clone(),
@@ -54,7 +50,7 @@ impl Entry {
         }
     }
 
-    /// What it says to who has `last`; nothing when it is said of others, or is damaged.
+    /// Applies the entry to `last`; `None` if its base differs or it is corrupt.
     pub(super) fn read(self, last: Option<&Known>) -> Option<Known> {
         let mut value = match &self.since {
             None => Value::Null,
@@ -64,7 +60,7 @@ impl Entry {
         Some(Known::of(value)).filter(|known| known.hash == hash)
     }
 
-    /// Makes what it says of `value`, whose hash is `last`; the hash that this should have.
+    /// Patches `value`, whose hash is `last`, and returns the expected new hash.
     pub(super) fn onto(self, last: Option<&str>, value: &mut Value) -> Option<String> {
         match self.since {
             None => *value = self.patch,
@@ -75,7 +71,7 @@ impl Entry {
     }
 }
 
-/// What [`merge`] makes `to` of `from` with; there are no nulls in grounds.
+/// The patch that turns `from` into `to`. Grounds contain no nulls.
 fn diff(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else {
         return to.clone();

@@ -1,11 +1,10 @@
-//! Where a lead keeps grounds: files beside its database, each begun with whole ones and gone on with by what changed.
+//! Files of grounds next to the database. Each starts with a full entry, followed by deltas.
 //!
 //! ```text
 //!  grounds/1766092800000.jsonl     begun at that time; one entry a line, for an hour or until it is large
 //! ```
 //!
-//! A file is written by one process and never gone on with by another, and goes as a whole. What a crash tore off is not
-//! there; nothing waits for the disk.
+//! A file is written by one process and deleted as a whole. There is no fsync: a crash may lose its tail.
 
 use std::{
     collections::BTreeSet,
@@ -19,16 +18,14 @@ use serde_json::Value;
 
 use super::entry::{Entry, Known};
 
-/// How long grounds are kept at least, milliseconds, where they have room.
+/// Minimum retention, as far as [`KEPT_BYTES`] allows.
 pub(crate) const KEPT_MS: u64 = 24 * HOUR_MS;
-/// How many bytes all of them may take.
 pub(crate) const KEPT_BYTES: u64 = 64 << 20;
-/// How long one file is written.
+/// Age at which a file is rotated.
 const HOUR_MS: u64 = 3_600_000;
-/// At how many bytes the next file is begun, and the longest line.
+/// Size in bytes at which a file is rotated; also the longest line.
 const VOLUME: u64 = 4 << 20;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Shelf {
     folder: PathBuf,
@@ -60,12 +57,11 @@ impl Shelf {
         }
     }
 
-    /// What was kept last.
     pub(super) fn last(&self) -> Option<&Known> {
         self.volume.as_ref().map(|volume| &*volume.last)
     }
 
-    /// Keeps what is not kept already; as what it was written, then.
+    /// Appends `known` unless the current file has it, and returns the written entry.
     ///
     /// # Errors
     /// When it is too large. When it cannot be written: the next is written to another file.
@@ -126,11 +122,11 @@ impl Shelf {
 
     /// Makes room for another file, and deletes what is too old.
     fn tidy(&self, now_ms: u64) -> io::Result<()> {
-        // The one that is begun may get another line just before it is full.
+        // The new file may overshoot by one line.
         let mut left = KEPT_BYTES - 2 * VOLUME;
         for (began_ms, path) in self.volumes()?.into_iter().rev() {
             let bytes = path.metadata()?.len();
-            // What was written last into it is an hour younger than the file.
+            // Its last entry may be an hour younger than the file.
             if bytes > left || now_ms.saturating_sub(began_ms) > KEPT_MS + HOUR_MS {
                 left = 0;
                 fs::remove_file(path)?;
@@ -157,7 +153,7 @@ impl Shelf {
     }
 }
 
-/// Goes through a file until what has `hash`, or until a line that says nothing.
+/// Replays a file up to `hash` or the first invalid line.
 fn find(text: &str, hash: &str) -> Option<Known> {
     let mut value = Value::Null;
     let mut last = None;

@@ -1,4 +1,4 @@
-//! What a lead exports: every family with its labels besides `lead`.
+//! The metric families, with their labels besides `lead`.
 
 use netmanager_api::families;
 

@@ -1,4 +1,4 @@
-//! What an identity token says, and who its holder is by that (OpenID Connect Core 3.1.3.7).
+//! Validates a token's claims and maps them to a caller (OpenID Connect Core 3.1.3.7).
 //!
 //! | claim | counts when |
 //! |---|---|
@@ -23,12 +23,11 @@ use super::{
 };
 use crate::door::caller::Caller;
 
-/// How much the clocks of the issuer and of a lead may differ, seconds.
+/// Tolerated clock skew between issuer and lead, seconds.
 const LEEWAY: f64 = 60.0;
 /// The longest name of a user, characters: as long as a subject may be (OpenID Connect Core 2).
 const LONGEST: usize = 255;
 
-/// Who shows a token that says this, at `now_s` seconds since the Unix epoch.
 pub(super) fn judge(claims: &Claims, config: &Config, now_s: u64) -> Result<Caller, Denied> {
     check_text(claims, "iss", &config.issuer)?;
     check_audience(claims, &config.audience)?;
@@ -56,7 +55,7 @@ fn union(one: Access, other: Access) -> Access {
             let namespaces: BTreeSet<_> = one.into_iter().chain(other).collect();
             Access::Deployer { namespaces }
         }
-        // They are in order: who may do more may do all that the others may.
+        // Access levels are ordered: each includes the lower ones.
         (one, other) => one.max(other),
     }
 }
@@ -76,7 +75,7 @@ fn check_text(claims: &Claims, claim: &str, wanted: &str) -> Result<(), Denied> 
 }
 
 fn check_audience(claims: &Claims, wanted: &str) -> Result<(), Denied> {
-    // Who asked for the token (`azp`) is another program's name: whom it is for is what counts.
+    // `azp` names the client that requested the token; only the audience matters.
     match texts(claims, "aud")?.contains(&wanted) {
         true => Ok(()),
         false => Err(wrong("aud", claims, &format!("{wanted:?}"))),

@@ -1,4 +1,4 @@
-//! Which issuer's identity tokens count at the control API, and as what: the file of `weft lead --oidc`.
+//! The configuration file of `weft lead --oidc`.
 //!
 //! ```yaml
 //!  issuer: https://login.example.com/realms/staff
@@ -23,13 +23,12 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::fetch::Place;
 
-/// The whole file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
     /// The issuer's address, exactly as it stands in its tokens.
     pub(crate) issuer: String,
-    /// Whom the tokens are for: the client that the issuer knows Weft as.
+    /// Weft's client id at the issuer.
     pub(crate) audience: String,
     /// The authorities that the issuer's certificate is checked against; the machine's own without it.
     #[serde(default)]
@@ -43,11 +42,10 @@ pub(crate) struct Config {
     /// Claims that a token must have, with these texts.
     #[serde(default)]
     pub(crate) required_claims: BTreeMap<String, String>,
-    /// Who may do what; nobody else may do anything.
+    /// Users without a matching rule have no access.
     pub(crate) access: Vec<Rule>,
 }
 
-/// What a user or a group may do.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "RuleText")]
 pub(crate) struct Rule {
@@ -55,7 +53,6 @@ pub(crate) struct Rule {
     pub(crate) access: Access,
 }
 
-/// Whom a rule is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
     User(String),
@@ -104,34 +101,23 @@ fn groups() -> String {
     "groups".to_owned()
 }
 
-/// Why the file does not serve.
 #[derive(Debug, thiserror::Error)]
 pub enum OidcError {
-    /// It cannot be read.
     #[error("failed to read {}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// It does not say what it should.
     #[error("{}: {message}", path.display())]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// Where and what.
         message: String,
     },
-    /// A field does not say what it should.
     #[error("{}: {field}: {problem}", path.display())]
     Field {
-        /// The file.
         path: PathBuf,
-        /// The field.
         field: &'static str,
-        /// The value, and the way out.
         problem: String,
     },
 }

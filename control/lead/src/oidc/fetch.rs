@@ -1,4 +1,4 @@
-//! What an issuer publishes of itself: its discovery document and its keys, asked for over TLS and nothing else.
+//! Fetches an issuer's discovery document and keys, over TLS only.
 //!
 //! ```text
 //!  ISSUER/.well-known/openid-configuration --> issuer (must be ISSUER), jwks_uri --> keys
@@ -28,10 +28,9 @@ use super::keys::Keys;
 
 /// The largest answer that is read, bytes: keys of 8,192 bits with their certificates, by the hundred.
 const ANSWER_LIMIT: usize = 256 << 10;
-/// Where an issuer describes itself (OpenID Connect Discovery 4).
+/// OpenID Connect Discovery, section 4.
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
-/// Why there are no keys.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("{0:?} is no address with https://")]
@@ -76,7 +75,6 @@ impl FromStr for Place {
     }
 }
 
-/// What is read of a discovery document.
 #[derive(Deserialize)]
 struct Discovery {
     issuer: String,
@@ -136,7 +134,7 @@ async fn get(tls: &Arc<ClientConfig>, Place { uri, name }: &Place) -> Result<Byt
         let body = to_bytes(Body::new(answer.into_body()), ANSWER_LIMIT).await;
         body.map_err(|error| FetchError::Body(uri.clone(), error))
     };
-    // Who asks hears of it when the connection breaks.
+    // A connection error surfaces through the request.
     let carried = async {
         let _ = connection.await;
         std::future::pending().await

@@ -1,4 +1,4 @@
-//! What becomes of others' bytes that are shown as an identity token.
+//! Fuzzing entry point for identity tokens.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! An issuer's public keys, and the tokens that they open.
+//! An issuer's public keys, and token verification with them.
 
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, Validation, decode, decode_header,
@@ -10,12 +10,11 @@ use serde_json::{Map, Value};
 
 use super::Denied;
 
-/// What a token says.
 pub(super) type Claims = Map<String, Value>;
 
 /// The longest token that is read, bytes: HTTP/2 lets no longer header through here.
 pub(super) const LONGEST: usize = 16 << 10;
-/// How much of what cannot be read is repeated in the log, characters.
+/// Maximum characters of invalid input in a log line.
 const REPEATED: usize = 200;
 
 /// The keys that one issuer signs with.
@@ -47,7 +46,7 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// What `token` says, if one of these keys signed it.
+    /// The claims of `token`, if one of these keys signed it.
     pub(super) fn open(&self, token: &str) -> Result<Claims, Denied> {
         if token.len() > LONGEST {
             return Err(Denied::Long(token.len()));

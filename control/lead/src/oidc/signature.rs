@@ -1,7 +1,6 @@
-//! Signatures of identity tokens, checked by ring: what `jsonwebtoken` asks for cryptography with.
+//! A `jsonwebtoken` crypto provider backed by ring.
 //!
-//! Only what an issuer signs with a private key of its own is known here (RFC 7518, 3.3 to 3.5; RFC 8037). A token
-//! without a signature, or with one by a shared secret, finds nothing that could check it. Nothing is signed.
+//! It verifies asymmetric signatures only (RFC 7518, 3.3 to 3.5; RFC 8037). Unsigned and HMAC tokens find no verifier.
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
@@ -28,7 +27,6 @@ pub(super) fn install() {
     let _ = PROVIDER.install_default();
 }
 
-/// How a signature is checked.
 enum By {
     Rsa(&'static RsaParameters),
     Curve(&'static dyn VerificationAlgorithm),

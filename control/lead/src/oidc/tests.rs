@@ -43,7 +43,7 @@ fn keys(published: &[Value]) -> Keys {
     Keys::parse(json!({ "keys": published }).to_string().as_bytes()).unwrap()
 }
 
-/// What a good token says, with changes: null takes a claim away.
+/// Valid claims with `changes` applied; null removes a claim.
 fn claims(changes: Value) -> Value {
     let mut claims = json!({
         "iss": "https://login.example.com", "aud": "weft", "sub": "bob", "hd": "example.com",
@@ -59,7 +59,7 @@ fn claims(changes: Value) -> Value {
     claims
 }
 
-/// Who shows a token that says this, or why it does not count.
+/// The caller for these claims, or the reason for the denial.
 fn judged(config: &str, changes: Value) -> String {
     let Value::Object(claims) = claims(changes) else {
         unreachable!("claims are an object");

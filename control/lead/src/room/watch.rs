@@ -1,4 +1,4 @@
-//! Looks at the disks: what a lead says of its own, and what the leader makes of all.
+//! Polls free disk space: each lead its own, and the leader that of all members.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,29 +11,25 @@ use tokio::{
 use super::{Verdict, verdict};
 use crate::lead::Lead;
 
-/// How often a lead looks at its disk, and the leader at what the others say: the reserve is worth more than a fast disk
-/// takes meanwhile.
+/// Polling interval. The reserve exceeds what a fast disk writes in this time.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long a leader that gave way in vain waits before it tries again: each time costs its clients a moment.
+/// Back-off after a failed leadership transfer, since each attempt stalls clients.
 const AGAIN: Duration = Duration::from_secs(10);
-/// How often a lead that waits for room says so.
+/// Log interval while waiting for space.
 const SAY: Duration = Duration::from_secs(60);
 
-/// What a lead knows of the room on the disks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rooms {
     /// Its own; `None` while nobody knows.
     pub(crate) own: Option<DiskReserve>,
-    /// Why it takes no changes as the leader.
+    /// The reason that this leader refuses changes.
     pub(crate) closed: Option<String>,
 }
 
-/// How much room there is in `storage`; `None` where it does not say.
 async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
     let (say, said) = oneshot::channel();
     let asked = storage.clone();
     let work = move || {
-        // Who asked may be gone.
         let _ = say.send(asked.space());
     };
     storage.run(Box::new(work)).await;
@@ -49,7 +45,7 @@ async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
 /// Returns once there is room to start.
 pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) {
     let mut said: Option<Instant> = None;
-    // What does not say is tried.
+    // Storage that cannot report its space is tried anyway.
     while let Some(space) = space(storage).await {
         let room = DiskReserve::look(None, space, wanted);
         if room.can_start() {
@@ -67,7 +63,7 @@ pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) 
     }
 }
 
-/// Keeps [`Lead::rooms`] true; runs until the task is dropped.
+/// Keeps [`Lead::rooms`] up to date.
 pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Option<u64>) {
     let mut in_vain = None;
     loop {
@@ -92,7 +88,6 @@ pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Opti
     }
 }
 
-/// Notes how much room there is here.
 fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
     lead.rooms.send_modify(|rooms| {
         let was_short = rooms.own.is_some_and(|it| it.is_short);
@@ -107,7 +102,7 @@ fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
     });
 }
 
-/// Why the leader takes no changes, if it does not; lets another lead where that helps.
+/// Returns the reason to refuse changes, if any. Transfers the leadership where that helps.
 async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
     let roll = Roster::of(&lead.group);
     let abouts = lead.abouts(&roll).await.into_iter();

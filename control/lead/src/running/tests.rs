@@ -45,10 +45,10 @@ spec: { services: [{ name: web, command: [/bin/true] }] }
 ";
 /// Longer than an heir waits for its first votes.
 const SLOW: Duration = Duration::from_millis(150);
-/// How often a test is tried that a halted machine may disturb.
+/// Attempts allowed, since a stalled machine may disturb some.
 const ATTEMPTS: usize = 20;
 const WINS: usize = 4;
-/// How often an heir stands in a test that asks what it mostly does.
+/// Elections in a test of the usual outcome.
 const ROUNDS: usize = 5;
 /// So many candidacies fit into two leases, when each waits twice as long as the one before.
 const FEW: u64 = 4;
@@ -63,7 +63,6 @@ struct Way<'a> {
     size: usize,
 }
 
-/// What becomes of it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Arrives,
@@ -78,7 +77,7 @@ enum Fate {
 
 type Rule = Arc<dyn Fn(&Way<'_>) -> Fate + Send + Sync>;
 
-/// The doors of the leads that run.
+/// The routers of the running leads.
 #[derive(Clone, Debug, Default)]
 struct Doors(Arc<RwLock<BTreeMap<String, Router>>>);
 
@@ -211,7 +210,7 @@ impl Group {
         Self::with(disk, WorkerPool::default(), names, rule).await
     }
 
-    /// With what takes long worked out where a test says.
+    /// With the given worker pool.
     async fn with(
         disk: &dyn Fn(&str) -> Arc<dyn Storage>,
         aside: WorkerPool,
@@ -247,7 +246,6 @@ impl Group {
         group
     }
 
-    /// What lead `name` finds around it.
     fn world(&self, name: &str, storage: Arc<dyn Storage>, aside: WorkerPool, rule: Rule) -> World {
         World {
             storage,
@@ -316,7 +314,7 @@ impl Group {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_answers_with_who_leads_also_where_the_heir_did_not_win() {
     let heir = Arc::new(Mutex::new(None::<String>));
-    // Who is told to stand does not hear it, and its own candidacy is heard by nobody.
+    // The successor misses the order to stand, and nobody hears its own candidacy.
     let rule = {
         let heir = heir.clone();
         move |way: &Way<'_>| {

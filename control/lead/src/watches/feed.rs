@@ -1,6 +1,6 @@
-//! One kind of things: how each is now, and the last steps to there.
+//! The current objects of one kind, and their recent changes.
 //!
-//! A step is all that one log entry changed of the kind. It follows from the log alone, so that every lead tells the same.
+//! A step holds the changes of one log entry. It depends only on the log, so all leads send the same.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,24 +15,19 @@ use serde::Serialize;
 use super::revision;
 use crate::api::show;
 
-/// A thing as it is.
 #[derive(Debug)]
 pub(crate) struct Shown {
     key: String,
     item: Item,
 }
 
-/// Something to be told.
 #[derive(Clone, Debug)]
 pub(crate) enum Line {
-    /// How a thing is.
     Put(Arc<Shown>),
-    /// That it is gone, by its key.
     Delete(String),
 }
 
 impl Line {
-    /// Writes it behind what is in `text`.
     pub(crate) fn write(self, text: &mut Vec<u8>) {
         match self {
             Self::Put(shown) => {
@@ -51,30 +46,26 @@ pub(crate) fn write<T: Serialize>(text: &mut Vec<u8>, event: &WatchEvent<T>) {
     text.push(b'\n');
 }
 
-/// What one entry changed.
 #[derive(Debug)]
 struct Step {
     index: u64,
     lines: Bytes,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Feed {
     kind: Kind,
-    /// As far as it looked.
     now: Revision,
     items: BTreeMap<ObjectKey, Arc<Shown>>,
     /// The last steps, and the entry after which they are all there.
     steps: VecDeque<Step>,
     since: u64,
-    /// Of all steps, and how many there may be.
+    /// Total size of the steps, and its limit.
     bytes: usize,
     most: usize,
 }
 
 impl Feed {
-    /// What there is now; it will keep `most` bytes of steps.
     pub(super) fn new(kind: Kind, base: &KnowledgeBase, most: usize) -> Self {
         let shown = |thing: ObjectKey| Some((thing.clone(), show(base, &thing)?));
         Self {
@@ -101,7 +92,7 @@ impl Feed {
         self.since <= index
     }
 
-    /// Looks at what changed since it looked last; whether anything of its kind did.
+    /// Records the changes since the last call, and returns whether there were any.
     pub(super) fn look(&mut self, base: &KnowledgeBase) -> bool {
         let seen = std::mem::replace(&mut self.now, revision(base)).index;
         let concerned = concerned(base, self.kind, seen).unwrap_or_else(|| {
@@ -135,7 +126,7 @@ impl Feed {
             index: revision.index,
             lines: lines.into(),
         });
-        // What came behind the oldest is what somebody left unread; who keeps up gets each one, however large it is.
+        // The oldest step does not count, so a watcher that keeps up gets steps of any size.
         let most = self.most;
         while let Some(old) = self
             .steps
@@ -156,12 +147,11 @@ impl Feed {
         }
     }
 
-    /// Everything there is.
     pub(super) fn all(&self) -> Vec<Line> {
         self.items.values().cloned().map(Line::Put).collect()
     }
 
-    /// How everything is now that may have changed after entry `seen`; the steps to there are not known.
+    /// The current state of each object that may have changed after entry `seen`.
     pub(super) fn changed_since(&self, base: &KnowledgeBase, seen: u64) -> Vec<Line> {
         let concerned = concerned(base, self.kind, seen).unwrap_or_default();
         let line = |thing: ObjectKey| match self.items.get(&thing) {
@@ -178,7 +168,7 @@ fn show(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Arc<Shown>> {
     Some(Arc::new(Shown { key, item }))
 }
 
-/// What of `kind` may have changed after entry `seen`; `None` where that is not known.
+/// The objects of `kind` that may have changed after entry `seen`; `None` if that is no longer known.
 fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<ObjectKey>> {
     let mut concerned = BTreeSet::new();
     for thing in base.changed_since(seen)? {

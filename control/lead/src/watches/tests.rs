@@ -50,7 +50,6 @@ impl std::ops::Deref for WatchedReplica {
 
 type Items = BTreeMap<String, Value>;
 
-/// What a list shows, by key.
 fn listed(base: &KnowledgeBase, kind: Kind) -> Items {
     let things = show::things(base, kind).into_iter();
     let item = |thing: &_| serde_json::to_value(show::item(base, thing).unwrap()).unwrap();
@@ -117,7 +116,6 @@ impl Reader {
     }
 }
 
-/// What happens in a mesh, as far as the Knowledge Base hears of it.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Apply { app: u8, replicas: u8 },
@@ -173,7 +171,7 @@ fn register(base: &KnowledgeBase, at: usize) -> Command {
     }
 }
 
-/// What the agent of a cluster says; each bit of `ready` is of a binding.
+/// A cluster's report, with one bit of `ready` per binding.
 fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
     let name = cluster(at);
     let node = |number: u8| NodeReport {

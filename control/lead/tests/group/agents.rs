@@ -41,7 +41,6 @@ use crate::{
     stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
-/// How often an agent asks for a renewal.
 const RENEWS: Duration = Duration::from_millis(250);
 
 fn facts() -> ClusterFacts {
@@ -102,13 +101,11 @@ pub(crate) struct TestAgent {
     inbound: Streaming<ToAgent>,
     pub(crate) tables: BTreeMap<String, Table>,
     pub(crate) assignments: Assignments,
-    /// How many renewals it has asked for, and which of them was counted last.
+    /// Sequence numbers of the last requested and the last confirmed renewal.
     asked: Arc<AtomicU64>,
     renewed: u64,
-    /// Up to where everything was said.
     pub(crate) reached: Option<ResumePoint>,
     conditions: Conditions,
-    /// Those that it was told of.
     pub(crate) calls: Vec<Call>,
     pub(crate) addresses: Addresses,
     pub(crate) goals: GoalStates,
@@ -247,7 +244,6 @@ impl TestAgent {
         matches!(message.await, Ok(Err(_) | Ok(None)))
     }
 
-    /// What the cluster must run.
     pub(crate) fn to_run(&self) -> Vec<InstanceId> {
         let list = self.assignments.list.iter();
         list.filter(|it| matches!(it.want, Want::Run(_)))
@@ -333,7 +329,7 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
         agent.say(FromAgent::Changes(gone)).await?;
         shows(false).await?;
 
-        // Of what nobody has said, nothing can have changed.
+        // A delta needs a full report before it.
         let session = Some(welcome.session);
         let follow = TestAgent::follow(&mesh, &follower, "edge", session).await;
         let (mut again, _) = follow.unwrap();
@@ -473,7 +469,7 @@ async fn what_one_cluster_says_of_itself_reaches_another_on_another_lead_and_no_
         fog.hear("a table with the other as a peer", is_peer)
             .await?;
         let index = fog.tables["n1"].revision.index;
-        // What it says of the other's node is nobody's news.
+        // Claims about another cluster's node are dropped.
         let lies = Conditions {
             nodes: vec![NodeCoordinate {
                 node: other,
@@ -503,7 +499,7 @@ async fn what_one_cluster_says_of_itself_reaches_another_on_another_lead_and_no_
     .await;
 }
 
-/// How a stream ends; everything before is passed over.
+/// Skips messages until the stream ends, and returns its status.
 async fn end_of(agent: &mut TestAgent) -> Status {
     loop {
         match timeout(LIMIT, agent.inbound.message()).await.unwrap() {

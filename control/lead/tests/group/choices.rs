@@ -1,4 +1,4 @@
-//! Where the leads place what, what they went by, and that they choose again where a cluster refuses.
+//! Placement decisions, their grounds, and replanning after a refusal.
 
 use std::{fs, time::Duration};
 
@@ -57,7 +57,7 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
         let mut fog = join(&mesh, "fog").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
         assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
-        // Of two that cost the same the first by name.
+        // A tie goes to the smaller name.
         edge.hear("a run", |it| it.to_run().len() == 1).await?;
         let refused = InstanceReport {
             id: edge.to_run().remove(0),

@@ -22,10 +22,9 @@ use crate::{
     stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
-/// How often the clusters are looked at.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a cluster's agent says: its node's key and address are its own.
+/// A report with a node key and address unique to the cluster.
 pub(crate) fn say(cluster: &str, instances: Vec<InstanceReport>) -> FromAgent {
     let mut said = report(instances);
     if let (FromAgent::Report(report), "fog") = (&mut said, cluster) {
@@ -100,7 +99,7 @@ async fn a_cluster_is_drained_used_again_and_forgotten_once_it_is_lost() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a"]).await;
         let (mut edge, mut fog) = two_clusters(&mesh).await?;
-        // Of two that cost the same the first by name.
+        // A tie goes to the smaller name.
         edge.hear("a run", |it| it.to_run().len() == 1).await?;
         let old = edge.to_run().remove(0);
         edge.say(say("edge", vec![running(&old)])).await?;
@@ -155,7 +154,7 @@ async fn who_would_forget_one_of_many_lost_clusters_is_told_how_to_give_it_up() 
         let mesh = TestMesh::start(&["a"]).await;
         let (mut edge, fog) = two_clusters(&mesh).await?;
         edge.hear("a run", |it| it.to_run().len() == 1).await?;
-        // Where the leads see one lost before the other, nothing moves there.
+        // If one is lost before the other, nothing must move there.
         fog.say(report_of(&[], Vec::new())).await?;
         until(&mesh, "no node", |list| list[1].ready == 0).await?;
         drop((edge, fog));

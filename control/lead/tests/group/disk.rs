@@ -53,7 +53,7 @@ async fn an_agent_stays_connected_while_its_reports_find_no_room() {
         let (status, nodes): (_, List<Node>) = mesh.get("a", "/v1/nodes").await;
         assert_eq!(status, StatusCode::OK);
         assert!(nodes.items.is_empty(), "the report waits: {nodes:?}");
-        // Who is to be shut out does not have to wait for room.
+        // Revocations do not wait for disk space.
         let viewer = r#"{"holder":"weft://demo/user/viewer"}"#;
         let (status, text) = mesh.ask("a", "POST", "/v1/revocations", viewer).await;
         assert_eq!(status, StatusCode::OK, "{text}");

@@ -1,4 +1,4 @@
-//! Knocking at a lead's door with every certificate that should not open it.
+//! Certificates and requests that a lead's listener must refuse.
 
 use std::{
     fs, io,
@@ -34,7 +34,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// A certificate as nobody should issue it.
 struct Forged<'a> {
     identities: &'a [&'a str],
-    /// How long ago it was issued, and how long it lasts from then.
+    /// Time since it was issued.
     age: Duration,
     lasts: Duration,
     /// Signed by a CA of the same name, but of its own.
@@ -114,7 +114,7 @@ fn to_any_lead(mesh: &TestMesh) -> ConfigBuilder<ClientConfig, WantsClientCert> 
         .with_root_certificates(roots)
 }
 
-/// Says one line of HTTP; the status, or how the door was shut.
+/// Sends one HTTP request; returns the status or the connection error.
 pub(crate) async fn knock(
     at: SocketAddr,
     tls: Arc<ClientConfig>,
@@ -186,7 +186,7 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
     let answer = knock(at, tls(&mesh, None), "GET /v1/status").await;
     assert!(answer.is_err(), "{answer:?}");
     Log::says(&["refused at the TLS handshake", "no certificates"]).await;
-    // The door still opens for who may.
+    // Authorised clients are still served.
     let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
     assert_eq!(status, StatusCode::OK);
     mesh.end().await;
@@ -359,7 +359,7 @@ async fn a_user_does_what_their_access_allows_and_nothing_else() {
     let of_bank = goal("two").replace("namespace: shop", "namespace: bank");
     let both = format!("{}\n---\n{of_bank}", goal("one"));
     let one = goal("one");
-    // Who, what, body: whether it is refused.
+    // Caller, request, body, and whether it is refused.
     let cases = [
         ("viewer", "GET /v1/applications", "", false),
         ("viewer", "POST /v1/applications", &one, true),

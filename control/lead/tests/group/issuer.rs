@@ -23,7 +23,6 @@ use tokio_rustls::TlsAcceptor;
 use crate::{mesh::TestMesh, signer::Signer};
 
 pub(crate) struct TestIssuer {
-    /// What it calls itself.
     pub(crate) name: String,
     /// The certificate that its own is checked against.
     pub(crate) ca: PathBuf,

@@ -1,4 +1,4 @@
-//! Clusters that join by a token, over real TLS: who gets in, and how far.
+//! Clusters that join with a token, over real TLS.
 
 use std::{fs, sync::Arc};
 
@@ -145,7 +145,7 @@ async fn a_cluster_joins_by_a_token_at_any_lead_that_signs_and_another_does_not(
     };
     assert_eq!(code, Code::PermissionDenied, "{why}");
     assert!(why.contains("somebody else"), "{why}");
-    // Who won is told the same again, also elsewhere.
+    // The winner gets the same answer again, from any lead.
     let request = key.as_ref().map_or(&other, |_| &request);
     for lead in ["a", "b"] {
         let again = join(&mesh, lead, ("dune", '1'), request).await.unwrap();
@@ -182,7 +182,7 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
         ends().await == Some(own)
     })
     .await;
-    // Who is connected is nobody else's.
+    // A connected cluster cannot be taken over.
     let (status, text) = invite(&mesh, "a", "dune", '2').await;
     assert_eq!(status, StatusCode::CONFLICT, "{text}");
     assert!(text.contains("its agent is connected"), "{text}");
@@ -278,7 +278,7 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
         let status = request_by(door(&mesh, "a"), method, path).await.unwrap();
         assert_eq!(status, 404, "{method} {path}");
     }
-    // Who asks for both doors gets to the one that wants a certificate, and where it is not told whom it meets to none.
+    // A client that offers both protocols needs a certificate; one that does not trust the lead gets nowhere.
     let both = {
         let mut tls = (*tls(pins(&mesh))).clone();
         tls.alpn_protocols = vec![ALPN.to_vec(), b"h2".to_vec()];
@@ -293,7 +293,7 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
         causes.iter().any(|it| it.contains("expected authority")),
         "{causes:?}"
     );
-    // The other doors of that port still open for who may.
+    // Authorised clients are still served.
     let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
     assert_eq!(status, StatusCode::OK);
     mesh.end().await;
@@ -308,7 +308,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
         let connector = TlsConnector::from(tls(pins(&mesh)));
         connector.connect(name, tcp).await
     };
-    // Who says nothing is let go after a while: there are always some that have just come.
+    // Silent connections time out, so keep opening new ones.
     let mut held = Vec::new();
     while !Log::has(&["too many join at once"]) {
         assert!(held.len() < 10_000, "the door has no end");
@@ -360,7 +360,7 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
         assert!(answer.is_err(), "{identity}: {answer:?}");
         Log::says(&["refused a certificate", identity]).await;
     }
-    // An agent's opens that door, until the lead's are revoked: with one file, because the lead is a member.
+    // A forged agent certificate works until the issuer is revoked: by file, because the lead is a member.
     let (chain, key) = forge("weft://demo/agent/dune");
     let tls = tls_of_chain(&mesh, &chain, &key);
     let (status, _) = knock(at, tls.clone(), "GET /v1/status").await.unwrap();
@@ -421,7 +421,7 @@ async fn an_agent_that_joined_stays_while_the_authority_is_replaced() {
         .replace(renewed.1.chain.into(), renewed.0.into())
         .unwrap();
     assert!(own().is_of_who_signs());
-    // What the old one vouched for counts no more once it is retired.
+    // Certificates of the old CA are rejected once it is retired.
     keep(&mesh, &joined.chain, &key, "agent-old");
     rotation::retire(&ca).unwrap();
     trust("lead-a");

@@ -1,4 +1,4 @@
-//! What one caller may take of a lead's doors.
+//! Per-caller limits.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,4 @@
-//! What this process logs, of all its tests: shown with the test that fails, and searched for what a door must say.
+//! Captures the log of all tests in this process, for failure output and for assertions.
 //!
 //! The tests of agents use this file, too.
 
@@ -13,9 +13,8 @@ use tracing_subscriber::{
     EnvFilter, Layer, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
-/// How long a line may take to come.
 const LIMIT: Duration = Duration::from_secs(60);
-/// What a failing test shows, unless `RUST_LOG` says otherwise.
+/// The default filter, unless `RUST_LOG` is set.
 const SHOWN: &str = "info,openraft=warn";
 
 static LOGGED: Mutex<Vec<u8>> = Mutex::new(Vec::new());

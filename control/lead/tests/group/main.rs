@@ -35,7 +35,7 @@ use crate::{
     stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
-/// How long a lead hears nobody: two leases, after one of which it would stand.
+/// Two leases of isolation; after one the lead would stand for election.
 const UNHEARD: Duration = Duration::from_millis(1_500);
 
 const GOAL: &str = "

@@ -17,7 +17,7 @@ use crate::{
     stopwatch::{ensure, undisturbed},
 };
 
-/// How many changes are made before a hand-over, and after it.
+/// Changes before a leadership transfer, and again after it.
 const CHANGES: usize = 10;
 
 pub(crate) async fn leads(mesh: &TestMesh, asked: &str) -> Vec<Lead> {
@@ -220,7 +220,7 @@ async fn drain(names: &[&str]) -> Result<(), String> {
         let drain = async || mesh.ask_now(asked, ("POST", &path), "", None).await;
         let (mut status, mut text) = drain().await;
         if status == StatusCode::CONFLICT {
-            // Where the disk is slow nobody is caught up in time: the leader goes on, and is asked once more.
+            // On a slow disk no follower catches up in time, so retry.
             println!("{text}");
             (status, text) = drain().await;
         }

@@ -29,10 +29,9 @@ use weft_lead::{
 
 use crate::{log::Log, relay::Relay, stopwatch::Stopwatch};
 
-/// How long a test waits for what must happen.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a lead looks for a leader before it says that there is none.
+/// A lead's timeout for finding a leader.
 const PATIENCE: Duration = Duration::from_secs(6);
 
 /// Waits until `condition` holds; panics after `limit`, of time that the process had.
@@ -56,25 +55,20 @@ struct Running {
 /// Leads that form one group.
 pub(crate) struct TestMesh {
     dir: tempfile::TempDir,
-    /// Where their doors are.
     addresses: BTreeMap<String, SocketAddr>,
-    /// Where the others are told that they are: behind a relay that can be cut.
+    /// Addresses of the relays through which the peers connect.
     advertised: BTreeMap<String, SocketAddr>,
     relays: BTreeMap<String, Relay>,
-    /// Where their doors for tokens are.
     tokens: BTreeMap<String, SocketAddr>,
-    /// Where they serve their metrics.
     metrics: BTreeMap<String, SocketAddr>,
     /// The leads that formed the group.
     first: BTreeMap<String, SocketAddr>,
     /// Those that joined later.
     joining: BTreeSet<String>,
     running: BTreeMap<String, Running>,
-    /// What leads that are started from now on keep of their disks, bytes.
+    /// The disk reserve in bytes. This and the next two apply to leads started afterwards.
     pub(crate) reserve: Option<u64>,
-    /// How often somebody may ask, in a second, leads that are started from now on.
     pub(crate) requests_per_second: NonZeroU32,
-    /// By which file leads that are started from now on take identity tokens.
     pub(crate) oidc: Option<PathBuf>,
 }
 
@@ -200,7 +194,7 @@ impl TestMesh {
         Recovery::open(data).unwrap().run().unwrap()
     }
 
-    /// What a lead that ended by itself says; its process is gone.
+    /// The result of a lead that stopped by itself.
     pub(crate) async fn ended(&mut self, name: &str) -> Result<(), LeadError> {
         let running = self.running.remove(name).unwrap();
         timeout(LIMIT, running.task).await.unwrap().unwrap()
@@ -277,17 +271,15 @@ impl TestMesh {
         self.run(name, listener.unwrap());
     }
 
-    /// Where a lead's door is.
     pub(crate) fn address(&self, name: &str) -> SocketAddr {
         self.addresses[name]
     }
 
-    /// Where a lead takes tokens.
     pub(crate) fn token_address(&self, name: &str) -> SocketAddr {
         self.tokens[name]
     }
 
-    /// What a lead tells scrapers: each series and its value.
+    /// The value of each metric series.
     pub(crate) async fn scrape(&self, name: &str) -> BTreeMap<String, f64> {
         let mut stream = TcpStream::connect(self.metrics[name]).await.unwrap();
         let ask = b"GET /metrics HTTP/1.1\r\nHost: lead\r\n\r\n";
@@ -319,7 +311,6 @@ impl TestMesh {
         self.relays[name].cut.send_replace(!hears);
     }
 
-    /// Stops a lead.
     pub(crate) async fn stop(&mut self, name: &str) {
         let running = self.running.remove(name).unwrap();
         running.shutdown.cancel();
@@ -332,7 +323,6 @@ impl TestMesh {
         .await;
     }
 
-    /// Stops every lead.
     pub(crate) async fn end(mut self) {
         let names: Vec<_> = self.running.keys().cloned().collect();
         for name in names {

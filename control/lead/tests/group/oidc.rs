@@ -20,7 +20,7 @@ use crate::{
 const READ: (&str, &str) = ("GET", "/v1/applications");
 const APPLY: (&str, &str) = ("POST", "/v1/applications");
 
-/// What a token says of somebody in `group`, for so many seconds from now.
+/// Claims for a member of `group`, valid for `lasts_s` from now.
 fn claims(issuer: &TestIssuer, group: &str, lasts_s: i64) -> Value {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let now_s = i64::try_from(now.as_secs()).unwrap();
@@ -84,7 +84,7 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     let said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
     assert_eq!(said, [("oidc:ann", "apply shop/one")]);
 
-    // Who comes with a new key makes the lead look for it, and the old one counts no more.
+    // An unknown key triggers a fetch, which drops the old key.
     issuer.rotate(&second);
     let new = second.token(&claims(&issuer, "all", 600));
     wait_for("the new key to count", LIMIT, async || {

@@ -75,7 +75,7 @@ async fn the_same_key_answers_the_same_on_every_lead_and_after_a_restart() {
         "{text}"
     );
 
-    // What was refused stays refused, what was deleted stays deleted.
+    // Retries repeat the stored outcome, for refusals and deletions alike.
     let (status, _) = mesh.ask_once(&x, DELETE, "", "gone").await;
     assert_eq!(status, StatusCode::OK);
     let (status, _) = mesh.ask("a", DELETE.0, DELETE.1, "").await;

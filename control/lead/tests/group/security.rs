@@ -223,10 +223,10 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
     }
     Log::says(&["refused", "token=\"ci\"", "does not count"]).await;
     Log::says(&["refused", "no token was shown"]).await;
-    // The leads' door does not speak to who shows none but a token.
+    // The main listener accepts no tokens.
     let channel = dial_by(tls(), mesh.address("a"));
     assert!(request_by(channel, "GET", "/v1/status").await.is_err());
-    // Who did what is known, also of a token; taken back, it opens nothing.
+    // The audit log names tokens too. A revoked token is refused.
     let (_, list): (_, List<Token>) = mesh.get("a", "/v1/tokens").await;
     assert_eq!(list.items[0].access, "deployer/shop");
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit").await;

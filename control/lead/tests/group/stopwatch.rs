@@ -1,5 +1,4 @@
-//! Time that this process had: where the machine stands still now and then, nothing that a test waits for has had the
-//! time that the clock says.
+//! Measures elapsed time without the periods in which the machine stalled.
 //!
 //! A thread that only sleeps says by how much it woke too late.
 
@@ -9,20 +8,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the thread wakes.
 const TICK: Duration = Duration::from_millis(10);
-/// What a busy machine may add to it.
+/// Scheduling delay that does not count as a stall.
 const BUSY: Duration = Duration::from_millis(40);
 /// So much of it may unseat a leader: it is a heartbeat.
 const DISTURBS: Duration = Duration::from_millis(250);
-/// How often a disturbed test is tried.
+/// Attempts allowed, since a stalled machine may disturb some.
 const ATTEMPTS: usize = 20;
 
-/// What was taken so far.
+/// Total stall time so far.
 #[derive(Clone, Copy)]
 struct Taken {
     sum: Duration,
-    /// When the thread woke last.
     woke: Instant,
 }
 
@@ -32,7 +29,6 @@ impl Taken {
         self.sum + if late > BUSY { late } else { Duration::ZERO }
     }
 
-    /// Until now, for all who ask.
     fn now() -> Duration {
         static TAKEN: LazyLock<Mutex<Taken>> = LazyLock::new(|| {
             thread::spawn(|| {

@@ -48,7 +48,7 @@ async fn watch(mesh: &TestMesh, lead: &str, kind: &str, from: Option<Revision>) 
     lines.unwrap()
 }
 
-/// What is told next; nothing when the connection ended.
+/// The next event; `None` after the connection ended.
 async fn next<T: DeserializeOwned>(lines: &mut Lines) -> Option<WatchEvent<T>> {
     let line = timeout(LIMIT, lines.next()).await.unwrap().ok()??;
     Some(serde_json::from_slice(&line).unwrap())
@@ -302,7 +302,7 @@ async fn a_watch_ends_with_the_token_that_began_it() {
     let (_, mut lines) = lines.unwrap();
     let (status, text) = mesh.ask("a", "DELETE", "/v1/tokens/ci", "").await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    // What changes now is not for them.
+    // Later changes must not reach this watcher.
     assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
     let mut error = String::new();
     while let Some(event) = next::<Application>(&mut lines).await {

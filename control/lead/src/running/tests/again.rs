@@ -39,7 +39,7 @@ async fn seen(group: &Group, is_so: impl Fn(&Value) -> bool) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_that_loses_its_disk_while_it_catches_up_begins_again() {
-    // Who does not say how it is gets no vote.
+    // A learner that reports no status is not promoted.
     let is_silent = Arc::new(AtomicBool::new(true));
     let rule: Rule = {
         let is_silent = is_silent.clone();

@@ -81,7 +81,7 @@ async fn checkpoint(group: &Group, lead: &str, leads: usize, after: u64) -> (u64
     unreachable!("it ends by a checkpoint or in time")
 }
 
-/// Gives a lead what the log does not say.
+/// Corrupts a lead's state.
 fn spoil(group: &Group, name: &str) {
     let lead = group
         .running
@@ -156,7 +156,7 @@ async fn of_two_leads_nobody_knows_which_is_odd_and_both_go_on_and_say_so() {
     assert!(!differs);
     spoil(&group, &follower(&group).await);
     let mut after = first;
-    // What was on its way there was of before.
+    // Checkpoints in flight predate the change.
     while let (index, false) = checkpoint(&group, "a", 2, after).await {
         after = index;
     }

@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// How long a slow disk takes for a write.
+/// Write latency of a slow disk.
 const WRITE: Duration = Duration::from_millis(350);
-/// What a link carries where large messages are slow, bytes per millisecond.
+/// Bandwidth for large messages, bytes per millisecond.
 const LINK: usize = 500;
 /// Takes such a link longer than two heartbeats.
 const LARGE: usize = 300_000;

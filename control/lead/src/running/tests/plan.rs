@@ -18,9 +18,9 @@ const CLUSTERS: usize = 10;
 const APPLICATIONS: usize = 6;
 const SERVICES: usize = 20;
 const REPLICAS: usize = 5;
-/// How often a mesh is placed that a halted machine may disturb.
+/// Attempts allowed, since a stalled machine may disturb some.
 const MESHES: usize = 3;
-/// How long all of them may take: a debug build on a busy machine needs more than a minute.
+/// A debug build on a busy machine needs more than a minute.
 const PLACED: Duration = Duration::from_secs(300);
 
 fn cluster(number: usize) -> Name {
@@ -155,7 +155,7 @@ async fn a_leader_that_places_a_large_mesh_keeps_its_lead_and_takes_changes() {
     panic!("terms, the longest change, and all: {seen:?}");
 }
 
-/// Where a plan waits until a test lets it go.
+/// Blocks planning until the test releases it.
 #[derive(Debug)]
 struct Gate {
     permits: Semaphore,

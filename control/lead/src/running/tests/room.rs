@@ -6,7 +6,7 @@ use control_raft::Space;
 
 use super::*;
 
-/// Disks that a test fills: who is named has no room.
+/// The names of the leads whose disks are full.
 #[derive(Clone, Debug, Default)]
 struct Disks(Arc<RwLock<BTreeSet<String>>>);
 
@@ -54,7 +54,7 @@ impl Storage for FilledDisk {
     }
 }
 
-/// Who leads, once somebody does who is none of these.
+/// Waits for a leader that is not in `others`.
 async fn leader_beside(group: &Group, others: &[&str]) -> String {
     let end = Instant::now() + LIMIT;
     loop {
@@ -118,7 +118,7 @@ async fn changes_are_refused_while_no_majority_has_room_and_reads_are_answered()
     assert_eq!(status, StatusCode::OK);
     assert_eq!(read["stale"], false);
     assert_eq!(read["items"].as_array().unwrap().len(), 1);
-    // Who changes the leads may be on the way to mend it.
+    // Leadership and membership changes still work: they may be the repair.
     group.done("a", Method::POST, "/v1/leads/drain").await;
     disks.fill(&["a"]);
     apply_until(&group, StatusCode::OK, "").await;

@@ -16,7 +16,7 @@ const LOST: u64 = 12;
 
 const SNAPSHOT: &str = "/raft/v1/snapshot";
 
-/// What becomes of what is sent to the lead that was away.
+/// The link to the lead that was away.
 #[derive(Debug, Default)]
 struct Line {
     /// Nothing gets there.
