@@ -417,39 +417,49 @@ async fn apply(
         check_level(&lead, "fields of this goal file", goal.level())?;
     }
     let request = key.request(&lead, body.as_bytes());
-    if !query.dry_run && is_clear(&lead, &goals) {
-        let settled = lead.settle(request.once(&lead, commands(&goals))?).await?;
-        return outcome(&lead, &goals, settled).await;
+    let (mut recalled, mut trial) = (None, None);
+    if query.dry_run || !is_clear(&lead, &goals) {
+        lead.catch_up().await?;
+        recalled = request.recall(&lead, goals.len())?;
+        if recalled.is_none() {
+            trial = Some(Trial::run(&lead, &goals)?);
+        }
     }
-    lead.catch_up().await?;
-    if let Some(outcomes) = request.recall(&lead, goals.len())? {
-        let index = lead.replica.applied();
-        return outcome(&lead, &goals, (Done { index, outcomes }, None)).await;
+    let response = match trial.filter(|_| query.dry_run) {
+        Some(trial) => trial.preview(&lead, &goals).await?,
+        None => commit(&lead, &request, &goals, recalled).await?,
+    };
+    Ok(Json(response))
+}
+
+/// A goal file applied to a copy of the Knowledge Base, so that all of it is accepted or none.
+struct Trial {
+    base: KnowledgeBase,
+    results: Vec<ApplyResult>,
+    now: u64,
+}
+
+impl Trial {
+    fn run(lead: &Lead, goals: &[Goal]) -> Result<Self, Refusal> {
+        let mut base = lead.replica.read(KnowledgeBase::sketch);
+        let now = lead.clock.now_ms().max(base.log_time_ms);
+        let results = goals.iter().map(|goal| result(&base, goal)).collect();
+        let outcomes = try_out(&mut base, commands(goals), now).into_iter();
+        let refusals = outcomes.filter_map(Outcome::err).map(Refusal::from);
+        Refusal::all(refusals.collect()).map_or(Ok(Self { base, results, now }), Err)
     }
-    let before = lead.replica.read(KnowledgeBase::sketch);
-    let mut tried = before.clone();
-    let now = lead.clock.now_ms().max(before.log_time_ms);
-    let refused = try_out(&mut tried, commands(&goals), now)
-        .into_iter()
-        .filter_map(Outcome::err);
-    if let Some(refusal) = Refusal::all(refused.map(Refusal::from).collect()) {
-        return Err(refusal);
-    }
-    if query.dry_run {
-        // All of the mesh is planned for: a lead has others to answer meanwhile.
-        let tried = lead.aside.work(move || {
-            let follow = plan::plan(&tried, &Inputs::default(), now);
-            try_out(&mut tried, follow, now);
-            tried
+
+    /// The response to a dry run. It plans the whole mesh, hence the worker pool.
+    async fn preview(self, lead: &Lead, goals: &[Goal]) -> Result<ApplyResponse, AskError> {
+        let (mut base, now) = (self.base, self.now);
+        let planned = lead.aside.work(move || {
+            let follow = plan::plan(&base, &Inputs::default(), now);
+            try_out(&mut base, follow, now);
+            base
         });
-        let tried = tried
-            .await
-            .ok_or(AskError::Propose(ProposeError::Stopped))?;
-        let results: Vec<_> = goals.iter().map(|goal| result(&before, goal)).collect();
-        return Ok(Json(applied(&tried, &goals, &results, now, true)));
+        let base = planned.await.ok_or(ProposeError::Stopped)?;
+        Ok(applied(&base, goals, &self.results, now, true))
     }
-    let settled = lead.settle(request.once(&lead, commands(&goals))?).await?;
-    outcome(&lead, &goals, settled).await
 }
 
 /// Whether the trial run can be skipped. The state machine accepts or refuses a single application atomically. The
@@ -463,11 +473,18 @@ fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
     }
 }
 
-async fn outcome(
+/// Commits the goals, unless this is a retry with `recalled` outcomes, and waits for their placement.
+async fn commit(
     lead: &Lead,
+    request: &Request,
     goals: &[Goal],
-    (Done { index, outcomes }, shown): (Done, Option<u64>),
-) -> Answer<ApplyResponse> {
+    recalled: Option<Vec<Outcome>>,
+) -> Result<ApplyResponse, Refusal> {
+    let index = lead.replica.applied();
+    let (Done { index, outcomes }, shown) = match recalled {
+        Some(outcomes) => (Done { index, outcomes }, None),
+        None => lead.settle(request.once(lead, commands(goals))?).await?,
+    };
     let mut results = Vec::new();
     let mut refusals = Vec::new();
     for outcome in outcomes {
@@ -485,9 +502,8 @@ async fn outcome(
         tracing::debug!(%error, "an answer does not show the plan");
         lead.replica.reach(index, FOLLOW).await;
     }
-    Ok(Json(lead.replica.read(|base| {
-        applied(base, goals, &results, lead.clock.now_ms(), false)
-    })))
+    let show = |base: &_| applied(base, goals, &results, lead.clock.now_ms(), false);
+    Ok(lead.replica.read(show))
 }
 
 fn commands(goals: &[Goal]) -> Vec<Command> {

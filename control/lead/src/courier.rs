@@ -55,21 +55,13 @@ impl Courier {
         (courier, run((network, group), queue))
     }
 
-    /// Has `commands`, each with a key, proposed by `leader`.
-    pub(crate) async fn propose(&self, leader: &Member, commands: Vec<Command>) -> Answered {
-        self.carry(leader, commands, false).await
-    }
-
-    /// The same, and waits for the control loop.
-    pub(crate) async fn settle(&self, leader: &Member, commands: Vec<Command>) -> Answered {
-        self.carry(leader, commands, true).await
-    }
-
-    async fn carry(&self, leader: &Member, commands: Vec<Command>, settles: bool) -> Answered {
+    /// Queues the commands of `ask`. Their batch waits for the control loop if any of its members does.
+    pub(crate) async fn forward(&self, leader: &Member, ask: &Ask) -> Answered {
+        let commands = ask.commands().unwrap_or_default().to_vec();
         let (reply, answer) = oneshot::channel();
         let job = Job {
             leader: leader.clone(),
-            settles,
+            settles: matches!(ask, Ask::Settle(_)),
             size: BatchSize::of(&commands),
             commands,
             reply,
@@ -113,50 +105,40 @@ async fn run((network, group): (Network, Group), mut queue: mpsc::Receiver<Job>)
             first = queue.recv() => {
                 let Some(first) = first else { return };
                 let jobs = gather(first, &mut queue, |job| job.size).await;
-                let (settle, propose): (Vec<_>, _) = jobs.into_iter().partition(|job| job.settles);
-                for jobs in [settle, propose].into_iter().filter(|jobs| !jobs.is_empty()) {
-                    let (network, group) = (network.clone(), group.clone());
-                    under_way.spawn(async move { carry((&network, &group), jobs).await });
-                }
+                under_way.spawn(send(network.clone(), group.clone(), jobs));
             }
             Some(_) = under_way.join_next() => {}
         }
     }
 }
 
-async fn carry((network, group): (&Network, &Group), jobs: Vec<Job>) {
-    let mut commands = Vec::new();
-    let mut waiting = Vec::new();
-    let mut last = None;
+async fn send(network: Network, group: Group, jobs: Vec<Job>) {
+    // The newest job has the freshest view of the leader.
+    let Some(leader) = jobs.last().map(|job| job.leader.clone()) else {
+        return;
+    };
+    let settles = jobs.iter().any(|job| job.settles);
+    let (mut commands, mut waiting) = (Vec::new(), Vec::new());
     for job in jobs {
         waiting.push((job.commands.len(), job.reply));
         commands.extend(job.commands);
-        // The last one knows best who leads; who does not says so.
-        last = Some((job.leader, job.settles));
     }
-    let Some((leader, settles)) = last else {
-        return;
-    };
     let own = match settles {
         true => Ask::Settle(commands),
         false => Ask::Propose(commands),
     };
-    let (done, shown) = match ask(network, &leader, own).await {
+    let (done, shown) = match ask(&network, &leader, own).await {
         Ok(Answer::Done(done)) => (Ok(done), None),
         Ok(Answer::Settled(done, shown)) => (Ok(done), shown),
         Ok(_) => (Err(ProposeError::Stopped.into()), None),
         Err(error) => (Err(error), None),
     };
     if let Some(word) = shown {
-        word.tell(group).await;
+        word.tell(&group).await;
     }
     for (reply, own) in share(waiting, done) {
-        let answer = |done| match settles {
-            true => Answer::Settled(done, shown),
-            false => Answer::Done(done),
-        };
         // An asker that went away needs no answer.
-        let _ = reply.send(own.map(answer));
+        let _ = reply.send(own.map(|done| Answer::Settled(done, shown)));
     }
 }
 

@@ -57,8 +57,6 @@ pub(crate) const CATCH_UP: Duration = Duration::from_secs(3);
 const PLAN: Duration = Duration::from_secs(3);
 /// Maximum wait of [`Ask::Settle`] for the control loop. After that the caller sends [`Ask::Planned`].
 const SOON: Duration = Duration::from_secs(1);
-/// The feature level whose leads answer a change once it is planned for.
-const SETTLES: u32 = 7;
 
 /// A request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -109,7 +107,7 @@ impl Ask {
         !self.counts_twice() && !self.commands().is_some_and(is_urgent)
     }
 
-    fn commands(&self) -> Option<&[Command]> {
+    pub(crate) fn commands(&self) -> Option<&[Command]> {
         match self {
             Self::Propose(commands) | Self::Settle(commands) => Some(commands),
             _ => None,
@@ -294,11 +292,8 @@ impl Lead {
         ask: &Ask,
     ) -> Result<Result<Answer, AskError>, PostError> {
         match ask {
-            Ask::Propose(commands) if ask.goes_with_others() => {
-                Ok(self.courier.propose(leader, commands.clone()).await)
-            }
-            Ask::Settle(commands) if ask.goes_with_others() => {
-                Ok(self.courier.settle(leader, commands.clone()).await)
+            Ask::Propose(_) | Ask::Settle(_) if ask.goes_with_others() => {
+                Ok(self.courier.forward(leader, ask).await)
             }
             Ask::Planned { index } => Ok(self.courier.planned(leader, *index).await),
             _ => self.hand_on(leader, ask).await,
@@ -458,7 +453,8 @@ impl Lead {
     /// Proposes, wherever the leader is.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Done, AskError> {
         match self.ask(Ask::Propose(commands)).await? {
-            Answer::Done(done) => Ok(done),
+            // The forwarder answers all members of a batch with `Settled`.
+            Answer::Done(done) | Answer::Settled(done, _) => Ok(done),
             _ => Err(ProposeError::Stopped.into()),
         }
     }
@@ -468,9 +464,6 @@ impl Lead {
         &self,
         commands: Vec<Command>,
     ) -> Result<(Done, Option<u64>), AskError> {
-        if self.replica.read(|base| base.level) < SETTLES {
-            return Ok((self.propose(commands).await?, None));
-        }
         match self.ask(Ask::Settle(commands)).await? {
             Answer::Settled(done, word) => Ok((done, word.map(|it| it.index()))),
             _ => Err(ProposeError::Stopped.into()),

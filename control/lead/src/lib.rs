@@ -127,19 +127,13 @@ pub enum LeadError {
     #[error(
         "the certificate is {found}, not lead {name:?}: issue one with weft cert --role lead --name {name}"
     )]
-    OtherRole {
-        found: String,
-        name: String,
-    },
+    OtherRole { found: String, name: String },
     #[error(transparent)]
     Mesh(#[from] AuthorityError),
     #[error(transparent)]
     Oidc(#[from] OidcError),
     #[error("the mesh file is of mesh {file:?}, the certificate of {certificate:?}")]
-    OtherMesh {
-        file: String,
-        certificate: String,
-    },
+    OtherMesh { file: String, certificate: String },
     #[error(
         "--peer {name}={listed} is not --advertise {advertised}: the others would not find this lead"
     )]
@@ -177,10 +171,7 @@ pub enum LeadError {
     #[error(
         "lead {name} (member {id}) was removed from the group: its data may be deleted; to bring it back, delete them and run weft lead add"
     )]
-    Removed {
-        name: String,
-        id: u64,
-    },
+    Removed { name: String, id: u64 },
 }
 
 impl LeadError {

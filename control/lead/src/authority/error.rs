@@ -1,4 +1,3 @@
-
 use std::{io, path::PathBuf};
 
 use netmanager_api::identity::IdentityError;
@@ -8,10 +7,7 @@ pub enum AuthorityError {
     #[error(
         "{field}: {value:?} is not a name: use 1 to 63 of a-z, 0-9 and '-', first and last a letter or digit"
     )]
-    Name {
-        field: &'static str,
-        value: String,
-    },
+    Name { field: &'static str, value: String },
     #[error("{field}: {value} {problem}")]
     Prefix {
         field: &'static str,
@@ -20,9 +16,7 @@ pub enum AuthorityError {
         problem: &'static str,
     },
     #[error("{} exists already: choose another folder, or remove it if you are sure that nothing uses it", path.display())]
-    Exists {
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     #[error("failed to {action} {}", path.display())]
     File {
         action: &'static str,
@@ -52,9 +46,7 @@ pub enum AuthorityError {
         first: &'static str,
     },
     #[error("{} holds no certificate", path.display())]
-    Empty {
-        path: PathBuf,
-    },
+    Empty { path: PathBuf },
     #[error("{} names no holder to renew it for", path.display())]
     Holder {
         path: PathBuf,

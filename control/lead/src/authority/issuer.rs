@@ -111,10 +111,7 @@ pub(crate) enum IssueError {
     #[error("the request for a certificate does not serve: {0}")]
     Request(String),
     #[error("the issuer of lead {name} does not serve: {why}; weft renew makes another")]
-    Issuer {
-        name: String,
-        why: String,
-    },
+    Issuer { name: String, why: String },
 }
 
 #[derive(Clone, Debug)]

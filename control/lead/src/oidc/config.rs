@@ -110,10 +110,7 @@ pub enum OidcError {
         source: std::io::Error,
     },
     #[error("{}: {message}", path.display())]
-    Parse {
-        path: PathBuf,
-        message: String,
-    },
+    Parse { path: PathBuf, message: String },
     #[error("{}: {field}: {problem}", path.display())]
     Field {
         path: PathBuf,
