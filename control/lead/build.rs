@@ -6,20 +6,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// Paths are relative to the crates that share this script: `leader` and `clusters`.
 const STATE: &[&str] = &[
-    "../core/src",
-    "../../ebpf/common/src",
-    "../../netmanager/table/src",
-    "../../Cargo.lock",
-    "../raft/src/snapshot/checkpoint.rs",
-    "../raft/src/codec.rs",
+    "../../core/src",
+    "../../../ebpf/common/src",
+    "../../../netmanager/table/src",
+    "../../../Cargo.lock",
+    "../../raft/src/snapshot/checkpoint.rs",
+    "../../raft/src/codec.rs",
 ];
 /// Sources that determine tables and assignments, in addition to [`STATE`].
-const TOLD: &[&str] = &[
-    "src/tables.rs",
-    "src/revoked.rs",
-    "../api/src",
-    "../../netmanager/api/src",
+const TABLES: &[&str] = &[
+    "../clusters/src/tables.rs",
+    "../clusters/src/revoked.rs",
+    "../../api/src",
+    "../../../netmanager/api/src",
 ];
 
 /// FNV-1a.
@@ -55,8 +56,8 @@ fn source(parts: &[&str]) -> io::Result<u64> {
 }
 
 fn main() -> io::Result<()> {
-    let (state, told) = (source(STATE)?, source(TOLD)?);
+    let (state, tables) = (source(STATE)?, source(TABLES)?);
     println!("cargo::rustc-env=WEFT_STATE={state:016x}");
-    println!("cargo::rustc-env=WEFT_TOLD={state:016x}{told:016x}");
+    println!("cargo::rustc-env=WEFT_TABLES={state:016x}{tables:016x}");
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::{Ipv4Net, Ipv6Net};
 use netmanager_api::identity::{Access, Role};
-use weft_lead::authority::{self, DEFAULT_PREFIX4, Wish, rotation};
+use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions, rotation};
 
 /// Creates a mesh.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub(crate) struct Init {
 
 impl Init {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let wish = Wish {
+        let wish = MeshOptions {
             name: self.mesh,
             prefix4: (!self.no_ipv4).then_some(self.prefix4),
             prefix6: self.prefix6,

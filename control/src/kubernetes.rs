@@ -39,7 +39,7 @@ use kube::{
 use netmanager_api::identity::{Access, Role};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
-use weft_lead::authority::{self, DEFAULT_PREFIX4, Wish};
+use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions};
 
 use crate::daemon::runtime;
 
@@ -139,7 +139,7 @@ impl Init {
                 return Ok(());
             }
             None => {
-                let wish = Wish {
+                let wish = MeshOptions {
                     name: self.mesh.clone(),
                     prefix4: Some(self.prefix4),
                     prefix6: None,

@@ -280,13 +280,13 @@ impl Token {
 pub(crate) mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use weft_lead::authority::{self, Wish};
+    use weft_lead::authority::{self, MeshOptions};
 
     use super::*;
 
     /// A client that uses a token, and the token's file.
     pub(crate) fn by_token(dir: &Path) -> (Leads, PathBuf) {
-        let wish = Wish {
+        let wish = MeshOptions {
             name: "demo".to_owned(),
             prefix4: None,
             prefix6: None,

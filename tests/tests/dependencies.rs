@@ -70,16 +70,22 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 /// Everything in `graph` that the rule forbids, one sentence each.
 fn violations(graph: &Graph, members: &BTreeSet<String>) -> Vec<String> {
     let mut found = Vec::new();
+    // The parts of weft-lead share its line. Cargo forbids cycles among them.
+    let whole = |name: &str| match name.starts_with("weft-lead-") {
+        true => "weft-lead".to_owned(),
+        false => name.to_owned(),
+    };
     for member in members {
         if TESTS.contains(&member.as_str()) {
             continue;
         }
-        let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| name == member) else {
+        let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| *name == whole(member)) else {
             found.push(format!("{member} has no line in the rule"));
             continue;
         };
         for known in graph.get(member).into_iter().flatten() {
-            if members.contains(known) && !allowed.contains(&known.as_str()) {
+            let is_foreign = members.contains(known) && whole(known) != whole(member);
+            if is_foreign && !allowed.contains(&known.as_str()) {
                 found.push(format!("{member} must not depend on {known}"));
             }
         }

@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{
     LeadError,
-    door::{CONNECTIONS, CONNECTIONS_BY_TOKEN},
+    listener::{CONNECTIONS, CONNECTIONS_BY_TOKEN},
 };
 
 /// Descriptors for the database, snapshots and connections to peers.

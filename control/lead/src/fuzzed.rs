@@ -1,12 +1,11 @@
 //! Entry points for `tests/fuzz`. Each decodes untrusted bytes as the server does.
 
 use control_raft::fuzzed::survives;
-
-use crate::{
-    authority::issuer,
+use weft_lead_access::oidc;
+use weft_lead_authority::issuer;
+use weft_lead_leader::{
+    ask::{Answer, Ask, AskError},
     grounds::Entry,
-    lead::{Answer, Ask, AskError},
-    oidc,
 };
 
 /// Another lead's message, or its answer; whether it is one as this version writes it.

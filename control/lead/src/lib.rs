@@ -1,51 +1,24 @@
-//! A lead: one member of the Raft group that holds the Knowledge Base, its doors and its control loop.
+//! A lead: one member of the Raft group that holds the Knowledge Base.
 //!
-//! ```text
-//!  user ---- /v1/... ------.                    .--> raft (log, vote, snapshots on disk)
-//!  agent --- LeadDoor ------> door --> Lead ----+--> Replica (this lead's Knowledge Base)
-//!  lead ---- /raft/v1/... -'                    '--> the leader, when this lead is not it
+//! This crate opens the listeners and assembles the crates below. Each may depend only on those after it.
 //!
-//!  control (on the leader): Replica --plan--> proposals;  leases --> Lost
-//! ```
+//! | crate | contents |
+//! |---|---|
+//! | `users` | the control API, watches, idempotency keys |
+//! | `clusters` | agents' streams, node tables, joins, calls to instances |
+//! | `access` | authentication, authorisation, limits, error responses, TLS clients |
+//! | `leader` | requests to the leader, the control loop, membership, leases |
+//! | `authority` | the certificate authority |
 //!
-//! What a change means is control-core's; this crate gets it into the log and its consequences out.
+//! control-core defines the effect of a change; these crates get it into the log and its consequences out.
 #![forbid(unsafe_code)]
 
-mod agents;
-mod agreement;
-mod api;
-pub mod authority;
-mod board;
-mod calls;
-mod claims;
-mod clocks;
-mod contact;
-mod control;
-mod courier;
 mod descriptors;
-pub mod dial;
-mod door;
-mod drain;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
-mod grounds;
-mod joins;
-mod lead;
-mod leases;
-mod members;
-mod metrics;
-mod moved;
-mod oidc;
-mod once;
-mod problem;
-mod pulse;
+mod listener;
 mod replacement;
-mod revoked;
-mod room;
 mod running;
-mod seat;
-mod tables;
-mod watches;
 
 use std::{
     collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf, sync::Arc,
@@ -54,6 +27,8 @@ use std::{
 
 use control_core::base::Mesh;
 use control_raft::DataDir;
+use weft_lead_access::limits;
+
 pub use control_raft::{
     Boxed, Clock, Compaction, Damaged, DiskError, Flaw, Full, RecoverError, Recovery, Space,
     StartError, Storage, Survivor, Timers, Wire, Work, WorkerPool, World, examine,
@@ -61,26 +36,20 @@ pub use control_raft::{
 use netmanager_api::identity::{Credentials, IdentityError, Role};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use weft_lead_access::{dial::Connections, limits::Limits, oidc::Provider};
+use weft_lead_authority::{AuthorityError, MeshFile};
 
-use crate::{
-    authority::{AuthorityError, MeshFile},
-    dial::Connections,
-    door::{Door, joins::Joins, limits::Limits},
-    oidc::Provider,
-};
+use crate::listener::{Listener, joins::JoinListener};
 
-pub use crate::{
-    door::{limits::REQUESTS, shares::Share},
-    oidc::OidcError,
-    replacement::Replacement,
-    running::{Running, Settings},
-    seat::Join,
-};
+pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
+pub use weft_lead_authority as authority;
+pub use weft_lead_leader::{join::Join, lifecycle::Settings};
+
+pub use crate::{replacement::Replacement, running::Running};
 
 /// A lead's database, in its folder.
 pub const DATABASE: &str = control_raft::FILE;
 
-/// How a lead is started.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Its name; must be the one in its certificate.
@@ -248,9 +217,9 @@ pub async fn serve(
     let credentials = Credentials::load(&options.credentials).map_err(bad_credentials)?;
     let mesh = check(&options, &credentials)?;
     let oidc = options.oidc.as_deref().map(Provider::load).transpose()?;
-    let tls = door::tls(&credentials).map_err(bad_credentials)?;
-    let tls_for_tokens = door::tls_for_tokens(&credentials).map_err(bad_credentials)?;
-    let tls_for_joins = door::joins::tls(&credentials).map_err(bad_credentials)?;
+    let tls = listener::tls(&credentials).map_err(bad_credentials)?;
+    let tls_for_tokens = listener::tls_for_tokens(&credentials).map_err(bad_credentials)?;
+    let tls_for_joins = listener::joins::tls(&credentials).map_err(bad_credentials)?;
     let (revoked, following) = (credentials.revoked(), credentials.follow());
     let credentials = Arc::new(credentials);
     let database = options.data.join(control_raft::FILE);
@@ -283,7 +252,7 @@ pub async fn serve(
     tracing::info!(name = options.name, listen = %options.listen, "lead started");
     running.follow_revocations(revoked.clone());
     running.sign_with(options.credentials, revoked.clone());
-    running.call_with(credentials.clone());
+    running.clusters.relay_with(credentials.clone());
     running.follow_moves(own, options.hosts);
     let end = shutdown.clone();
     let following = async move { end.run_until_cancelled(following).await };
@@ -292,26 +261,29 @@ pub async fn serve(
         running.export(listener, credentials, database);
     }
     let limits = Arc::new(Limits::new(options.requests_per_second).sharing(options.shares));
-    let door = Door {
+    let door = Listener {
         listener: listeners.door,
         tls,
         revoked: Some(revoked),
         routes: running.routes(),
-        joins: Some(Joins::new(tls_for_joins, running.join_routes())),
+        joins: Some(JoinListener::new(
+            tls_for_joins,
+            running.clusters.join_routes(),
+        )),
         connections,
-        strangers: door::limits::STRANGERS,
+        strangers: limits::STRANGERS,
         limits: limits.clone(),
     };
     running.tasks.spawn(door.serve(shutdown.clone()));
     if let Some(listener) = listeners.tokens {
-        let door = Door {
+        let door = Listener {
             listener,
             tls: tls_for_tokens,
             revoked: None,
             routes: running.token_routes(oidc),
             joins: None,
-            connections: door::CONNECTIONS_BY_TOKEN,
-            strangers: door::limits::STRANGERS_BY_TOKEN,
+            connections: listener::CONNECTIONS_BY_TOKEN,
+            strangers: limits::STRANGERS_BY_TOKEN,
             limits,
         };
         running.tasks.spawn(door.serve(shutdown));

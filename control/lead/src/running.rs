@@ -1,21 +1,10 @@
 //! A lead without its sockets: Raft, the control loop and the routes.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    path::PathBuf,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
-    thread::available_parallelism,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{Extension, Router};
-use control_core::base::{KnowledgeBase, Mesh};
-use control_raft::{
-    Cause, Clock, Compaction, FailureSignal, Member, Network, Pace, Proposer, QUEUE, Replica,
-    Started, Timers, World,
-};
-use futures::FutureExt;
+use control_core::base::KnowledgeBase;
+use control_raft::{Cause, FailureSignal, Replica, World};
 use netmanager_api::{
     identity::{Credentials, Identity, RevokedList},
     metrics,
@@ -23,60 +12,31 @@ use netmanager_api::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
-    sync::{Semaphore, mpsc, watch},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Layer;
-
-use crate::{
-    LeadError, StartError,
-    agents::AgentDoor,
-    agreement,
-    authority::issuer::Issuer,
-    board::Board,
-    calls::{CallDoors, Calls},
-    clocks::Clocks,
-    contact, control,
-    courier::Courier,
-    door, drain,
-    grounds::{self, Keeper},
-    lead::{Lead, Planned},
-    leases::Leases,
-    members,
-    metrics::{Counted, Counters, Exporter, Timed},
-    moved,
-    oidc::Provider,
-    once::Keys,
-    pulse, revoked, room,
-    seat::Join,
-    watches::Watches,
+use weft_lead_access::{oidc::Provider, tokens};
+use weft_lead_authority::issuer::Issuer;
+use weft_lead_clusters::{Clusters, revoked};
+use weft_lead_leader::{
+    Lead, addresses, contact,
+    lifecycle::{self, Settings, stopped, until},
+    metrics::Exporter,
+    peers,
 };
+use weft_lead_users::{api::Users, watches::Watches};
+
+use crate::{LeadError, StartError, listener};
 
 /// Timeout for the tasks to stop.
 const END: Duration = Duration::from_secs(5);
 
-/// Settings that do not depend on sockets or files.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub name: String,
-    /// Every lead of the group, this one among them; only used on a first start.
-    pub peers: BTreeMap<String, SocketAddr>,
-    /// The existing group to join; only used on a first start.
-    pub join: Join,
-    pub timers: Timers,
-    pub compaction: Compaction,
-    /// Disk space in bytes below which changes are refused. Default: 256 MiB, or a twentieth of a smaller disk.
-    pub reserve: Option<u64>,
-    /// The mesh; only used by the first command of the log.
-    pub mesh: Option<Mesh>,
-}
-
 #[derive(Debug)]
 pub struct Running {
     lead: Arc<Lead>,
+    pub(crate) clusters: Clusters,
+    users: Users,
     trouble: FailureSignal,
-    /// The leads that it was started with.
-    introduced: Vec<Member>,
     shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
 }
@@ -91,115 +51,18 @@ impl Running {
         world: World,
         shutdown: CancellationToken,
     ) -> Result<Self, StartError> {
-        let (storage, reserve) = (world.storage.clone(), settings.reserve);
-        room::watch::await_room(&storage, reserve).await;
-        let pace = Pace::new(settings.timers);
-        let network = Network::new(world.wire, pace.clone());
+        let tasks = TaskTracker::new();
         let watches = Arc::new(Watches::default());
         let observer = watches.clone();
-        let replica = Arc::new(Replica::new(move |base| observer.tell(base)));
-        let clocks = Arc::new(Clocks::new(world.clock.clone()));
-        let (wall, log) = (clocks.clone(), replica.clone());
-        let clock = Clock::new(move || wall.now_ms().max(log.time.least_ms()));
-        let (wall, others, log) = (world.clock.clone(), clocks.clone(), replica.clone());
-        let stamp =
-            move |knows_all| log.stamp_ms(wall.now_ms(), knows_all && others.is_confirmed());
-        let counters = Arc::new(Counters::default());
-        let timed = Timed {
-            storage: world.storage,
-            counters: counters.clone(),
-        };
-        let start = control_raft::Start {
-            name: &settings.name,
-            storage: Arc::new(timed),
-            shape: env!("WEFT_STATE"),
-            compaction: settings.compaction,
-            peers: &settings.peers,
-            join: settings
-                .join
-                .is_wanted()
-                .then(|| settings.join.seat(&settings.name, &network).boxed()),
-        };
-        let Started {
-            group,
-            id,
-            election,
-            server,
-            trouble,
-            checks,
-            condemned,
-        } = control_raft::start(start, network.clone(), replica.clone()).await?;
-        let counted = Counted {
-            log: group.clone(),
-            counters: counters.clone(),
-        };
-        let (proposer, proposing) = Proposer::new(Arc::new(counted), stamp);
-        let (courier, carrying) = Courier::new(network.clone(), group.clone());
-        let (draining, drained) = mpsc::channel(QUEUE);
-        let (keeper, unkept) = Keeper::new(storage.clone());
-        let lead = Arc::new(Lead {
-            name: settings.name,
-            id,
-            group,
-            replica,
-            proposer,
-            network,
-            courier,
-            pace: pace.clone(),
-            keys: Keys::new(world.clock.now_ms()),
-            clock,
-            clocks,
-            time_of_day: world.clock,
-            aside: world.aside,
-            election: election.clone(),
-            leases: Leases::default().into(),
-            board: Board::default().into(),
-            grounds: Arc::new(keeper),
-            counters,
-            planned: watch::Sender::new(Planned::default()),
-            rooms: watch::Sender::default(),
-            checks,
-            server,
-            watches,
-            gives_way: AtomicBool::new(false),
-            drain: draining,
-            proposing: tokio::sync::RwLock::default(),
-            in_touch: watch::Sender::new(false),
-            // Half of the processors are for what cannot wait.
-            turns: Semaphore::new(available_parallelism().map_or(1, |all| all.get().div_ceil(2))),
-            changing: tokio::sync::Mutex::default(),
-            revoked: OnceLock::new(),
-            issuer: OnceLock::new(),
-            calls: Calls::default(),
-            caller: OnceLock::new(),
-        });
-        let introduced = settings.peers.iter().chain(&settings.join.leads);
-        let introduced: Vec<_> = introduced
-            .filter(|(name, _)| **name != lead.name)
-            .map(|(name, address)| Member::new(name, *address))
-            .collect();
-        let tasks = TaskTracker::new();
-        let measuring = pulse::run(lead.clone(), introduced.clone());
-        tasks.spawn(until(shutdown.clone(), measuring));
-        tasks.spawn(until(shutdown.clone(), proposing));
-        tasks.spawn(until(shutdown.clone(), carrying));
-        tasks.spawn(until(shutdown.clone(), pace.beat(lead.group.clone())));
-        tasks.spawn(until(shutdown.clone(), election.run()));
-        tasks.spawn(until(shutdown.clone(), members::steward(lead.clone())));
-        tasks.spawn(until(shutdown.clone(), members::upgrade(lead.clone())));
-        let agreeing = agreement::watch(lead.clone(), condemned);
-        tasks.spawn(until(shutdown.clone(), agreeing));
-        tasks.spawn(until(shutdown.clone(), contact::watch(lead.clone())));
-        tasks.spawn(until(shutdown.clone(), drain::run(lead.clone(), drained)));
-        let looking = room::watch::run(lead.clone(), storage, reserve);
-        tasks.spawn(until(shutdown.clone(), looking));
-        tasks.spawn(until(shutdown.clone(), grounds::run(lead.clone(), unkept)));
-        let control = control::run(lead.clone(), settings.mesh);
-        tasks.spawn(until(shutdown.clone(), control));
+        let replica = Replica::new(move |base| observer.tell(base));
+        let (lead, trouble) = lifecycle::start(settings, world, replica, &tasks, &shutdown).await?;
+        let clusters = Clusters::new(lead.clone(), tasks.clone(), shutdown.clone());
+        let users = Users::new(lead.clone(), clusters.clone(), watches);
         Ok(Self {
             lead,
+            clusters,
+            users,
             trouble,
-            introduced,
             shutdown,
             tasks,
         })
@@ -207,17 +70,8 @@ impl Running {
 
     /// The routes of the main listener. Requests must carry an [`Identity`] extension.
     pub fn routes(&self) -> Router {
-        let agents = AgentDoor {
-            lead: self.lead.clone(),
-            tasks: self.tasks.clone(),
-            shutdown: self.shutdown.clone(),
-        };
-        let calls = CallDoors {
-            lead: self.lead.clone(),
-            tasks: self.tasks.clone(),
-            shutdown: self.shutdown.clone(),
-        };
-        door::routes(&self.lead, agents, calls)
+        let services = self.users.routes().merge(self.clusters.routes());
+        listener::guard(&self.lead, services.merge(peers::routes(self.lead.clone())))
     }
 
     /// Serves a connection that is already authenticated as `identity`.
@@ -227,7 +81,7 @@ impl Running {
         identity: Identity,
     ) -> impl Future<Output = ()> + Send + 'static {
         let peer = SocketAddr::from(([0; 4], 0));
-        door::speak(stream, peer, Extension(identity).layer(self.routes()))
+        listener::speak(stream, peer, Extension(identity).layer(self.routes()))
     }
 
     pub(crate) fn token_routes(&self, issuer: Option<Provider>) -> Router {
@@ -236,26 +90,17 @@ impl Running {
             let following = async move { issuer.follow().await };
             self.tasks.spawn(until(self.shutdown.clone(), following));
         }
-        door::tokens::routes(&self.lead, issuer)
-    }
-
-    pub(crate) fn join_routes(&self) -> Router {
-        door::joins::routes(&self.lead)
+        tokens::guard(self.lead.clone(), issuer, self.users.routes())
     }
 
     /// Signs certificates with the intermediate CA in `dir`.
-    pub(crate) fn sign_with(&self, dir: PathBuf, doors: RevokedList) {
+    pub(crate) fn sign_with(&self, dir: PathBuf, verifier: RevokedList) {
         let issuer = Issuer {
             dir,
             name: self.lead.name.clone(),
-            doors,
+            verifier,
         };
         self.lead.issuer.get_or_init(|| issuer);
-    }
-
-    /// Lets it pass on calls to instances whose agents are at other leads.
-    pub(crate) fn call_with(&self, credentials: Arc<Credentials>) {
-        self.lead.caller.get_or_init(|| credentials);
     }
 
     /// Serves the metrics. `database` is the file whose size they report.
@@ -281,14 +126,14 @@ impl Running {
     /// Keeps `list` in sync with the replica.
     pub(crate) fn follow_revocations(&self, list: RevokedList) {
         revoked::show(&self.lead.replica, &list);
-        self.lead.revoked.get_or_init(|| list.clone());
+
         let following = revoked::follow(self.lead.clone(), list);
         self.tasks.spawn(until(self.shutdown.clone(), following));
     }
 
     /// Announces this lead's address `own`, and looks for silent peers at the hosts in `told`.
     pub(crate) fn follow_moves(&self, own: SocketAddr, told: BTreeMap<String, String>) {
-        let finding = moved::run(self.lead.clone(), own, told);
+        let finding = addresses::run(self.lead.clone(), own, told);
         self.tasks.spawn(until(self.shutdown.clone(), finding));
     }
 
@@ -315,7 +160,7 @@ impl Running {
                 Some(cause) => cause.into(),
                 None => LeadError::Stopped(fatal),
             }),
-            () = contact::removed(&self.lead, &self.introduced) => Some(LeadError::Removed {
+            () = contact::removed(&self.lead) => Some(LeadError::Removed {
                 name: self.lead.name.clone(),
                 id: self.lead.id,
             }),
@@ -332,45 +177,6 @@ impl From<Cause> for LeadError {
             Cause::Full(full) => Self::Full(full),
             cause @ Cause::Damaged(_) => Self::Start(cause.into()),
         }
-    }
-}
-
-/// Returns the reason when Raft has stopped, or must because its log cannot be written.
-async fn stopped(lead: &Lead) -> String {
-    tokio::select! {
-        fatal = watch_raft(lead) => fatal,
-        failure = lead.network.log_failure() => failure,
-    }
-}
-
-/// Logs each new leader. Returns the reason when Raft stops.
-async fn watch_raft(lead: &Lead) -> String {
-    let mut standings = lead.group.watch();
-    let mut known = None;
-    loop {
-        let (fatal, leader, term) = standings.see(|standing| {
-            lead.counters.see(standing.snapshot());
-            (standing.fatal(), standing.leader(), standing.term())
-        });
-        if let Some(fatal) = fatal {
-            return fatal;
-        }
-        let leader = leader.map(|(_, member)| member.name);
-        if leader.is_some() && known.as_ref() != Some(&(leader.clone(), term)) {
-            known = Some((leader.clone(), term));
-            lead.counters.elected();
-            tracing::info!(leader, term, "a leader is elected");
-        }
-        if standings.changed().await.is_err() {
-            return "its core ended".to_owned();
-        }
-    }
-}
-
-async fn until(shutdown: CancellationToken, work: impl Future<Output = ()>) {
-    tokio::select! {
-        () = work => {}
-        () = shutdown.cancelled() => {}
     }
 }
 

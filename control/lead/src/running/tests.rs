@@ -10,17 +10,22 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
+use control_core::base::Mesh;
 use control_raft::{
-    APPEND, Boxed, Clock, DialError, DiskError, PRE_VOTE, STAND, Storage, Wire, WorkerPool, decode,
-    encode,
+    APPEND, Boxed, Clock, Compaction, DialError, DiskError, PRE_VOTE, STAND, Storage, Timers, Wire,
+    WorkerPool, decode, encode,
 };
 use futures::future::join_all;
 use http::{Method, Request, StatusCode};
 use netmanager_api::identity::{Access, Identity, Role};
 use redb::{Builder, Database, backends::InMemoryBackend};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tower::ServiceExt;
+use weft_lead_leader::join::Join;
 
 use super::*;
 
@@ -54,7 +59,7 @@ const ROUNDS: usize = 5;
 const FEW: u64 = 4;
 
 /// A message, from one lead to another.
-struct Way<'a> {
+struct Message<'a> {
     from: &'a str,
     to: &'a str,
     path: &'a str,
@@ -75,13 +80,13 @@ enum Fate {
     AnswerIsLost,
 }
 
-type Rule = Arc<dyn Fn(&Way<'_>) -> Fate + Send + Sync>;
+type Rule = Arc<dyn Fn(&Message<'_>) -> Fate + Send + Sync>;
 
 /// The routers of the running leads.
 #[derive(Clone, Debug, Default)]
-struct Doors(Arc<RwLock<BTreeMap<String, Router>>>);
+struct Routers(Arc<RwLock<BTreeMap<String, Router>>>);
 
-impl Doors {
+impl Routers {
     async fn ask(
         &self,
         to: &str,
@@ -102,7 +107,7 @@ impl Doors {
 #[derive(Clone)]
 struct Lossy {
     from: String,
-    doors: Doors,
+    routers: Routers,
     rule: Rule,
 }
 
@@ -120,7 +125,7 @@ impl Wire for Lossy {
         request: Request<Bytes>,
     ) -> Boxed<'_, Result<(StatusCode, Bytes), DialError>> {
         let to = name.to_owned();
-        let fate = (self.rule)(&Way {
+        let fate = (self.rule)(&Message {
             from: &self.from,
             to: &to,
             path: request.uri().path(),
@@ -137,7 +142,7 @@ impl Wire for Lossy {
                 Fate::Takes(time) => sleep(time).await,
                 Fate::Arrives | Fate::AnswerIsLost | Fate::AnswerTakes(_) => {}
             }
-            let answer = self.doors.ask(&to, role, request).await?;
+            let answer = self.routers.ask(&to, role, request).await?;
             match fate {
                 Fate::AnswerIsLost => return Err("lost".into()),
                 Fate::AnswerTakes(time) => sleep(time).await,
@@ -191,7 +196,7 @@ fn settings(name: &str, names: &[&str], compaction: Compaction) -> Settings {
 }
 
 struct Group {
-    doors: Doors,
+    routers: Routers,
     shutdown: CancellationToken,
     running: Vec<Running>,
 }
@@ -229,7 +234,7 @@ impl Group {
         rule: Rule,
     ) -> Self {
         let mut group = Self {
-            doors: Doors::default(),
+            routers: Routers::default(),
             shutdown: CancellationToken::new(),
             running: Vec::new(),
         };
@@ -239,8 +244,8 @@ impl Group {
             // One that ends by itself ends alone.
             let lead = Running::start(settings, world, group.shutdown.child_token());
             let lead = lead.await.unwrap();
-            let mut doors = group.doors.0.write().unwrap();
-            doors.insert((*name).to_owned(), lead.routes());
+            let mut routers = group.routers.0.write().unwrap();
+            routers.insert((*name).to_owned(), lead.routes());
             group.running.push(lead);
         }
         group
@@ -251,7 +256,7 @@ impl Group {
             storage,
             wire: Arc::new(Lossy {
                 from: name.to_owned(),
-                doors: self.doors.clone(),
+                routers: self.routers.clone(),
                 rule,
             }),
             clock: Clock::default(),
@@ -282,7 +287,7 @@ impl Group {
         let request = Request::builder().method(method).uri(path);
         let request = request.header("content-type", form);
         let request = request.body(Bytes::from(body)).unwrap();
-        let (status, body) = self.doors.ask(lead, role, request).await.unwrap();
+        let (status, body) = self.routers.ask(lead, role, request).await.unwrap();
         (status, serde_json::from_slice(&body).unwrap())
     }
 
@@ -307,7 +312,7 @@ impl Group {
             lead.run().await.unwrap();
         }
         // They hold the leads, and are held by them.
-        self.doors.0.write().unwrap().clear();
+        self.routers.0.write().unwrap().clear();
     }
 }
 
@@ -317,13 +322,13 @@ async fn a_drain_answers_with_who_leads_also_where_the_heir_did_not_win() {
     // The successor misses the order to stand, and nobody hears its own candidacy.
     let rule = {
         let heir = heir.clone();
-        move |way: &Way<'_>| {
+        move |message: &Message<'_>| {
             let mut heir = heir.lock().unwrap();
-            if way.path == STAND {
-                *heir = Some(way.to.to_owned());
+            if message.path == STAND {
+                *heir = Some(message.to.to_owned());
                 return Fate::IsLost;
             }
-            match way.path.ends_with("/vote") && heir.as_deref() == Some(way.from) {
+            match message.path.ends_with("/vote") && heir.as_deref() == Some(message.from) {
                 true => Fate::IsLost,
                 false => Fate::Arrives,
             }
@@ -349,11 +354,11 @@ async fn a_leader_whose_drain_nobody_waits_for_goes_on_leading_where_no_other_do
     // The heir does not hear that it is to stand, and from then on nobody else finds out whether it could win.
     let rule = {
         let giver = giver.clone();
-        move |way: &Way<'_>| {
-            if way.path == STAND {
-                giver.send_replace(Some(way.from.to_owned()));
+        move |message: &Message<'_>| {
+            if message.path == STAND {
+                giver.send_replace(Some(message.from.to_owned()));
             }
-            let is_over = way.path == STAND || way.path == PRE_VOTE;
+            let is_over = message.path == STAND || message.path == PRE_VOTE;
             match is_over && giver.borrow().is_some() {
                 true => Fate::IsLost,
                 false => Fate::Arrives,
@@ -391,9 +396,9 @@ async fn who_stands_for_election_asks_each_voter_for_itself() {
     let asked = Arc::new(Mutex::new(BTreeMap::new()));
     let rule = {
         let asked = asked.clone();
-        move |way: &Way<'_>| {
-            if way.path == PRE_VOTE {
-                let (to, query) = (way.to.to_owned(), way.query.to_owned());
+        move |message: &Message<'_>| {
+            if message.path == PRE_VOTE {
+                let (to, query) = (message.to.to_owned(), message.query.to_owned());
                 asked.lock().unwrap().insert(to, query);
             }
             Fate::Arrives
@@ -426,7 +431,7 @@ async fn an_heir_stands_when_it_can_win_and_not_before() {
 
 /// Hands over as soon as there is a leader; how many terms that takes, if it is done.
 async fn terms_of_a_drain(names: &[&str]) -> Option<u64> {
-    let group = Group::of(names, Arc::new(|_: &Way<'_>| Fate::Arrives)).await;
+    let group = Group::of(names, Arc::new(|_: &Message<'_>| Fate::Arrives)).await;
     let term = async || {
         let status = group.done("a", Method::GET, "/v1/status").await;
         status["term"].as_u64().unwrap()
@@ -457,7 +462,7 @@ async fn two_drains() -> Option<usize> {
     // The second is asked for while the first waits for its heir.
     let rule = {
         let told = told.clone();
-        move |way: &Way<'_>| match way.path {
+        move |message: &Message<'_>| match message.path {
             STAND => {
                 told.send_modify(|told| *told += 1);
                 Fate::IsSlow
@@ -488,7 +493,7 @@ async fn two_drains() -> Option<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_told_late_to_stand_leaves_the_next_leader_alone() {
-    let group = Group::start(Arc::new(|_: &Way<'_>| Fate::Arrives)).await;
+    let group = Group::start(Arc::new(|_: &Message<'_>| Fate::Arrives)).await;
     let leads = group.done("a", Method::GET, "/v1/leads").await;
     let leads = leads["items"].as_array().unwrap();
     let by_role = |role: &str| leads.iter().find(|it| it["role"] == role).unwrap();
@@ -503,7 +508,11 @@ async fn who_is_told_late_to_stand_leaves_the_next_leader_alone() {
     let role = Role::Lead {
         name: "a".to_owned(),
     };
-    let (_, answer) = group.doors.ask(heir, role, request.unwrap()).await.unwrap();
+    let (_, answer) = group
+        .routers
+        .ask(heir, role, request.unwrap())
+        .await
+        .unwrap();
     assert!(!decode::<bool>(&answer).unwrap(), "it leads");
     let status = group.done(heir, Method::GET, "/v1/status").await;
     assert_eq!(status["term"].as_u64(), Some(term));
@@ -528,9 +537,9 @@ async fn slow_votes() -> bool {
     let heir = Arc::new(Mutex::new(None::<String>));
     let rule = {
         let heir = heir.clone();
-        move |way: &Way<'_>| match way.path {
+        move |message: &Message<'_>| match message.path {
             STAND => {
-                *heir.lock().unwrap() = Some(way.to.to_owned());
+                *heir.lock().unwrap() = Some(message.to.to_owned());
                 Fate::Arrives
             }
             "/raft/v1/vote" => Fate::IsSlow,
@@ -570,7 +579,7 @@ async fn an_heir_has_what_was_asked_for_before_the_leader_gave_way() {
 
 /// Hands over while changes wait for those before them; whether the heir leads then, in one of the next few terms.
 async fn busy() -> bool {
-    let rule = |way: &Way<'_>| match way.path {
+    let rule = |message: &Message<'_>| match message.path {
         APPEND => Fate::IsSlow,
         _ => Fate::Arrives,
     };
@@ -626,8 +635,8 @@ async fn remove_unheard() -> StatusCode {
     let is_armed = Arc::new(AtomicBool::new(false));
     let rule = {
         let is_armed = is_armed.clone();
-        move |way: &Way<'_>| {
-            let is_ask = way.path == "/raft/v1/ask";
+        move |message: &Message<'_>| {
+            let is_ask = message.path == "/raft/v1/ask";
             match is_ask && is_armed.swap(false, Ordering::Relaxed) {
                 true => Fate::AnswerIsLost,
                 false => Fate::Arrives,

@@ -28,7 +28,7 @@ use weft_lead::{
 
 use crate::{
     agents::TestAgent,
-    doors::{knock, tls_of_chain},
+    listeners::{knock, tls_of_chain},
     log::Log,
     mesh::{LIMIT, TestMesh, request_by, wait_for},
 };

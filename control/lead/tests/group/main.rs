@@ -8,10 +8,10 @@ mod choices;
 mod clusters;
 mod declared;
 mod disk;
-mod doors;
 mod issuer;
 mod joins;
 mod limits;
+mod listeners;
 mod log;
 mod members;
 mod mesh;
@@ -20,7 +20,7 @@ mod once;
 mod relay;
 mod rotation;
 mod security;
-#[path = "../../src/oidc/tests/signer.rs"]
+#[path = "../../access/src/oidc/tests/signer.rs"]
 mod signer;
 mod stopwatch;
 mod watch;

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use weft_lead::{
     LeadError, Listeners, Options, REQUESTS, Recovery, Survivor, Timers,
-    authority::{self, Wish},
+    authority::{self, MeshOptions},
     dial::{DialError, dial, exchange},
 };
 
@@ -82,7 +82,7 @@ impl TestMesh {
     pub(crate) async fn start_some(names: &[&str], running: &[&str]) -> Self {
         Log::start();
         let dir = tempfile::tempdir().unwrap();
-        let wish = Wish {
+        let wish = MeshOptions {
             name: "demo".to_owned(),
             prefix4: Some(authority::DEFAULT_PREFIX4),
             prefix6: None,

@@ -104,7 +104,7 @@ async fn new_commands_wait_until_every_lead_says_that_it_knows_them() {
     wait_for("the refusal", LIMIT, async || {
         let (status, text) = mesh.ask_now("b", APPLY, &goal("two"), Some("k")).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{text}");
-        text.contains("feature level 1")
+        text.contains("feature level 9")
     })
     .await;
 

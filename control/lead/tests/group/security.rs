@@ -135,7 +135,7 @@ async fn a_revoked_lead_is_refused_by_the_others() {
         votes().await.is_none()
     })
     .await;
-    // The first refusal may be one whose reason the door never saw.
+    // The first refusal may be one whose reason the listener never saw.
     wait_for("the reason in the log", LIMIT, async || {
         votes().await.is_none() && Log::has(&["weft://demo/lead/z", "Revoked"])
     })

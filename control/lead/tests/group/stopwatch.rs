@@ -18,27 +18,27 @@ const ATTEMPTS: usize = 20;
 
 /// Total stall time so far.
 #[derive(Clone, Copy)]
-struct Taken {
+struct StallTime {
     sum: Duration,
     woke: Instant,
 }
 
-impl Taken {
+impl StallTime {
     fn at(self, now: Instant) -> Duration {
         let late = now.saturating_duration_since(self.woke + TICK);
         self.sum + if late > BUSY { late } else { Duration::ZERO }
     }
 
     fn now() -> Duration {
-        static TAKEN: LazyLock<Mutex<Taken>> = LazyLock::new(|| {
+        static TAKEN: LazyLock<Mutex<StallTime>> = LazyLock::new(|| {
             thread::spawn(|| {
                 loop {
                     thread::sleep(TICK);
-                    Taken::tick(&TAKEN);
+                    StallTime::tick(&TAKEN);
                 }
             });
             let (sum, woke) = (Duration::ZERO, Instant::now());
-            Mutex::new(Taken { sum, woke })
+            Mutex::new(StallTime { sum, woke })
         });
         Self::lock(&TAKEN).at(Instant::now())
     }
@@ -64,7 +64,7 @@ pub(crate) struct Stopwatch {
 impl Stopwatch {
     pub(crate) fn start() -> Self {
         Self {
-            before: Taken::now(),
+            before: StallTime::now(),
             start: Instant::now(),
         }
     }
@@ -76,7 +76,7 @@ impl Stopwatch {
 
     /// The time since the start that was taken from it.
     fn taken(self) -> Duration {
-        Taken::now().saturating_sub(self.before)
+        StallTime::now().saturating_sub(self.before)
     }
 }
 

@@ -54,7 +54,7 @@ const PLANTED: &[Planted] = &[
     // A read from a leader that may have been deposed: it asks nobody, and looks at no lease.
     Planted {
         name: "read",
-        file: "control/lead/src/lead.rs",
+        file: "control/lead/leader/src/ask.rs",
         from: "        if !self.has_majority() {",
         to: "        if matches!(ask, Ask::ReadIndex) {
             return Ok(Answer::Index(self.replica.applied()));

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 use tokio::time::timeout;
+use weft_lead_leader::{join::SEAT, members::ABOUT};
 
 use super::*;
-use crate::{members::ABOUT, seat::SEAT};
 
 const ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 9);
 
@@ -18,8 +18,8 @@ async fn join(group: &Group, rule: &Rule) -> Running {
     let world = group.world("d", Arc::new(Memory), WorkerPool::default(), rule.clone());
     let starting = Running::start(settings, world, group.shutdown.child_token());
     let lead = timeout(LIMIT, starting).await.expect("a seat").unwrap();
-    let mut doors = group.doors.0.write().unwrap();
-    doors.insert("d".to_owned(), lead.routes());
+    let mut routers = group.routers.0.write().unwrap();
+    routers.insert("d".to_owned(), lead.routes());
     lead
 }
 
@@ -43,8 +43,9 @@ async fn a_lead_that_loses_its_disk_while_it_catches_up_begins_again() {
     let is_silent = Arc::new(AtomicBool::new(true));
     let rule: Rule = {
         let is_silent = is_silent.clone();
-        Arc::new(move |way: &Way<'_>| {
-            let is_lost = (way.to, way.path) == ("d", ABOUT) && is_silent.load(Ordering::Relaxed);
+        Arc::new(move |message: &Message<'_>| {
+            let is_lost =
+                (message.to, message.path) == ("d", ABOUT) && is_silent.load(Ordering::Relaxed);
             if is_lost { Fate::IsLost } else { Fate::Arrives }
         })
     };
@@ -61,7 +62,7 @@ async fn a_lead_that_loses_its_disk_while_it_catches_up_begins_again() {
         name: "e".to_owned(),
     };
     let ask = Request::post(SEAT).body(encode(&"d").unwrap().into());
-    let (status, _) = group.doors.ask("a", other, ask.unwrap()).await.unwrap();
+    let (status, _) = group.routers.ask("a", other, ask.unwrap()).await.unwrap();
     assert_eq!(status, StatusCode::FORBIDDEN);
 
     let lead = join(&group, &rule).await;
@@ -70,7 +71,7 @@ async fn a_lead_that_loses_its_disk_while_it_catches_up_begins_again() {
         (&first["id"], &first["role"]),
         (&added["id"], &json!("learner"))
     );
-    group.doors.0.write().unwrap().remove("d");
+    group.routers.0.write().unwrap().remove("d");
     lead.shutdown.cancel();
     lead.run().await.unwrap();
 

@@ -21,7 +21,7 @@ fn folders(dir: &tempfile::TempDir) -> impl Fn(&str) -> Arc<dyn Storage> {
 }
 
 async fn group(dir: &tempfile::TempDir, names: &[&str]) -> Group {
-    let arrives: Rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
+    let arrives: Rule = Arc::new(|_: &Message<'_>| Fate::Arrives);
     Group::compacting(
         &folders(dir),
         WorkerPool::default(),
@@ -135,9 +135,9 @@ async fn of_three_leads_the_odd_one_ends_and_does_not_start_again() {
     change(&group, other, "after").await;
 
     drop(running);
-    group.doors.0.write().unwrap().remove(&odd);
+    group.routers.0.write().unwrap().remove(&odd);
     free(&dir, &odd).await;
-    let arrives: Rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
+    let arrives: Rule = Arc::new(|_: &Message<'_>| Fate::Arrives);
     let world = group.world(&odd, folders(&dir)(&odd), WorkerPool::default(), arrives);
     let settings = settings(&odd, NAMES, compaction());
     let again = Running::start(settings, world, CancellationToken::new()).await;

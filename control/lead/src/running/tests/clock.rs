@@ -8,7 +8,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_time_of_the_log_goes_on_after_a_clock_that_was_ahead_is_set_back() {
-    let arrives: Rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
+    let arrives: Rule = Arc::new(|_: &Message<'_>| Fate::Arrives);
     let mut group = Group::of(&[], arrives.clone()).await;
     // Longer than this test waits.
     let ahead_ms = Arc::new(AtomicU64::new(600_000));
@@ -20,7 +20,7 @@ async fn the_time_of_the_log_goes_on_after_a_clock_that_was_ahead_is_set_back() 
     let lead = lead.await.unwrap();
     let routes = lead.routes();
     group
-        .doors
+        .routers
         .0
         .write()
         .unwrap()

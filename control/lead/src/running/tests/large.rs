@@ -33,10 +33,10 @@ impl Storage for SlowDisk {
 }
 
 /// A link that carries [`LINK`]; what is small passes what is large.
-fn takes(way: &Way<'_>) -> Fate {
-    match way.path {
+fn takes(message: &Message<'_>) -> Fate {
+    match message.path {
         APPEND => {
-            let time = u64::try_from(way.size / LINK).unwrap();
+            let time = u64::try_from(message.size / LINK).unwrap();
             Fate::Takes(Duration::from_millis(time))
         }
         _ => Fate::Arrives,
@@ -78,7 +78,7 @@ async fn an_entry_that_takes_longer_than_a_heartbeat_to_send_is_committed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_whose_readers_take_longer_than_a_heartbeat_is_committed() {
     // They hear their leader with every attempt, and elect no other.
-    let rule = |way: &Way<'_>| match takes(way) {
+    let rule = |message: &Message<'_>| match takes(message) {
         Fate::Takes(time) => Fate::AnswerTakes(time),
         fate => fate,
     };
@@ -89,7 +89,7 @@ async fn an_entry_whose_readers_take_longer_than_a_heartbeat_is_committed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_take_longer_than_a_heartbeat_to_write_are_committed() {
-    let rule = Arc::new(|_: &Way<'_>| Fate::Arrives);
+    let rule = Arc::new(|_: &Message<'_>| Fate::Arrives);
     let group = Group::on(&|_| Arc::new(SlowDisk), NAMES, rule).await;
     for name in ["one", "two", "three"] {
         group.apply("a", &large(name)).await;
@@ -102,11 +102,11 @@ async fn a_lead_that_was_away_gets_what_takes_longer_than_a_heartbeat_to_send() 
     let is_away = Arc::new(AtomicBool::new(true));
     let rule = {
         let is_away = is_away.clone();
-        move |way: &Way<'_>| {
-            let is_cut = way.from == "c" || way.to == "c";
+        move |message: &Message<'_>| {
+            let is_cut = message.from == "c" || message.to == "c";
             match is_cut && is_away.load(Ordering::Relaxed) {
                 true => Fate::IsLost,
-                false => takes(way),
+                false => takes(message),
             }
         }
     };

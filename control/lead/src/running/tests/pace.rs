@@ -7,7 +7,7 @@ const FAR: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leads_far_apart_are_a_group_with_the_usual_timers() {
-    let group = Group::start(Arc::new(|_: &Way<'_>| Fate::Takes(FAR))).await;
+    let group = Group::start(Arc::new(|_: &Message<'_>| Fate::Takes(FAR))).await;
     let leads = group.done("a", Method::GET, "/v1/leads").await;
     for lead in leads["items"].as_array().unwrap() {
         let timers = &lead["timers"];

@@ -9,9 +9,9 @@ use control_core::{
     report::{ClusterFacts, NodeReport, Report, Tier},
 };
 use tokio::{sync::Semaphore, time::timeout};
+use weft_lead_leader::Lead;
 
 use super::*;
-use crate::lead::Lead;
 
 const CLUSTERS: usize = 10;
 /// A debug build places one of these in about a lease.
@@ -132,7 +132,7 @@ async fn longest_change(lead: &Lead, is_over: &AtomicBool) -> Duration {
 async fn a_leader_that_places_a_large_mesh_keeps_its_lead_and_takes_changes() {
     let mut seen = Vec::new();
     while seen.len() < MESHES {
-        let group = Group::start(Arc::new(|_: &Way<'_>| Fate::Arrives)).await;
+        let group = Group::start(Arc::new(|_: &Message<'_>| Fate::Arrives)).await;
         let lead = &group.running[0].lead;
         let term = || lead.group.see(|standing| standing.term());
         fill(lead, &much()).await;
@@ -207,7 +207,8 @@ async fn a_plan_is_kept_by_a_leader_that_heard_nobody_while_it_was_made() {
     // Its followers hear the leader, and elect no other.
     let rule = {
         let is_deaf = is_deaf.clone();
-        move |way: &Way<'_>| match way.path == APPEND && is_deaf.load(Ordering::Relaxed) {
+        move |message: &Message<'_>| match message.path == APPEND && is_deaf.load(Ordering::Relaxed)
+        {
             true => Fate::AnswerIsLost,
             false => Fate::Arrives,
         }

@@ -26,7 +26,7 @@ impl Disks {
             let (lead, disks) = (lead.to_owned(), self.clone());
             Arc::new(FilledDisk { lead, disks }) as Arc<dyn Storage>
         };
-        Group::on(&disk, NAMES, Arc::new(|_: &Way<'_>| Fate::Arrives)).await
+        Group::on(&disk, NAMES, Arc::new(|_: &Message<'_>| Fate::Arrives)).await
     }
 }
 

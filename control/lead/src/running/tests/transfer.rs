@@ -18,7 +18,7 @@ const SNAPSHOT: &str = "/raft/v1/snapshot";
 
 /// The link to the lead that was away.
 #[derive(Debug, Default)]
-struct Line {
+struct FlakyLink {
     /// Nothing gets there.
     is_cut: AtomicBool,
     /// Bytes of a snapshot that got there.
@@ -28,15 +28,15 @@ struct Line {
     lost: AtomicU64,
 }
 
-impl Line {
-    fn fate(&self, way: &Way<'_>) -> Fate {
-        if way.to != "c" && way.from != "c" {
+impl FlakyLink {
+    fn fate(&self, message: &Message<'_>) -> Fate {
+        if message.to != "c" && message.from != "c" {
             return Fate::Arrives;
         }
         if self.is_cut.load(Ordering::Relaxed) {
             return Fate::IsLost;
         }
-        if way.path != SNAPSHOT {
+        if message.path != SNAPSHOT {
             return Fate::Arrives;
         }
         let breaks = self.arrived.load(Ordering::Relaxed) >= self.breaks_at.load(Ordering::Relaxed);
@@ -44,7 +44,8 @@ impl Line {
             self.lost.fetch_add(1, Ordering::Relaxed);
             return Fate::IsLost;
         }
-        self.arrived.fetch_add(way.size as u64, Ordering::Relaxed);
+        self.arrived
+            .fetch_add(message.size as u64, Ordering::Relaxed);
         Fate::Arrives
     }
 }
@@ -67,11 +68,11 @@ async fn apply(group: &Group, number: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_breaks_off_goes_on_where_it_was() {
-    let line = Arc::new(Line::default());
+    let line = Arc::new(FlakyLink::default());
     line.is_cut.store(true, Ordering::Relaxed);
     let rule = {
         let line = line.clone();
-        move |way: &Way<'_>| line.fate(way)
+        move |message: &Message<'_>| line.fate(message)
     };
     let compaction = Compaction {
         every: EVERY,
@@ -140,7 +141,7 @@ async fn a_log_of_few_large_entries_is_compacted_and_who_was_away_catches_up() {
     let is_cut = Arc::new(AtomicBool::new(true));
     let rule = {
         let is_cut = is_cut.clone();
-        move |way: &Way<'_>| match (way.to == "c" || way.from == "c")
+        move |message: &Message<'_>| match (message.to == "c" || message.from == "c")
             && is_cut.load(Ordering::Relaxed)
         {
             true => Fate::IsLost,

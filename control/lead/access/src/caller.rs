@@ -1,0 +1,165 @@
+//! The authenticated caller of the control API, and the middleware that authorises it.
+
+use std::{fmt, net::SocketAddr, sync::Arc};
+
+use axum::{
+    extract::{FromRequestParts, RawPathParams, Request, State},
+    http::{Method, request::Parts},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use netmanager_api::identity::{Access, Identity, Role};
+use weft_lead_leader::Lead;
+
+use crate::{limits, problem::Refusal, roles};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The name in the certificate, `token:NAME` or `oidc:NAME`.
+    pub name: String,
+    pub access: Access,
+}
+
+impl Caller {
+    /// The caller behind a certificate, if it is a user's.
+    pub fn of(identity: &Identity) -> Option<Self> {
+        match &identity.role {
+            Role::User { name, access } => Some(Self {
+                name: name.clone(),
+                access: access.clone(),
+            }),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.name, self.access)
+    }
+}
+
+type Check = dyn Fn(&Lead) -> Result<(), Refusal> + Send + Sync;
+
+/// Revalidates a token during a long-lived request. Certificates need none: their connection closes.
+#[derive(Clone)]
+pub struct TokenCheck(Arc<Check>);
+
+impl TokenCheck {
+    pub fn new(check: impl Fn(&Lead) -> Result<(), Refusal> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(check))
+    }
+
+    pub fn check(&self, lead: &Lead) -> Result<(), Refusal> {
+        (self.0)(lead)
+    }
+}
+
+/// A route of the control API.
+#[derive(Clone, Debug)]
+pub struct Route {
+    pub method: Method,
+    pub path: &'static str,
+}
+
+/// Caller and route, for handlers that authorise the namespaces in a body.
+#[derive(Clone, Debug)]
+pub struct Authorisation {
+    pub caller: Caller,
+    route: Route,
+}
+
+impl Authorisation {
+    /// Whether the caller may do what the route does in `namespace`.
+    pub fn within(&self, namespace: &str) -> Result<(), Refusal> {
+        self.check(Some(namespace))
+    }
+
+    fn check(&self, namespace: Option<&str>) -> Result<(), Refusal> {
+        let Route { method, path } = &self.route;
+        let access = &self.caller.access;
+        roles::authorise(access, method, path, namespace).map_err(|takes| {
+            let caller = &self.caller;
+            tracing::warn!(%caller, %method, path, namespace, takes, "refused");
+            Refusal::access(caller, namespace, &takes)
+        })
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Authorisation {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
+        let asking = parts.extensions.get::<Self>().cloned();
+        asking.ok_or_else(Refusal::nobody)
+    }
+}
+
+/// Authorises a request by its route and path, and applies the request timeout.
+pub async fn guard(
+    State(route): State<Route>,
+    params: RawPathParams,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let Some(caller) = request.extensions().get::<Caller>() else {
+        return Refusal::nobody().into_response();
+    };
+    let asking = Authorisation {
+        caller: caller.clone(),
+        route,
+    };
+    let namespace = params.iter().find(|(name, _)| *name == "namespace");
+    if let Err(refusal) = asking.check(namespace.map(|(_, value)| value)) {
+        return refusal.into_response();
+    }
+    request.extensions_mut().insert(asking);
+    let size = axum::body::HttpBody::size_hint(request.body()).lower();
+    limits::in_time(size, next.run(request)).await
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer(pub SocketAddr);
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use axum::{
+        Extension, Router, body::Body, http::StatusCode, middleware::from_fn_with_state,
+        routing::get,
+    };
+    use tokio::time::timeout;
+    use tower::ServiceExt;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_never_ends_is_ended() {
+        let never = async || std::future::pending::<()>().await;
+        let at_once = async || ();
+        let guarded = |path| {
+            let method = Method::GET;
+            from_fn_with_state(Route { method, path }, guard)
+        };
+        let caller = Caller {
+            name: "ann".to_owned(),
+            access: Access::Viewer,
+        };
+        let routes = Router::new()
+            .route("/v1/nodes", get(never).layer(guarded("/v1/nodes")))
+            .route("/v1/status", get(at_once).layer(guarded("/v1/status")))
+            .layer(Extension(caller));
+        for (path, want) in [
+            ("/v1/nodes", StatusCode::REQUEST_TIMEOUT),
+            ("/v1/status", StatusCode::OK),
+        ] {
+            let request = Request::get(path).body(Body::empty()).unwrap();
+            let answer = timeout(HOUR, routes.clone().oneshot(request)).await;
+            assert_eq!(answer.unwrap().unwrap().status(), want, "{path}");
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Client connections to a lead: HTTP/2 over mutual TLS, reconnected on failure.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    future::Future,
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use axum::body::{Body, BodyDataStream};
+use bytes::{Bytes, BytesMut};
+use control_api::line;
+pub use control_raft::DialError;
+use control_raft::{Boxed, Wire};
+use futures::StreamExt;
+use http::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use netmanager_api::identity::{
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use tokio::{net::TcpStream, sync::mpsc};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+use tower::{Service, ServiceExt};
+
+/// The limit of one connection attempt, TLS included.
+const CONNECT: Duration = Duration::from_secs(2);
+/// Keep-alive interval and timeout.
+const PROBE: Duration = Duration::from_secs(2);
+/// Maximum time that data may stay unacknowledged.
+const SILENCE: Duration = Duration::from_secs(10);
+/// Larger messages to another lead take a connection of their own, bytes: no heartbeat waits behind them.
+const BULK: usize = 64 << 10;
+
+/// The largest answer that is read, bytes.
+const ANSWER_LIMIT: usize = 64 << 20;
+
+type Connecting =
+    Pin<Box<dyn Future<Output = io::Result<TokioIo<VerifiedStream<TlsStream<TcpStream>>>>> + Send>>;
+
+/// A lazy connection to a server whose role passes `accept`. It closes when the server's certificate expires or is
+/// revoked.
+///
+/// # Errors
+/// When the credentials do not serve for TLS.
+pub fn dial(
+    credentials: &Credentials,
+    address: SocketAddr,
+    accept: impl Fn(&Role) -> bool + Send + Sync + 'static,
+) -> Result<Channel, IdentityError> {
+    let tls = credentials.client(&[b"h2"], accept)?;
+    Ok(lazily(tls, credentials.revoked(), address, PROBE))
+}
+
+/// A lazy connection for a client without a revocation list.
+pub fn dial_by(tls: Arc<ClientConfig>, address: SocketAddr) -> Channel {
+    dial_for(tls, address, 0)
+}
+
+/// The same for sending `upload` bytes.
+pub fn dial_for(tls: Arc<ClientConfig>, address: SocketAddr, upload: usize) -> Channel {
+    let ping = PROBE + line::transfer_time(upload).min(line::BUSY_PING);
+    lazily(tls, RevokedList::default(), address, ping)
+}
+
+/// `ping` is the limit of a ping's answer.
+fn lazily(
+    tls: Arc<ClientConfig>,
+    revoked: RevokedList,
+    address: SocketAddr,
+    ping: Duration,
+) -> Channel {
+    Endpoint::from_shared(format!("https://{address}"))
+        .expect("an address and a scheme are a URI")
+        .connect_timeout(CONNECT)
+        .http2_keep_alive_interval(PROBE)
+        .keep_alive_timeout(ping)
+        .keep_alive_while_idle(true)
+        .tcp_nodelay(true)
+        .connect_with_connector_lazy(tower::service_fn(move |_| {
+            connect(tls.clone(), revoked.clone(), address)
+        }))
+}
+
+/// Sends `request` and reads the whole answer.
+///
+/// # Errors
+/// When the connection cannot be made or breaks, or the answer is larger than 64 MiB.
+pub async fn exchange(
+    channel: Channel,
+    request: Request<Bytes>,
+) -> Result<(StatusCode, Bytes), DialError> {
+    let (status, body) = send(channel, request).await?;
+    Ok((status, axum::body::to_bytes(body, ANSWER_LIMIT).await?))
+}
+
+/// Sends `request` and reads the answer line by line.
+///
+/// # Errors
+/// When the connection cannot be made.
+pub async fn follow(
+    channel: Channel,
+    request: Request<Bytes>,
+) -> Result<(StatusCode, Lines), DialError> {
+    let (status, body) = send(channel, request).await?;
+    let (body, read) = (body.into_data_stream(), BytesMut::new());
+    Ok((status, Lines { body, read }))
+}
+
+/// Streams the request body while reading the response.
+///
+/// # Errors
+/// When the connection cannot be made.
+pub async fn talk(
+    channel: Channel,
+    request: Request<mpsc::Receiver<Bytes>>,
+) -> Result<(StatusCode, Lines), DialError> {
+    let body = |parts| Body::from_stream(ReceiverStream::new(parts).map(Ok::<_, Infallible>));
+    let (status, body) = send(channel, request.map(body)).await?;
+    let (body, read) = (body.into_data_stream(), BytesMut::new());
+    Ok((status, Lines { body, read }))
+}
+
+async fn send(
+    mut channel: Channel,
+    request: Request<impl Into<Body>>,
+) -> Result<(StatusCode, Body), DialError> {
+    let request = request.map(|body| tonic::body::Body::new(body.into()));
+    let answer = channel.ready().await?.call(request).await?;
+    Ok((answer.status(), Body::new(answer.into_body())))
+}
+
+/// An answer that comes line by line.
+#[derive(Debug)]
+pub struct Lines {
+    body: BodyDataStream,
+    /// Buffered bytes.
+    read: BytesMut,
+}
+
+impl Lines {
+    /// The next chunk, regardless of line ends.
+    ///
+    /// # Errors
+    /// When the connection breaks.
+    pub async fn part(&mut self) -> Result<Option<Bytes>, DialError> {
+        if !self.read.is_empty() {
+            return Ok(Some(self.read.split().freeze()));
+        }
+        Ok(self.body.next().await.transpose()?)
+    }
+
+    /// All the rest, however long it takes while something comes at least every `silence`.
+    ///
+    /// # Errors
+    /// When the connection breaks or falls silent, or the answer is larger than 64 MiB.
+    pub async fn rest(mut self, silence: Duration) -> Result<Bytes, DialError> {
+        let mut all = BytesMut::new();
+        let silent = |_| format!("the answer stopped for {silence:?}");
+        while let Some(part) = tokio::time::timeout(silence, self.part())
+            .await
+            .map_err(silent)??
+        {
+            if all.len() + part.len() > ANSWER_LIMIT {
+                return Err("the answer is larger than 64 MiB".into());
+            }
+            all.extend_from_slice(&part);
+        }
+        Ok(all.freeze())
+    }
+
+    /// The next line, without its newline. Cancel-safe.
+    ///
+    /// # Errors
+    /// When the connection breaks, or a line is larger than 64 MiB.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, DialError> {
+        let mut looked_at = 0;
+        loop {
+            let new = &self.read[looked_at..];
+            if let Some(end) = new.iter().position(|byte| *byte == b'\n') {
+                let mut line = self.read.split_to(looked_at + end + 1);
+                line.truncate(looked_at + end);
+                return Ok(Some(line.freeze()));
+            }
+            looked_at = self.read.len();
+            if looked_at > ANSWER_LIMIT {
+                return Err("a line of the answer is too long".into());
+            }
+            match self.body.next().await.transpose()? {
+                Some(more) => self.read.extend_from_slice(&more),
+                None if self.read.is_empty() => return Ok(None),
+                None => return Ok(Some(self.read.split().freeze())),
+            }
+        }
+    }
+}
+
+/// The connections to the other leads: to each one for small messages and one for large ones.
+#[derive(Debug)]
+pub struct Connections {
+    credentials: Arc<Credentials>,
+    /// With the generation of the credentials that each was made with.
+    channels: Mutex<BTreeMap<(String, bool), (u64, Channel)>>,
+}
+
+impl Connections {
+    pub fn new(credentials: Arc<Credentials>) -> Self {
+        Self {
+            credentials,
+            channels: Mutex::default(),
+        }
+    }
+
+    fn channel(&self, lead: &str, address: SocketAddr, size: usize) -> Channel {
+        let is_bulk = size > BULK;
+        let key = (format!("{lead}@{address}"), is_bulk);
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let connect = || {
+            let lead = lead.to_owned();
+            let is_it = move |role: &Role| matches!(role, Role::Lead { name } if *name == lead);
+            let tls = self.credentials.client(&[b"h2"], is_it);
+            let tls = tls.expect("the credentials opened this lead's own door before");
+            let ping = if is_bulk { line::BUSY_PING } else { PROBE };
+            lazily(tls, self.credentials.revoked(), address, ping)
+        };
+        // Requests in flight finish on the old connection.
+        let now = self.credentials.generation();
+        match channels.get(&key) {
+            Some((made, channel)) if *made == now => channel.clone(),
+            _ => {
+                let channel = connect();
+                channels.insert(key, (now, channel.clone()));
+                channel
+            }
+        }
+    }
+}
+
+impl Wire for Connections {
+    fn exchange(
+        &self,
+        name: &str,
+        address: SocketAddr,
+        request: Request<Bytes>,
+    ) -> Boxed<'_, Result<(StatusCode, Bytes), DialError>> {
+        Box::pin(exchange(
+            self.channel(name, address, request.body().len()),
+            request,
+        ))
+    }
+}
+
+fn connect(tls: Arc<ClientConfig>, revoked: RevokedList, address: SocketAddr) -> Connecting {
+    Box::pin(async move {
+        let tcp = TcpStream::connect(address).await?;
+        line::tune(&tcp, SILENCE)?;
+        let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
+        let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+        let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
+        Ok(TokioIo::new(VerifiedStream::new(
+            stream,
+            Arc::new(shown),
+            revoked,
+        )))
+    })
+}

@@ -1,0 +1,196 @@
+//! Authentication by OpenID Connect identity tokens.
+//!
+//! ```text
+//!  issuer <--fetch (TLS)-- keys follow, in a task of their own
+//!                               |
+//!  token --> Keys::open (the signature) --> judge (the claims, the rules, the time) --> Caller
+//!              '--no such key--> one more look at the issuer, at a bounded rate
+//! ```
+//!
+//! Only a token with an unknown key waits for the issuer. During an outage the cached keys stay valid for up to
+//! [`KEEP`]. This module verifies tokens; it does not obtain them.
+
+mod claims;
+mod config;
+mod fetch;
+#[cfg(feature = "fuzzed")]
+pub mod fuzzed;
+mod keys;
+mod signature;
+#[cfg(test)]
+mod tests;
+
+use std::{error::Error, path::Path, sync::Arc, time::Duration};
+
+use jsonwebtoken::Algorithm;
+use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use tokio::{
+    sync::{Notify, Semaphore, watch},
+    time::{Instant, sleep, timeout},
+};
+
+pub use self::config::OidcError;
+use self::{config::Config, fetch::FetchError, keys::Keys};
+use crate::caller::Caller;
+
+/// Timeout for fetching the keys.
+const ANSWER: Duration = Duration::from_secs(5);
+/// Minimum interval between fetches.
+const REST: Duration = Duration::from_secs(5);
+/// Refresh interval, which bounds the life of a withdrawn key.
+const LIFETIME: Duration = Duration::from_secs(600);
+/// Retry interval after a failed fetch.
+const AGAIN: Duration = Duration::from_secs(30);
+/// Lifetime of cached keys while the issuer is down.
+const KEEP: Duration = Duration::from_secs(86_400);
+/// Maximum requests waiting for a fetch; further ones are refused.
+const WAITING: usize = 64;
+
+/// The reason that a token was rejected, for the lead's log.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TokenError {
+    #[error("it has {0} bytes, and {most} are read at most", most = keys::LONGEST)]
+    Long(usize),
+    #[error("it cannot be read: {0}")]
+    Form(String),
+    #[error("{0:?} signs with a secret, and a lead shares none with an issuer")]
+    Secret(Algorithm),
+    #[error("no key of the issuer's is known")]
+    NoKeys,
+    #[error("the issuer has no key {0:?}")]
+    UnknownKey(String),
+    #[error("no key of the issuer's signed it")]
+    Signature,
+    #[error("its {0}")]
+    Claim(String),
+    #[error("it has expired")]
+    Expired,
+    #[error("no rule gives {0} any access")]
+    NoAccess(String),
+}
+
+/// The trusted issuer and its keys.
+#[derive(Debug)]
+pub struct Provider {
+    config: Config,
+    tls: Arc<ClientConfig>,
+    keys: watch::Sender<Keys>,
+    /// Notified when a token names an unknown key.
+    wanted: Notify,
+    waiting: Semaphore,
+}
+
+impl Provider {
+    /// The issuer that the file at `path` names; it is not asked yet.
+    pub fn load(path: &Path) -> Result<Self, OidcError> {
+        let config = Config::load(path)?;
+        let tls = tls(config.ca.as_deref()).map_err(|problem| OidcError::Field {
+            path: path.to_owned(),
+            field: "ca",
+            problem,
+        })?;
+        Ok(Self::new(config, tls))
+    }
+
+    fn new(config: Config, tls: Arc<ClientConfig>) -> Self {
+        signature::install();
+        Self {
+            config,
+            tls,
+            keys: watch::Sender::default(),
+            wanted: Notify::new(),
+            waiting: Semaphore::new(WAITING),
+        }
+    }
+
+    /// Refreshes the keys for as long as it is polled.
+    pub async fn follow(&self) {
+        self.keep(|| fetch::keys(&self.tls, &self.config.issuer))
+            .await;
+    }
+
+    async fn keep<F>(&self, fetch: impl Fn() -> F)
+    where
+        F: Future<Output = Result<Keys, FetchError>>,
+    {
+        let mut heard = Instant::now();
+        loop {
+            let answer = timeout(ANSWER, fetch()).await;
+            let next = match answer.unwrap_or(Err(FetchError::Late(ANSWER))) {
+                Ok(keys) => {
+                    heard = Instant::now();
+                    if keys.is_empty() {
+                        // It may have withdrawn them all: none of before counts either.
+                        let issuer = &*self.config.issuer;
+                        tracing::warn!(issuer, "the issuer has no key that this lead can use");
+                    }
+                    self.keys.send_replace(keys);
+                    LIFETIME
+                }
+                Err(error) => {
+                    let error: &(dyn Error + 'static) = &error;
+                    let issuer = &*self.config.issuer;
+                    tracing::warn!(issuer, error, "failed to get the keys of identity tokens");
+                    let are_old = heard.elapsed() >= KEEP;
+                    // Wake the waiters in any case.
+                    self.keys.send_modify(|keys| {
+                        if are_old {
+                            *keys = Keys::default();
+                        }
+                    });
+                    AGAIN
+                }
+            };
+            sleep(REST).await;
+            // It is asked earlier when somebody comes with a key that is not known.
+            let _ = timeout(next, self.wanted.notified()).await;
+        }
+    }
+
+    /// Authenticates `token` with the cached keys, at Unix time `now_s`.
+    pub(crate) fn known(&self, token: &str, now_s: u64) -> Result<Caller, TokenError> {
+        claims::judge(&self.keys.borrow().open(token)?, &self.config, now_s)
+    }
+
+    /// Like [`Self::known`], but fetches the keys if the token's key is unknown.
+    pub(crate) async fn caller(&self, token: &str, now_s: u64) -> Result<Caller, TokenError> {
+        let mut keys = self.keys.subscribe();
+        let judged = self.known(token, now_s);
+        let Err(TokenError::NoKeys | TokenError::UnknownKey(_)) = judged else {
+            return judged;
+        };
+        let Ok(_place) = self.waiting.try_acquire() else {
+            return judged;
+        };
+        self.wanted.notify_one();
+        match timeout(REST + ANSWER, keys.changed()).await {
+            Ok(Ok(())) => self.known(token, now_s),
+            _ => judged,
+        }
+    }
+}
+
+/// TLS to an issuer whose authority is in the file `ca`, or known to this machine.
+fn tls(ca: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
+    let authorities = match ca {
+        Some(file) => CertificateDer::pem_file_iter(file)
+            .and_then(Iterator::collect)
+            .map_err(|error| format!("failed to read {}: {error}", file.display()))?,
+        None => rustls_native_certs::load_native_certs().certs,
+    };
+    let mut roots = RootCertStore::empty();
+    let (known, _) = roots.add_parsable_certificates(authorities);
+    if known == 0 {
+        return Err(match ca {
+            Some(file) => format!("{} holds no certificate (PEM)", file.display()),
+            None => "this machine knows no authority: name a file with the issuer's".to_owned(),
+        });
+    }
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(Arc::new(config))
+}

@@ -1,0 +1,198 @@
+//! Fetches an issuer's discovery document and keys, over TLS only.
+//!
+//! ```text
+//!  ISSUER/.well-known/openid-configuration --> issuer (must be ISSUER), jwks_uri --> keys
+//! ```
+//!
+//! Time and sizes are bounded, and no redirect is followed: the keys come from where the issuer says, or not at all.
+
+use std::{io, str::FromStr, sync::Arc, time::Duration};
+
+use axum::body::{Body, Bytes, to_bytes};
+use http::{
+    Request, StatusCode, Uri,
+    header::{ACCEPT, HOST, USER_AGENT},
+};
+use hyper::client::conn::http1::handshake;
+use hyper_util::{
+    client::legacy::connect::{HttpConnector, dns::GaiResolver},
+    rt::TokioIo,
+};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use serde::Deserialize;
+use tokio_rustls::TlsConnector;
+use tower::Service;
+
+use super::keys::Keys;
+
+/// The largest answer that is read, bytes: keys of 8,192 bits with their certificates, by the hundred.
+const ANSWER_LIMIT: usize = 256 << 10;
+/// OpenID Connect Discovery, section 4.
+const DISCOVERY: &str = "/.well-known/openid-configuration";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("{0:?} is no address with https://")]
+    Address(String),
+    #[error("failed to reach {0}")]
+    Connect(Uri, #[source] io::Error),
+    #[error("{0} broke off")]
+    Http(Uri, #[source] hyper::Error),
+    #[error("{0} answers {1}, where 200 was expected; redirects are not followed")]
+    Status(Uri, StatusCode),
+    #[error("the answer of {0} is too large, or broke off")]
+    Body(Uri, #[source] axum::Error),
+    #[error("the answer of {0} is not what OpenID Connect says")]
+    Form(Uri, #[source] serde_json::Error),
+    #[error("{place} is of issuer {found:?}: write it so in the file of --oidc, if it is the one")]
+    OtherIssuer { place: Uri, found: String },
+    #[error("it took longer than {0:?}")]
+    Late(Duration),
+}
+
+/// An address with `https://`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct HttpsUrl {
+    uri: Uri,
+    name: ServerName<'static>,
+}
+
+impl FromStr for HttpsUrl {
+    type Err = FetchError;
+
+    fn from_str(text: &str) -> Result<Self, FetchError> {
+        let wrong = || FetchError::Address(text.to_owned());
+        let uri: Uri = text.parse().map_err(|_| wrong())?;
+        let is_plain = !uri.authority().is_some_and(|it| it.as_str().contains('@'));
+        if uri.scheme_str() != Some("https") || !is_plain {
+            return Err(wrong());
+        }
+        // An IPv6 address stands in brackets.
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
+        Ok(Self { uri, name })
+    }
+}
+
+#[derive(Deserialize)]
+struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+}
+
+/// The keys that `issuer` signs with now.
+pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, FetchError> {
+    let place: HttpsUrl = format!("{}{DISCOVERY}", issuer.trim_end_matches('/')).parse()?;
+    let body = get(tls, &place).await?;
+    let found: Discovery = serde_json::from_slice(&body)
+        .map_err(|error| FetchError::Form(place.uri.clone(), error))?;
+    if found.issuer != issuer {
+        let (place, found) = (place.uri, found.issuer);
+        return Err(FetchError::OtherIssuer { place, found });
+    }
+    let place: HttpsUrl = found.jwks_uri.parse()?;
+    let body = get(tls, &place).await?;
+    Keys::parse(&body).map_err(|error| FetchError::Form(place.uri, error))
+}
+
+/// Connects by both families at once (RFC 8305): one of them may lead nowhere.
+fn connector<R>(resolver: R) -> HttpConnector<R> {
+    let mut connector = HttpConnector::new_with_resolver(resolver);
+    connector.enforce_http(false);
+    connector
+}
+
+async fn get(
+    tls: &Arc<ClientConfig>,
+    HttpsUrl { uri, name }: &HttpsUrl,
+) -> Result<Bytes, FetchError> {
+    let host = name.to_str();
+    let connected = async {
+        let tcp = connector(GaiResolver::new())
+            .call(uri.clone())
+            .await
+            .map_err(io::Error::other)?;
+        TlsConnector::from(tls.clone())
+            .connect(name.clone(), tcp.into_inner())
+            .await
+    };
+    let stream = connected
+        .await
+        .map_err(|error| FetchError::Connect(uri.clone(), error))?;
+    let broke = |error| FetchError::Http(uri.clone(), error);
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broke)?;
+    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    let request = Request::get(path)
+        .header(HOST, uri.authority().map_or(&*host, |it| it.as_str()))
+        .header(ACCEPT, "application/json")
+        .header(USER_AGENT, "weft")
+        .body(Body::empty())
+        .expect("the parts of an address are good for a request");
+    let answered = async {
+        let answer = sender.send_request(request).await.map_err(broke)?;
+        if answer.status() != StatusCode::OK {
+            return Err(FetchError::Status(uri.clone(), answer.status()));
+        }
+        let body = to_bytes(Body::new(answer.into_body()), ANSWER_LIMIT).await;
+        body.map_err(|error| FetchError::Body(uri.clone(), error))
+    };
+    // A connection error surfaces through the request.
+    let carried = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        answer = answered => answer,
+        never = carried => never,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_issuer_whose_ipv6_address_is_silent_is_reached_by_ipv4() {
+        // A listener whose queue is full drops every SYN.
+        let silent = TcpSocket::new_v6().unwrap();
+        silent.bind("[::1]:0".parse().unwrap()).unwrap();
+        let silent = silent.listen(0).unwrap();
+        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [&silent, &live].map(|it| it.local_addr().unwrap());
+        let _queued = TcpStream::connect(addresses[0]).await.unwrap();
+        let resolver =
+            tower::service_fn(move |_| std::future::ready(io::Result::Ok(addresses.into_iter())));
+        let connecting = connector(resolver).call(Uri::from_static("https://issuer.example"));
+        let tcp = tokio::time::timeout(crate::oidc::ANSWER, connecting)
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(tcp.inner().peer_addr().unwrap(), addresses[1]);
+    }
+
+    #[test]
+    fn only_https_is_spoken() {
+        for good in [
+            "https://login.example.com",
+            "https://login.example.com:8443/a?b=c",
+            "https://192.0.2.1/a",
+            "https://[2001:db8::1]:8443/a",
+        ] {
+            assert!(good.parse::<HttpsUrl>().is_ok(), "{good}");
+        }
+        for bad in [
+            "",
+            "login.example.com",
+            "http://login.example.com",
+            "https://",
+            "https:///a",
+            "https://ann:secret@login.example.com",
+            "file:///etc/passwd",
+        ] {
+            assert!(bad.parse::<HttpsUrl>().is_err(), "{bad}");
+        }
+    }
+}

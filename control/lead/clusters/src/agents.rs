@@ -1,0 +1,557 @@
+//! The gRPC service for agents: one stream per cluster, on whichever lead the agent dialled.
+//!
+//! ```text
+//!  Hello --> register (log) --> Welcome
+//!     |-- Report, Changes --> newest only --> what changed of it --> log; also when the last one gets old
+//!     |-- Facts  --> newest only --> log, in the same session
+//!     |-- Exports, Goals --> newest only --> the difference --> log --> Addresses, GoalStates
+//!     |-- Alive  --> newest only --> the leader's leases --> Renewed
+//!     |-- Conditions --> newest only --> the leader's board --> Conditions of the mesh
+//!     '-- the replica changes    --> what is new of Assignments and Tables
+//! ```
+//!
+//! A stream ends when its session does (the cluster was lost, or its agent came back on another lead), and when this
+//! lead is out of touch with the others; the agent dials again. While there is no leader reports and renewals wait,
+//! and nothing is withdrawn.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+    time::Duration,
+};
+
+use control_api::stream::{
+    FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor,
+};
+use control_core::{
+    base::{ClusterState, KnowledgeBase},
+    command::{BASE_LEVEL, Command, Outcome, Refusal},
+    index::DirtyTables,
+    name::Name,
+    report::{Changes, ClusterFacts, Report},
+    table::RemoteRefs,
+};
+use control_raft::ProposeError;
+use netmanager_api::{
+    conditions::{Conditions, ConditionsFilter},
+    identity::{CertificateInfo, Identity, Role},
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use weft_lead_access::limits::Limits;
+use weft_lead_leader::{
+    Lead,
+    ask::{Answer, Ask, AskError},
+};
+
+use crate::{Clusters, tables::SentState};
+
+mod declared;
+mod facts;
+mod report;
+
+/// Timeout for an agent's first message.
+const HELLO: Duration = Duration::from_secs(10);
+/// Messages that wait for a slow agent.
+const QUEUE: usize = 16;
+/// Number of changes that may follow a full report, however small it was.
+const CHANGED: usize = 1_000;
+/// Changes within this time are sent together.
+const COALESCE: Duration = Duration::from_millis(20);
+/// Target rate of agent reconnections per second after a lead fails, as far as the lease allows.
+const RETURNS: u64 = 200;
+/// Sessions are random numbers below 2^53, so that every JSON reader keeps them exact.
+const SESSION_BITS: u32 = 53;
+
+type Sender = mpsc::Sender<Result<ToAgent, Status>>;
+
+#[tonic::async_trait]
+impl LeadDoor for Clusters {
+    type FollowStream = ReceiverStream<Result<ToAgent, Status>>;
+
+    async fn follow(
+        &self,
+        request: Request<Streaming<FromAgent>>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let cluster = cluster_of(request.extensions().get::<Identity>())?;
+        let shown = request.extensions().get::<Arc<CertificateInfo>>();
+        let certificate_ends_ms = shown.map(|shown| shown.expires_ms);
+        let limits = request.extensions().get::<Arc<Limits>>().cloned();
+        let inbound = request.into_inner();
+        let (outbound, messages) = mpsc::channel(QUEUE);
+        let clusters = self.clone();
+        let connected = self.lead.counters.stream();
+        self.tasks.spawn(async move {
+            let _connected = connected;
+            let ended = tokio::select! {
+                ended = session(&clusters, limits.as_deref(), &cluster, certificate_ends_ms, inbound, outbound.clone()) => ended,
+                () = clusters.shutdown.cancelled() => Err(Status::unavailable("the lead is stopping")),
+                () = clusters.lead.out_of_touch() => Err(Status::unavailable(
+                    "this lead is out of touch with the others: another may not be",
+                )),
+            };
+            if let Err(status) = ended {
+                tracing::info!(%cluster, reason = status.message(), "an agent's stream ended");
+                // The agent may be gone already.
+                let _ = outbound.try_send(Err(status));
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(messages)))
+    }
+}
+
+pub(crate) fn cluster_of(identity: Option<&Identity>) -> Result<Name, Status> {
+    match identity.map(|identity| &identity.role) {
+        Some(Role::Agent { cluster }) => {
+            cluster
+                .parse()
+                .map_err(|error: control_core::name::NameError| {
+                    Status::permission_denied(error.to_string())
+                })
+        }
+        _ => Err(Status::permission_denied("only an agent may follow")),
+    }
+}
+
+pub(crate) fn unavailable(error: AskError) -> Status {
+    match error {
+        AskError::SessionOver { .. } => Status::aborted(error.to_string()),
+        AskError::Propose(ProposeError::NoRoom(_)) => Status::resource_exhausted(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
+
+fn refused(refusal: Refusal) -> Status {
+    match refusal {
+        Refusal::StaleSession { .. } | Refusal::ClusterLost(_) | Refusal::UnknownCluster(_) => {
+            Status::aborted(refusal.to_string())
+        }
+        _ => Status::failed_precondition(refusal.to_string()),
+    }
+}
+
+/// One agent's stream, until it ends.
+async fn session(
+    clusters: &Clusters,
+    limits: Option<&Limits>,
+    cluster: &Name,
+    certificate_ends_ms: Option<u64>,
+    mut inbound: Streaming<FromAgent>,
+    outbound: Sender,
+) -> Result<(), Status> {
+    let lead = &clusters.lead;
+    let first = timeout(HELLO, inbound.message());
+    let first = first
+        .await
+        .map_err(|_| Status::deadline_exceeded("no hello"))?;
+    let Some(FromAgent::Hello(hello)) = first? else {
+        return Err(Status::invalid_argument(
+            "the first message must be a hello",
+        ));
+    };
+    if hello.cluster != cluster.as_str() {
+        return Err(Status::permission_denied(format!(
+            "the certificate is of cluster {cluster}, the hello of {:?}",
+            hello.cluster
+        )));
+    }
+    let knows = (hello.takes_calls, hello.version.clone());
+    let (welcome, sent) = register(lead, cluster, hello).await?;
+    let session = welcome.session;
+    tracing::info!(%cluster, session, "an agent is connected");
+    send(&outbound, ToAgent::Welcome(welcome)).await?;
+    let _linked = clusters.calls.link(cluster, &outbound, knows);
+    if let Some(ends_ms) = certificate_ends_ms {
+        note_certificate(lead, cluster, ends_ms).await;
+    }
+    let (reports, newest_report) = watch::channel(None);
+    let (alive, newest_alive) = watch::channel(None);
+    let (conditions, newest_conditions) = watch::channel(Conditions::default());
+    let (facts, newest_facts) = watch::channel(None);
+    let (reached, told) = watch::channel(None);
+    let (declared, newest_declared) = watch::channel(declared::Inbox::default());
+    let heard = LatestMessages {
+        declared,
+        reports,
+        alive,
+        conditions,
+        facts,
+    };
+    let exchange = Exchange {
+        lead,
+        cluster,
+        session,
+        concern: ConditionsFilter::default(),
+        seen: None,
+    };
+    tokio::select! {
+        ended = listen(limits, cluster, inbound, heard) => ended,
+        ended = exchange.run(newest_conditions, &outbound) => ended,
+        ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
+        ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
+        ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
+        ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
+        ended = push(clusters, cluster, &outbound, sent, &reached) => ended,
+    }
+}
+
+async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
+    let gone = |_| Status::cancelled("the agent is gone");
+    outbound.send(Ok(message)).await.map_err(gone)
+}
+
+/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has.
+async fn register(
+    lead: &Lead,
+    cluster: &Name,
+    hello: Hello,
+) -> Result<(Welcome, SentState), Status> {
+    lead.catch_up().await.map_err(unavailable)?;
+    let now_ms = lead.log_now_ms();
+    let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
+    if !lead.replica.read(admits) {
+        return Err(Status::unavailable(format!(
+            "cluster {cluster} has an agent, which is not this one: where it is no more, wait until its lease is over; an \
+             agent that is started again goes on at once with its --state"
+        )));
+    }
+    let (continued, says_the_same) = lead.replica.read(|base| {
+        let known = base.clusters.get(cluster);
+        let last = known.filter(|known| known.state == ClusterState::Ready);
+        let session = last.map(|known| known.session);
+        let says_the_same = known.is_some_and(|known| known.facts == hello.facts);
+        (session.filter(|_| session == hello.session), says_the_same)
+    });
+    let session = match continued {
+        Some(session) if says_the_same => session,
+        _ => {
+            let session = continued.unwrap_or_else(new_session);
+            let is_known = lead
+                .replica
+                .read(|base| base.clusters.contains_key(cluster));
+            let command = Command::RegisterCluster {
+                cluster: cluster.clone(),
+                session,
+                facts: Box::new(hello.facts),
+            };
+            // A new cluster is audited; a returning agent is not.
+            let command = match is_known {
+                true => command,
+                false => lead.sign(&format!("cluster:{cluster}"), command),
+            };
+            let index = commit(lead, command).await?;
+            // The code below reads the local replica.
+            lead.replica.reach(index, HELLO).await;
+            session
+        }
+    };
+    let ask = Ask::Renew {
+        cluster: cluster.clone(),
+        session,
+    };
+    lead.ask(ask).await.map_err(unavailable)?;
+    let reached = hello.reached.filter(|_| continued.is_some());
+    let (lease_ms, clusters, sent) = lead.replica.read(|base| {
+        let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+        let sent = SentState::up_to(base, cluster, reached);
+        (lease_ms, base.clusters.len(), sent)
+    });
+    let welcome = Welcome {
+        session,
+        lease_ms,
+        spread_ms: spread_ms(clusters, lease_ms),
+        takes_changes: true,
+        takes_facts: true,
+        takes_declared: true,
+        goes_on: sent.reached().is_some(),
+        orders_stand: sent.orders_stand(),
+    };
+    Ok((welcome, sent))
+}
+
+/// The window over which agents spread their reconnections. The rest of the lease is left for the renewal.
+fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
+    (clusters as u64 * 1_000 / RETURNS).min(lease_ms / 2)
+}
+
+/// Records the expiry of the agent's certificate in the Knowledge Base.
+async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
+    let is_new = lead.replica.read(|base| {
+        let known = base.clusters.get(cluster);
+        base.level >= BASE_LEVEL
+            && known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
+    });
+    if !is_new {
+        return;
+    }
+    let command = Command::NoteCertificate {
+        cluster: cluster.clone(),
+        ends_ms,
+    };
+    if let Err(status) = commit(lead, command).await {
+        // The next stream retries.
+        tracing::debug!(%cluster, reason = status.message(), "the end of a certificate is not noted");
+    }
+}
+
+/// A random session number. It is no secret: the agent also presents a certificate.
+fn new_session() -> u64 {
+    RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
+}
+
+/// Commits one command; its index.
+async fn commit(lead: &Lead, command: Command) -> Result<u64, Status> {
+    let done = lead.propose(vec![command]).await.map_err(unavailable)?;
+    let refusal = done.outcomes.into_iter().find_map(Outcome::err);
+    match refusal {
+        None => Ok(done.index),
+        Some(refusal) => Err(refused(refusal)),
+    }
+}
+
+/// The newest of each kind.
+struct LatestMessages {
+    declared: watch::Sender<declared::Inbox>,
+    reports: watch::Sender<Option<Arc<Report>>>,
+    alive: watch::Sender<Option<u64>>,
+    conditions: watch::Sender<Conditions>,
+    facts: watch::Sender<Option<ClusterFacts>>,
+}
+
+/// Reads the agent's messages; the newest of each kind counts.
+async fn listen(
+    limits: Option<&Limits>,
+    cluster: &Name,
+    mut inbound: Streaming<FromAgent>,
+    heard: LatestMessages,
+) -> Result<(), Status> {
+    // Nodes and instances changed since the last full report.
+    let mut changed = 0;
+    while let Some(message) = inbound.message().await? {
+        if let Some(limits) = limits {
+            limits.hear(cluster).await;
+        }
+        match message {
+            FromAgent::Hello(_) => {
+                return Err(Status::invalid_argument("a second hello on one stream"));
+            }
+            FromAgent::Report(report) => {
+                changed = 0;
+                heard.reports.send_replace(Some(Arc::new(report)));
+            }
+            FromAgent::Changes(changes) => {
+                changed += changes.len();
+                take(&heard.reports, changes, changed)?;
+            }
+            FromAgent::Alive { sequence } => {
+                heard.alive.send_replace(Some(sequence));
+            }
+            FromAgent::Conditions(conditions) => {
+                heard.conditions.send_replace(conditions);
+            }
+            FromAgent::Exports(exports) => {
+                declared::check_count(exports.services.len())?;
+                heard
+                    .declared
+                    .send_modify(|it| it.exports = Some(Arc::new(exports)));
+            }
+            FromAgent::Goals(goals) => {
+                declared::check_count(goals.len())?;
+                heard
+                    .declared
+                    .send_modify(|it| it.goals = Some(Arc::new(goals)));
+            }
+            FromAgent::Facts(facts) => {
+                heard.facts.send_replace(Some(facts));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Merges `changes` into the latest report, so that its consumer may skip versions.
+fn take(
+    reports: &watch::Sender<Option<Arc<Report>>>,
+    changes: Changes,
+    changed: usize,
+) -> Result<(), Status> {
+    let mut taken = Err(Status::invalid_argument("changes before the first report"));
+    reports.send_modify(|newest| {
+        let Some(report) = newest else {
+            return;
+        };
+        let report = Arc::make_mut(report);
+        report.take(changes);
+        // The message size bounds a full report; this bounds its growth through deltas.
+        let most = report.nodes.len() + report.instances.len();
+        taken = if changed > most.max(CHANGED) {
+            Err(Status::invalid_argument(format!(
+                "{changed} changes since the last whole report of {most} nodes and instances: say it whole before"
+            )))
+        } else {
+            Ok(())
+        };
+    });
+    taken
+}
+
+/// Forwards the latest heartbeat to the leader.
+async fn renew(
+    lead: &Lead,
+    (cluster, session): (&Name, u64),
+    mut newest: watch::Receiver<Option<u64>>,
+    outbound: &Sender,
+    told: &watch::Receiver<Option<ResumePoint>>,
+) -> Result<(), Status> {
+    while newest.changed().await.is_ok() {
+        let Some(sequence) = *newest.borrow_and_update() else {
+            continue;
+        };
+        let ask = Ask::Renew {
+            cluster: cluster.clone(),
+            session,
+        };
+        match lead.ask(ask).await {
+            Ok(Answer::Renewed) => {
+                let reached = told.borrow().clone();
+                send(outbound, ToAgent::Renewed { sequence, reached }).await?;
+            }
+            Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
+            // The agent sees that nobody answers; its next Alive is tried again.
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%cluster, %error, "a renewal was not counted"),
+        }
+    }
+    Ok(())
+}
+
+/// Sends an agent's conditions to the leader, and the mesh's conditions back.
+struct Exchange<'a> {
+    lead: &'a Lead,
+    cluster: &'a Name,
+    session: u64,
+    /// The nodes and backends that the cluster's tables refer to.
+    concern: ConditionsFilter,
+    /// The log index at which `concern` was computed.
+    seen: Option<u64>,
+}
+
+impl Exchange<'_> {
+    async fn run(
+        mut self,
+        mut newest: watch::Receiver<Conditions>,
+        outbound: &Sender,
+    ) -> Result<(), Status> {
+        while newest.changed().await.is_ok() {
+            let conditions = newest.borrow_and_update().clone();
+            let ask = Ask::Exchange {
+                cluster: self.cluster.clone(),
+                session: self.session,
+                conditions,
+            };
+            match self.lead.ask(ask).await {
+                Ok(Answer::Conditions(all)) => {
+                    self.look();
+                    let concerning = all.of(&self.concern);
+                    send(outbound, ToAgent::Conditions(concerning)).await?;
+                }
+                Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
+                // The agent repeats itself; meanwhile its nodes go on with what they have.
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(cluster = %self.cluster, %error, "no conditions");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Recomputes the filter if the tables may have changed.
+    fn look(&mut self) {
+        let (cluster, seen) = (self.cluster, self.seen);
+        let is_same = |base: &KnowledgeBase| {
+            let changed = seen.map(|seen| base.tables_changed(cluster, seen));
+            changed.is_some_and(|changed| changed == DirtyTables::Nodes(Vec::new()))
+        };
+        let (seen, named) = self.lead.replica.read(|base| {
+            let named = (!is_same(base)).then(|| RemoteRefs::of(base, cluster));
+            (base.index, named)
+        });
+        self.seen = Some(seen);
+        if let Some(named) = named {
+            self.concern = ConditionsFilter {
+                nodes: named.nodes,
+                backends: named.endpoints,
+            };
+        }
+    }
+}
+
+/// Sends updates whenever the replica changes, and publishes the resume point in `reached`.
+async fn push(
+    clusters: &Clusters,
+    cluster: &Name,
+    outbound: &Sender,
+    mut sent: SentState,
+    reached: &watch::Sender<Option<ResumePoint>>,
+) -> Result<(), Status> {
+    let lead = &clusters.lead;
+    let mut applied = lead.replica.watch();
+    loop {
+        applied.mark_unchanged();
+        let urgent = lead.replica.read(|base| sent.begin(base, cluster));
+        if let Some(orders) = urgent {
+            send(outbound, orders).await?;
+        }
+        while sent.is_looking() {
+            let messages;
+            (sent, messages) = look(clusters, cluster, sent).await?;
+            for message in messages {
+                send(outbound, message).await?;
+            }
+        }
+        reached.send_replace(sent.reached());
+        let ended = |_| Status::unavailable("the lead is stopping");
+        applied.changed().await.map_err(ended)?;
+        tokio::time::sleep(COALESCE).await;
+    }
+}
+
+/// Computes the next updates. Large rounds take turns on the worker pool, so that a reconnection storm does not delay
+/// Raft.
+async fn look(
+    clusters: &Clusters,
+    cluster: &Name,
+    mut sent: SentState,
+) -> Result<(SentState, Vec<ToAgent>), Status> {
+    let lead = &clusters.lead;
+    if !sent.has_much() {
+        let messages = lead.replica.read(|base| sent.look(base, cluster));
+        return Ok((sent, messages));
+    }
+    let _turn = clusters.turns.acquire().await;
+    let (replica, cluster) = (lead.replica.clone(), cluster.clone());
+    let looked = lead.workers.work(move || {
+        let messages = replica.read(|base| sent.look(base, &cluster));
+        (sent, messages)
+    });
+    let looked = looked.await;
+    looked.ok_or_else(|| Status::internal("the tables could not be worked out"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_of_a_large_mesh_come_back_over_half_a_lease() {
+        assert_eq!(spread_ms(3, 10_000), 15);
+        assert_eq!(spread_ms(1_000, 10_000), 5_000);
+        assert_eq!(spread_ms(100_000, 10_000), 5_000);
+        assert_eq!(spread_ms(1_000, 3_000), 1_500);
+    }
+}

@@ -1,0 +1,185 @@
+//! The difference between a cluster's MeshApplications and the Knowledge Base.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_api::{
+    declared::{GoalPhase, GoalState, GoalStates, Goals},
+    rollout::WaitingSlot,
+};
+use control_core::{
+    base::KnowledgeBase,
+    declared::Declaration,
+    goal::{self, Application, GoalError},
+    name::AppName,
+};
+
+use super::Round;
+use crate::rollout::rollout;
+
+/// The longest message in a state, bytes: the states of all goals fit into one message of the stream.
+const MESSAGE: usize = 1_024;
+
+/// An agent's goals, each read once.
+#[derive(Debug, Default)]
+pub(super) struct ParsedGoals {
+    said: Option<Arc<Goals>>,
+    /// Without those that are being deleted.
+    specs: BTreeMap<AppName, Result<Application, String>>,
+}
+
+impl ParsedGoals {
+    pub(super) fn is_of(&self, goals: &Arc<Goals>) -> bool {
+        self.said.as_ref().is_some_and(|it| Arc::ptr_eq(it, goals))
+    }
+
+    /// Reads the documents that changed.
+    pub(super) fn updated(mut self, goals: Arc<Goals>) -> Self {
+        let before = self.said.unwrap_or_default();
+        self.specs
+            .retain(|name, _| before.get(name) == goals.get(name));
+        for (name, goal) in &*goals {
+            if let Some(document) = &goal.document {
+                self.specs
+                    .entry(name.clone())
+                    .or_insert_with(|| parse(name, document));
+            }
+        }
+        Self {
+            said: Some(goals),
+            specs: self.specs,
+        }
+    }
+
+    /// Notes the declarations that are due; returns the states, or `None` before the agent's first word.
+    pub(super) fn compare(&self, round: &mut Round<'_>, now_ms: u64) -> Option<GoalStates> {
+        let (base, goals) = (round.base, self.said.as_ref()?);
+        for (name, owner) in &base.declared.owners {
+            // An object that is merely missing deletes nothing: the cluster's etcd may be an old copy.
+            let is_kept = goals.contains_key(name) && round.admit(&name.namespace).is_ok();
+            if owner == round.cluster && !is_kept {
+                let _ = round.propose(Declaration::Release(name.clone()));
+            }
+        }
+        let mut states = GoalStates::new();
+        for (name, goal) in &**goals {
+            let is_own = base.declared.owners.get(name) == Some(round.cluster);
+            let mut state = GoalState {
+                version: goal.version.clone(),
+                phase: GoalPhase::Progressing,
+                message: String::new(),
+                ready: 0,
+                wanted: 0,
+                clusters: BTreeSet::new(),
+            };
+            if is_own {
+                observe(base, name, now_ms, &mut state);
+            }
+            let step = match self.specs.get(name) {
+                Some(Ok(spec)) => apply(round, spec),
+                Some(Err(errors)) => Err(errors.clone()),
+                None => delete(round, name).map(Some),
+            };
+            if let Some(step) = step.unwrap_or_else(|why| Some((GoalPhase::Refused, why))) {
+                (state.phase, state.message) = step;
+            }
+            state
+                .message
+                .truncate(state.message.floor_char_boundary(MESSAGE));
+            states.insert(name.clone(), state);
+        }
+        Some(states)
+    }
+}
+
+fn parse(name: &AppName, document: &str) -> Result<Application, String> {
+    // The lines are not those of the user's file.
+    let text = |error| GoalError { line: 0, ..error }.to_string();
+    let specs = goal::parse(document).map_err(|errors| {
+        errors
+            .0
+            .into_iter()
+            .map(text)
+            .collect::<Vec<_>>()
+            .join("; ")
+    })?;
+    let spec = specs.into_iter().find(|spec| spec.name == *name);
+    spec.ok_or_else(|| format!("metadata.name: the document is not of {name}"))
+}
+
+/// Has a goal applied; `None` where the Knowledge Base has it already.
+fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase, String)>, String> {
+    let (base, name) = (round.base, &spec.name);
+    round.admit(&name.namespace)?;
+    base.may_keep(round.cluster, spec)
+        .map_err(|why| why.to_string())?;
+    if base.declared.owners.get(name) == Some(round.cluster)
+        && base
+            .applications
+            .get(name)
+            .is_some_and(|it| it.spec == *spec)
+    {
+        return Ok(None);
+    }
+    round.propose(Declaration::Apply(spec.clone()))?;
+    Ok(Some((
+        GoalPhase::Progressing,
+        "the leads are taking it".to_owned(),
+    )))
+}
+
+fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), String> {
+    let base = round.base;
+    if base.declared.owners.get(name) == Some(round.cluster) {
+        round.admit(&name.namespace)?;
+        round.propose(Declaration::Delete(name.clone()))?;
+        return Ok((
+            GoalPhase::Progressing,
+            "the leads are deleting it".to_owned(),
+        ));
+    }
+    // An application of that name is somebody else's.
+    let is_foreign = base.applications.contains_key(name) || round.admit(&name.namespace).is_err();
+    let prefix = format!("{name}/");
+    let owing = base.owed_stops.iter();
+    let owing = owing.filter(|(_, stops)| stops.iter().any(|id| id.service.starts_with(&prefix)));
+    let left = base
+        .clusters_of(name)
+        .chain(owing.map(|(cluster, _)| cluster))
+        .min();
+    Ok(match left.filter(|_| !is_foreign) {
+        Some(cluster) => (
+            GoalPhase::Deleting,
+            format!(
+                "instances are still ending in cluster {cluster}; annotate weft.dev/abandon=true to stop waiting"
+            ),
+        ),
+        None => (GoalPhase::Deleted, String::new()),
+    })
+}
+
+/// Fills in the progress of an application.
+fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalState) {
+    let Some(rollout) = rollout(base, name, now_ms) else {
+        return;
+    };
+    (state.ready, state.wanted) = (rollout.updated, rollout.wanted);
+    state.clusters = base.clusters_of(name).cloned().collect();
+    let describe = |wait: &WaitingSlot| {
+        let text = format!("{} {}: {}", wait.slot, wait.state.words(), wait.reason);
+        text.trim_end_matches(": ").to_owned()
+    };
+    let lost = state.clusters.iter().find(|it| base.is_lost(it));
+    (state.phase, state.message) = match (rollout.waiting.first(), lost) {
+        (Some(wait), _) if wait.is_stuck => (GoalPhase::Stalled, describe(wait)),
+        (Some(wait), _) => (GoalPhase::Progressing, describe(wait)),
+        (None, Some(cluster)) => (GoalPhase::Progressing, format!("cluster {cluster} is lost")),
+        (None, None) => (GoalPhase::Running, "all instances are ready".to_owned()),
+    };
+    let application = base.applications.get(name);
+    for warning in application.iter().flat_map(|it| it.spec.warnings()) {
+        state.message = format!("{}; {warning}", state.message);
+    }
+}

@@ -1,0 +1,170 @@
+//! Commits an agent's reports: usually as deltas, periodically in full.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use control_core::{
+    base::KnowledgeBase,
+    command::{BASE_LEVEL, Command},
+    name::Name,
+    report::{InstanceId, Report},
+};
+use tokio::{sync::watch, time::Instant};
+use tonic::{Code, Status};
+use weft_lead_access::limits::Limits;
+use weft_lead_leader::Lead;
+
+use super::commit;
+use crate::claims;
+
+/// A report that says the same is logged again after this, so that it does not look stale.
+const REFRESH: Duration = Duration::from_secs(8);
+/// A full report is logged after one to two times this interval, which repairs any drift.
+const RESYNC: Duration = Duration::from_secs(300);
+/// Maximum number of refused claims logged per report.
+const CLAIMS: usize = 10;
+/// Back-off while the leads' disks are full.
+const NO_ROOM: Duration = Duration::from_secs(1);
+
+/// The last committed report of a cluster.
+struct LoggedReport {
+    index: u64,
+    report: Arc<Report>,
+    /// Instances that every delta repeats ([`KnowledgeBase::unsettled`]).
+    unsettled: BTreeSet<InstanceId>,
+    incarnation: u64,
+}
+
+impl LoggedReport {
+    /// Reads it from the Knowledge Base: another lead may have committed it.
+    fn by_anybody(base: &KnowledgeBase, cluster: &Name, session: u64) -> Option<Self> {
+        let (index, report) = base.reported(cluster, session)?;
+        Some(Self {
+            index,
+            report: Arc::new(report),
+            unsettled: BTreeSet::new(),
+            incarnation: base.revision().incarnation,
+        })
+    }
+
+    /// Whether a delta against this report may be committed.
+    fn stands(&self, base: &KnowledgeBase) -> bool {
+        base.level >= BASE_LEVEL && base.revision().incarnation == self.incarnation
+    }
+}
+
+/// Brings the newest report into the log, for as long as there are any.
+pub(super) async fn keep(
+    lead: &Lead,
+    limits: Option<&Limits>,
+    (cluster, session): (&Name, u64),
+    mut newest: watch::Receiver<Option<Arc<Report>>>,
+) -> Result<(), Status> {
+    let mut logged: Option<LoggedReport> = None;
+    // Time of the last full report. The interval is jittered, so that clusters do not resync together.
+    let mut whole_at = Instant::now();
+    let resync = RESYNC + RESYNC.mul_f64((session % 1024) as f64 / 1024.0);
+    let mut says_all = false;
+    // The last committed report as the agent sent it, and the time of the commit.
+    let mut last: Option<(Arc<Report>, Instant)> = None;
+    while newest.changed().await.is_ok() {
+        if let Some(limits) = limits {
+            limits.log(cluster).await;
+        }
+        let Some(said) = newest.borrow_and_update().clone() else {
+            continue;
+        };
+        let is_known =
+            |(last, at): &(Arc<Report>, Instant)| *last == said && at.elapsed() < REFRESH;
+        if last.as_ref().is_some_and(is_known) {
+            continue;
+        }
+        let report = confined(lead, cluster, &said)?;
+        let incarnation = lead.replica.read(|base| base.revision().incarnation);
+        says_all |= whole_at.elapsed() >= resync;
+        let known = lead.replica.read(|base| {
+            let known = logged.take().filter(|_| !says_all);
+            let anybody = || LoggedReport::by_anybody(base, cluster, session).filter(|_| !says_all);
+            known.or_else(anybody).filter(|known| known.stands(base))
+        });
+        let changes = known
+            .as_ref()
+            .map(|known| (known.index, report.since(&known.report, &known.unsettled)));
+        let changed = changes.as_ref().map(|(_, it)| it.instances.clone());
+        let command = match changes {
+            Some((after, changes)) => Command::ReportChanges {
+                cluster: cluster.clone(),
+                session,
+                after,
+                changes: Box::new(changes),
+            },
+            None => Command::Report {
+                cluster: cluster.clone(),
+                session,
+                report: Box::new((*report).clone()),
+            },
+        };
+        match commit(lead, command).await {
+            Ok(index) => {
+                let now = Instant::now();
+                last = Some((said, now));
+                if known.is_none() {
+                    (whole_at, says_all) = (now, false);
+                }
+                let named = changed.as_ref().unwrap_or(&report.instances);
+                let unsettled = |base: &KnowledgeBase| base.unsettled(cluster, named);
+                logged = Some(LoggedReport {
+                    index,
+                    unsettled: lead.replica.read(unsettled),
+                    report,
+                    incarnation,
+                });
+            }
+            // It may be in the log all the same.
+            Err(status) if status.code() == Code::Unavailable => {
+                tracing::warn!(%cluster, reason = status.message(), "a report waits");
+                newest.mark_changed();
+            }
+            // Another report came in between, perhaps of a stream that has ended.
+            Err(status) if status.code() == Code::FailedPrecondition && known.is_some() => {
+                tracing::debug!(%cluster, reason = status.message(), "a report is logged whole");
+                says_all = true;
+                newest.mark_changed();
+            }
+            // Keep the stream, and with it the lease, until there is space again.
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                tracing::debug!(%cluster, reason = status.message(), "a report waits");
+                logged = known;
+                tokio::time::sleep(NO_ROOM).await;
+                newest.mark_changed();
+            }
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(())
+}
+
+/// The report without the claims that its cluster may not make.
+fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Report>, Status> {
+    if said.nodes.len() > claims::NODES {
+        return Err(Status::invalid_argument(format!(
+            "{} nodes: a cluster has at most {}",
+            said.nodes.len(),
+            claims::NODES
+        )));
+    }
+    let mut report = (**said).clone();
+    let confine = |base: &KnowledgeBase| claims::confine(base, cluster, &mut report);
+    let claims = lead.replica.read(confine);
+    for claim in claims.iter().take(CLAIMS) {
+        tracing::warn!(%cluster, claim, "refused a claim");
+    }
+    if claims.len() > CLAIMS {
+        let more = claims.len() - CLAIMS;
+        tracing::warn!(%cluster, more, "refused more claims of the same report");
+    }
+    // Reports are large: share the allocation if nothing was removed.
+    Ok(match report == **said {
+        true => said.clone(),
+        false => Arc::new(report),
+    })
+}

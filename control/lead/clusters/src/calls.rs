@@ -1,0 +1,336 @@
+//! Routes calls to instances (logs, exec) through the lead that holds the agent's stream.
+//!
+//! ```text
+//!        call --> own streams --ToAgent::Call--> agent --CallDoor--> Line
+//!             '-> RelayDoor of each other lead in turn, until one has the stream
+//! ```
+//!
+//! Calls bypass the Raft log, and leads do not interpret their payload.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control_api::{
+    call::{
+        Frame, Opening, RelayDoorClient, call_door_server::CallDoor, relay_door_server::RelayDoor,
+    },
+    http::Problem,
+    permits::{KeyedPermit, KeyedSemaphore},
+    stream::{Call, ToAgent},
+};
+use control_core::name::Name;
+use netmanager_api::identity::{Credentials, Identity, Role};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+use weft_lead_access::{dial::dial, problem::Refusal};
+use weft_lead_authority as authority;
+
+use crate::{Clusters, agents::cluster_of};
+
+/// Timeout for an agent to answer a call, or for a peer to relay it.
+const ANSWER: Duration = Duration::from_secs(10);
+/// Frames that wait for a slow reader.
+const QUEUE: usize = 8;
+/// Maximum concurrent calls per cluster.
+const CALLS: u32 = 64;
+/// Bytes of a call's number.
+const NUMBER: usize = 16;
+
+type Sender = mpsc::Sender<Result<ToAgent, Status>>;
+
+/// A call that is under way: both its directions.
+#[derive(Debug)]
+pub struct CallChannel {
+    pub from: Streaming<Frame>,
+    pub to: mpsc::Sender<Frame>,
+    /// Held on the lead that has the agent's stream.
+    _place: Option<KeyedPermit<Name>>,
+}
+
+/// The stream of an agent.
+#[derive(Clone, Debug)]
+struct Agent {
+    stream: Sender,
+    takes_calls: bool,
+    version: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct Calls {
+    agents: Mutex<BTreeMap<Name, Agent>>,
+    /// Calls that no agent has answered yet, by their numbers.
+    waiting: Mutex<BTreeMap<String, (Name, oneshot::Sender<CallStreams>)>>,
+    places: Arc<KeyedSemaphore<Name>>,
+}
+
+type CallStreams = (Streaming<Frame>, mpsc::Sender<Frame>);
+
+impl Default for Calls {
+    fn default() -> Self {
+        Self {
+            agents: Mutex::default(),
+            waiting: Mutex::default(),
+            places: KeyedSemaphore::new(CALLS),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Unregisters an agent's stream on drop.
+#[derive(Debug)]
+pub(crate) struct AgentRegistration<'a> {
+    calls: &'a Calls,
+    cluster: &'a Name,
+    stream: Sender,
+}
+
+impl Drop for AgentRegistration<'_> {
+    fn drop(&mut self) {
+        let mut agents = lock(&self.calls.agents);
+        // The agent may have reconnected.
+        let is_it = |agent: &Agent| agent.stream.same_channel(&self.stream);
+        if agents.get(self.cluster).is_some_and(is_it) {
+            agents.remove(self.cluster);
+        }
+    }
+}
+
+/// A call that waits for its agent.
+struct PendingCall<'a>(&'a Calls, String);
+
+impl Drop for PendingCall<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.waiting).remove(&self.1);
+    }
+}
+
+impl Calls {
+    /// Calls to `cluster` go down `stream` from now on.
+    pub(crate) fn link<'a>(
+        &'a self,
+        cluster: &'a Name,
+        stream: &Sender,
+        (takes_calls, version): (bool, String),
+    ) -> AgentRegistration<'a> {
+        let agent = Agent {
+            stream: stream.clone(),
+            takes_calls,
+            version,
+        };
+        lock(&self.agents).insert(cluster.clone(), agent);
+        AgentRegistration {
+            calls: self,
+            cluster,
+            stream: stream.clone(),
+        }
+    }
+
+    /// Calls an instance of a cluster whose agent's stream is here; `None`: it is not.
+    async fn call_here(&self, opening: &Opening) -> Option<Result<CallChannel, Refusal>> {
+        let cluster: Name = opening.cluster.parse().ok()?;
+        let agent = lock(&self.agents).get(&cluster).cloned()?;
+        Some(self.call_by(agent, cluster, opening).await)
+    }
+
+    async fn call_by(
+        &self,
+        agent: Agent,
+        cluster: Name,
+        opening: &Opening,
+    ) -> Result<CallChannel, Refusal> {
+        if !agent.takes_calls {
+            return Err(Refusal::old_agent(cluster.as_str(), &agent.version));
+        }
+        let place = self.places.take(cluster.clone());
+        let place = place.ok_or_else(|| Refusal::too_many_calls(cluster.as_str(), CALLS))?;
+        let silent = || Refusal::silent_agent(cluster.as_str());
+        let number = authority::random::<NUMBER>().map_err(|_| silent())?;
+        let number: String = number.iter().map(|byte| format!("{byte:02x}")).collect();
+        let (answer, answered) = oneshot::channel();
+        let waiting = (cluster.clone(), answer);
+        lock(&self.waiting).insert(number.clone(), waiting);
+        let _waiting = PendingCall(self, number.clone());
+        let call = ToAgent::Call(Call {
+            number,
+            instance: opening.instance.clone(),
+            wish: opening.wish.clone(),
+        });
+        let answered = async {
+            agent.stream.send(Ok(call)).await.ok()?;
+            answered.await.ok()
+        };
+        let answered = timeout(ANSWER, answered).await.ok().flatten();
+        let (from, to) = answered.ok_or_else(silent)?;
+        Ok(CallChannel {
+            from,
+            to,
+            _place: Some(place),
+        })
+    }
+}
+
+impl Clusters {
+    /// Calls an instance, whichever lead has the stream of its agent.
+    pub async fn call(&self, opening: Opening) -> Result<CallChannel, Refusal> {
+        let mut line = match self.calls.call_here(&opening).await {
+            Some(line) => line?,
+            None => self.call_elsewhere(&opening).await?,
+        };
+        let first = timeout(ANSWER, line.from.message()).await;
+        match first.ok().and_then(Result::ok).flatten() {
+            Some(Frame::Taken) => Ok(line),
+            Some(Frame::Refused(problem)) => Err(Refusal::of_instance(*problem)),
+            _ => Err(Refusal::silent_agent(&opening.cluster)),
+        }
+    }
+
+    async fn call_elsewhere(&self, opening: &Opening) -> Result<CallChannel, Refusal> {
+        let mut old = None;
+        for (_, member) in self.lead.members_by_id() {
+            let Some(credentials) = self
+                .credentials
+                .get()
+                .filter(|_| member.name != self.lead.name)
+            else {
+                continue;
+            };
+            let relayed = relay(credentials, &member.name, member.address, opening);
+            match timeout(ANSWER, relayed).await {
+                Ok(Ok(line)) => return Ok(line),
+                Ok(Err(status)) if status.code() == Code::Unimplemented => old = Some(member.name),
+                Ok(Err(status)) => {
+                    tracing::debug!(lead = member.name, %status, "a call was not passed on");
+                }
+                Err(_) => tracing::debug!(lead = member.name, "a call was not passed on in time"),
+            }
+        }
+        Err(match old {
+            Some(lead) => Refusal::old_lead(&lead, &opening.cluster),
+            None => Refusal::no_agent(&opening.cluster),
+        })
+    }
+}
+
+/// Has another lead call an instance, on a connection of the call's own.
+async fn relay(
+    credentials: &Credentials,
+    lead: &str,
+    address: SocketAddr,
+    opening: &Opening,
+) -> Result<CallChannel, Status> {
+    let lead = lead.to_owned();
+    let is_it = move |role: &Role| matches!(role, Role::Lead { name } if *name == lead);
+    let channel = dial(credentials, address, is_it);
+    let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+    let (to, frames) = mpsc::channel(QUEUE);
+    let first = Frame::Open(Box::new(opening.clone()));
+    // It is new and has room.
+    let _ = to.try_send(first);
+    let mut client = RelayDoorClient::new(channel);
+    let answer = client.relay(ReceiverStream::new(frames)).await?;
+    Ok(CallChannel {
+        from: answer.into_inner(),
+        to,
+        _place: None,
+    })
+}
+
+type Frames = ReceiverStream<Result<Frame, Status>>;
+
+#[tonic::async_trait]
+impl CallDoor for Clusters {
+    type AnswerStream = Frames;
+
+    async fn answer(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        let cluster = cluster_of(request.extensions().get::<Identity>())?;
+        let mut from = request.into_inner();
+        let first = timeout(ANSWER, from.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("no word"))?;
+        let Some(Frame::Answer(number)) = first? else {
+            return Err(Status::invalid_argument("the first word must name a call"));
+        };
+        let waiting = lock(&self.calls.waiting).remove(&number);
+        let over = || Status::not_found("nobody waits for this call any more");
+        let (_, caller) = waiting
+            .filter(|(called, _)| *called == cluster)
+            .ok_or_else(over)?;
+        let (to, mut frames) = mpsc::channel(QUEUE);
+        caller.send((from, to)).map_err(|_| over())?;
+        let (passing, passed) = mpsc::channel(QUEUE);
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            let pass = async {
+                while let Some(frame) = frames.recv().await {
+                    if passing.send(Ok(frame)).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            shutdown.run_until_cancelled(pass).await;
+        });
+        Ok(Response::new(ReceiverStream::new(passed)))
+    }
+}
+
+#[tonic::async_trait]
+impl RelayDoor for Clusters {
+    type RelayStream = Frames;
+
+    async fn relay(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        let mut own = request.into_inner();
+        let first = timeout(ANSWER, own.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("no word"))?;
+        let Some(Frame::Open(opening)) = first? else {
+            return Err(Status::invalid_argument("the first word must open a call"));
+        };
+        let called = self.calls.call_here(&opening).await;
+        let called = called.ok_or_else(|| Status::not_found("its agent is at another lead"))?;
+        let (back, passed) = mpsc::channel(QUEUE);
+        let mut line = match called {
+            Ok(line) => line,
+            Err(refusal) => {
+                let refused = Frame::Refused(Box::new(Problem::from(refusal)));
+                // It is new and has room.
+                let _ = back.try_send(Ok(refused));
+                return Ok(Response::new(ReceiverStream::new(passed)));
+            }
+        };
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            let forth = async {
+                while let Ok(Some(frame)) = own.message().await {
+                    if line.to.send(frame).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            let passed = async {
+                while let Some(frame) = line.from.message().await.transpose() {
+                    if back.send(frame).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            let both = async {
+                // Either side's end closes the call.
+                tokio::select! {
+                    () = forth => {}
+                    () = passed => {}
+                }
+            };
+            shutdown.run_until_cancelled(both).await;
+        });
+        Ok(Response::new(ReceiverStream::new(passed)))
+    }
+}

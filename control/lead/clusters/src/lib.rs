@@ -1,0 +1,88 @@
+//! A lead's services for clusters: agents' streams, joins, certificate renewals and calls to instances.
+#![forbid(unsafe_code)]
+
+mod agents;
+pub mod calls;
+mod claims;
+#[cfg(test)]
+#[path = "../../leader/src/fixture.rs"]
+mod fixture;
+mod joins;
+pub mod revoked;
+pub mod rollout;
+mod tables;
+
+use std::{
+    sync::{Arc, OnceLock},
+    thread::available_parallelism,
+};
+
+use axum::{Router, extract::DefaultBodyLimit};
+use control_api::{
+    call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
+    join::{self, join_door_server::JoinDoorServer, renew_door_server::RenewDoorServer},
+    stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
+};
+use netmanager_api::identity::Credentials;
+use tokio::sync::Semaphore;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use weft_lead_leader::Lead;
+
+use crate::{calls::Calls, joins::Renewals};
+
+/// The state that all agents' streams and calls share.
+#[derive(Clone, Debug)]
+pub struct Clusters {
+    lead: Arc<Lead>,
+    calls: Arc<Calls>,
+    /// Limits how many streams project large rounds of tables at once.
+    turns: Arc<Semaphore>,
+    /// For relaying calls to other leads; unset if the lead runs without TLS.
+    credentials: Arc<OnceLock<Arc<Credentials>>>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+impl Clusters {
+    pub fn new(lead: Arc<Lead>, tasks: TaskTracker, shutdown: CancellationToken) -> Self {
+        // Half of the processors stay free for Raft and the API.
+        let turns = available_parallelism().map_or(1, |all| all.get().div_ceil(2));
+        Self {
+            lead,
+            calls: Arc::default(),
+            turns: Arc::new(Semaphore::new(turns)),
+            credentials: Arc::default(),
+            tasks,
+            shutdown,
+        }
+    }
+
+    /// Enables relaying calls to agents that are connected to other leads.
+    pub fn relay_with(&self, credentials: Arc<Credentials>) {
+        self.credentials.get_or_init(|| credentials);
+    }
+
+    /// The gRPC services for agents and relaying leads.
+    pub fn routes(&self) -> Router {
+        let agents = LeadDoorServer::new(self.clone())
+            .max_decoding_message_size(MESSAGE_LIMIT)
+            .max_encoding_message_size(MESSAGE_LIMIT);
+        tonic::service::Routes::new(agents)
+            .add_service(RenewDoorServer::new(Renewals::new(self.lead.clone())))
+            .add_service(CallDoorServer::new(self.clone()))
+            .add_service(RelayDoorServer::new(self.clone()))
+            .into_axum_router()
+            .reset_fallback()
+    }
+
+    /// The gRPC service for clusters without a certificate.
+    pub fn join_routes(&self) -> Router {
+        let service = JoinDoorServer::new(joins::JoinService(self.lead.clone()))
+            .max_decoding_message_size(join::MESSAGE_LIMIT)
+            .max_encoding_message_size(join::MESSAGE_LIMIT);
+        tonic::service::Routes::new(service)
+            .into_axum_router()
+            .reset_fallback()
+            .layer(DefaultBodyLimit::max(join::MESSAGE_LIMIT))
+    }
+}

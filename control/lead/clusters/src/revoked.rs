@@ -1,0 +1,163 @@
+//! Propagates revocations from the Knowledge Base to the listeners and the agents.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use control_core::{base::KnowledgeBase, name::Name};
+use control_raft::Replica;
+use netmanager_api::identity::{Revoked, RevokedList, fingerprint};
+use weft_lead_leader::Lead;
+
+/// Changes within this time are looked at together: the log may be busy with other things.
+const COALESCE: Duration = Duration::from_millis(250);
+
+/// Everything that is revoked, shared with the Knowledge Base.
+#[derive(Clone, Debug)]
+struct Revocations {
+    holders: Arc<BTreeMap<String, u64>>,
+    certificates: Arc<BTreeMap<String, String>>,
+}
+
+impl Revocations {
+    fn of(base: &KnowledgeBase) -> Self {
+        Self {
+            holders: base.security.holders.clone(),
+            certificates: base.security.certificates.clone(),
+        }
+    }
+
+    /// Whether nothing was revoked between the two.
+    fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.holders, &other.holders)
+            && Arc::ptr_eq(&self.certificates, &other.certificates)
+    }
+
+    fn where_holder(&self, concerns: impl Fn(&str) -> bool) -> Revoked {
+        Revoked::of(&self.holders, &self.certificates, concerns)
+    }
+}
+
+/// Caches the revocations that concern an agent: those of leads, of its nodes, and of its own earlier certificates.
+#[derive(Debug, Default)]
+pub(crate) struct RevocationFilter {
+    looked_at: Option<Revocations>,
+    found: ClusterRevocations,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ClusterRevocations {
+    pub(crate) revoked: Revoked,
+    /// SHA-256 of the list; `None` if it is empty.
+    pub(crate) print: Option<String>,
+    /// Whether the list names a peer that the agent might trust. Its own earlier certificates, which every join
+    /// revokes, matter only to its nodes.
+    pub(crate) is_urgent: bool,
+}
+
+impl ClusterRevocations {
+    fn new(revoked: Revoked, agent: &str) -> Self {
+        let mut named = revoked.holders.keys().chain(revoked.certificates.values());
+        let is_urgent = named.any(|holder| holder != agent);
+        let print = (!revoked.is_empty()).then(|| {
+            let text = serde_json::to_vec(&revoked).expect("it is plain data");
+            fingerprint(&text)
+        });
+        Self {
+            revoked,
+            print,
+            is_urgent,
+        }
+    }
+}
+
+impl RevocationFilter {
+    pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> &ClusterRevocations {
+        let known = Revocations::of(base);
+        if self.looked_at.as_ref().is_none_or(|last| !last.is(&known)) {
+            let mesh = base.mesh.as_ref().map_or("", |mesh| &mesh.name);
+            let leads = format!("weft://{mesh}/lead/");
+            let nodes = format!("weft://{mesh}/node/{cluster}/");
+            let agent = format!("weft://{mesh}/agent/{cluster}");
+            let concerns = |holder: &str| {
+                holder == agent || holder.starts_with(&leads) || holder.starts_with(&nodes)
+            };
+            self.found = ClusterRevocations::new(known.where_holder(concerns), &agent);
+            self.looked_at = Some(known);
+        }
+        &self.found
+    }
+}
+
+/// Copies the replica's revocations into `list`.
+pub fn show(replica: &Replica, list: &RevokedList) {
+    let known = replica.read(Revocations::of);
+    list.set(known.where_holder(|_| true));
+}
+
+/// Keeps `list` in sync with the replica.
+pub async fn follow(lead: Arc<Lead>, list: RevokedList) {
+    let mut applied = lead.replica.watch();
+    let mut shown: Option<Revocations> = None;
+    loop {
+        applied.mark_unchanged();
+        let known = lead.replica.read(Revocations::of);
+        if shown.as_ref().is_none_or(|shown| !shown.is(&known)) {
+            list.set(known.where_holder(|_| true));
+            shown = Some(known);
+        }
+        if applied.changed().await.is_err() {
+            return;
+        }
+        tokio::time::sleep(COALESCE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_core::command::{Batch, Command};
+
+    use super::*;
+    use crate::fixture::{base, edge};
+
+    fn revoke(base: &mut KnowledgeBase, holder: &str) {
+        let command = Command::RevokeCertificate {
+            holder: holder.to_owned(),
+            certificate: None,
+        };
+        let batch = Batch {
+            log_time_ms: base.log_time_ms + 1,
+            commands: vec![command],
+        };
+        assert!(base.apply(base.index + 1, &batch)[0].is_ok());
+    }
+
+    #[test]
+    fn what_concerns_a_cluster_is_looked_for_when_something_was_revoked_and_only_then() {
+        let (mut base, mut concerning) = (base(), RevocationFilter::default());
+        let mut look = |base: &KnowledgeBase| {
+            let found = concerning.look(base, &edge());
+            found.revoked.holders.keys().cloned().collect::<Vec<_>>()
+        };
+        assert_eq!(look(&base), Vec::<String>::new());
+        for holder in [
+            "agent/edge",
+            "agent/edge-2",
+            "lead/a",
+            "node/edge/n1",
+            "node/edge-2/n1",
+            "user/ann",
+        ] {
+            revoke(&mut base, &format!("weft://demo/{holder}"));
+        }
+        let want = [
+            "weft://demo/agent/edge",
+            "weft://demo/lead/a",
+            "weft://demo/node/edge/n1",
+        ];
+        assert_eq!(look(&base), want);
+        // The same list: it is not looked through for a cluster that nothing new concerns.
+        let fog = "fog".parse().unwrap();
+        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 3);
+        revoke(&mut base, "weft://demo/user/bob");
+        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 1);
+    }
+}

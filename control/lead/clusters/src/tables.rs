@@ -1,0 +1,526 @@
+//! Computes the updates for an agent's stream: assignments and node tables.
+//!
+//! Only tables that the Knowledge Base marks as changed are projected.
+//!
+//! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
+//! acknowledge a newer revision.
+
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
+    vec,
+};
+
+use control_api::stream::{Assignments, ResumePoint, ToAgent};
+use control_core::{
+    assignment,
+    base::KnowledgeBase,
+    index::DirtyTables,
+    migration,
+    name::{Atom, Name},
+    table::{self, Revision, Table},
+};
+
+use crate::revoked::RevocationFilter;
+
+/// Tables projected per hold of the replica's lock.
+const AT_ONCE: usize = 8;
+
+/// A state of the Knowledge Base, (incarnation, log index).
+type State = (u64, u64);
+
+/// Hash of the sources that determine tables and assignments (see `build.rs`).
+const SOURCE_HASH: &str = env!("WEFT_TABLES");
+
+/// The state last sent on one stream.
+///
+/// Updates go in rounds: first the tables that may have changed, then the assignments.
+#[derive(Debug, Default)]
+pub(crate) struct SentState {
+    orders: Option<SentAssignments>,
+    /// Fingerprint of the revocation list last sent.
+    told: Option<String>,
+    revoked: RevocationFilter,
+    tables: BTreeMap<Atom, SentTable>,
+    keys: RandomState,
+    /// The state covered by the last complete round.
+    seen: Option<State>,
+    round: Option<Round>,
+}
+
+#[derive(Debug)]
+struct Round {
+    upto: State,
+    /// The nodes whose tables are still to be looked at.
+    nodes: vec::IntoIter<Atom>,
+}
+
+/// A digest of the agent's assignments. Full copies for all clusters would outgrow the Knowledge Base.
+#[derive(Debug)]
+struct SentAssignments {
+    /// The index up to which they are current.
+    index: u64,
+    /// Keyed per stream; `None` if another lead sent them.
+    hash: Option<u64>,
+}
+
+/// A digest of a sent table. Full copies for all nodes would be large.
+#[derive(Debug)]
+struct SentTable {
+    revision: Revision,
+    /// Keyed per stream, so that collisions cannot be crafted.
+    hash: u64,
+}
+
+impl SentState {
+    /// The state of an agent that resumes from `reached`.
+    pub(crate) fn up_to(
+        base: &KnowledgeBase,
+        cluster: &Name,
+        reached: Option<ResumePoint>,
+    ) -> Self {
+        let (incarnation, index) = state(base);
+        let stands = |it: &ResumePoint| {
+            it.by == SOURCE_HASH && it.state.0 == incarnation && it.state.1 <= index
+        };
+        let mut sent = Self::default();
+        let Some(reached) = reached.filter(stands) else {
+            return sent;
+        };
+        let (_, index) = reached.state;
+        sent.seen = Some(reached.state);
+        let stands = !base.orders_changed(cluster, index)
+            && sent.revoked.look(base, cluster).print == reached.revoked;
+        sent.told = reached.revoked;
+        sent.orders = stands.then_some(SentAssignments { index, hash: None });
+        sent
+    }
+
+    /// Whether the agent has its newest orders.
+    pub(crate) fn orders_stand(&self) -> bool {
+        self.orders.is_some()
+    }
+
+    pub(crate) fn reached(&self) -> Option<ResumePoint> {
+        self.seen.map(|state| ResumePoint {
+            state,
+            by: SOURCE_HASH.to_owned(),
+            revoked: self.told.clone(),
+        })
+    }
+
+    /// Starts a round unless one is running. Returns urgent assignments, which do not wait for its end.
+    pub(crate) fn begin(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
+        if self.round.is_some() {
+            return None;
+        }
+        let nodes = self.changed_nodes(base, cluster).into_iter();
+        let upto = state(base);
+        self.round = Some(Round { upto, nodes });
+        let stops = self.has_much().then(|| self.new_stops(base, cluster));
+        stops.flatten()
+    }
+
+    /// New orders, if there are any that do not wait for tables.
+    fn new_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
+        let orders = self.has_stops(base, cluster);
+        let orders = orders.then(|| self.new_orders(base, cluster));
+        orders.flatten().map(ToAgent::Assignments)
+    }
+
+    /// Whether the agent is owed stops or an urgent revocation.
+    fn has_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> bool {
+        let revoked = self.revoked.look(base, cluster);
+        base.owed_stops.contains_key(cluster) || revoked.is_urgent && self.told != revoked.print
+    }
+
+    /// Whether a round is under way.
+    pub(crate) fn is_looking(&self) -> bool {
+        self.round.is_some()
+    }
+
+    /// Whether the round takes long.
+    pub(crate) fn has_much(&self) -> bool {
+        let nodes = self.round.as_ref().map(|round| round.nodes.len());
+        nodes.is_some_and(|nodes| nodes > AT_ONCE)
+    }
+
+    /// Continues the round and returns its next messages.
+    pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<ToAgent> {
+        let Some(mut round) = self.round.take() else {
+            return Vec::new();
+        };
+        let tables = self.new_tables(base, cluster, round.nodes.by_ref().take(AT_ONCE));
+        let tables = (!tables.is_empty()).then_some(ToAgent::Tables(tables));
+        if round.nodes.len() > 0 {
+            self.round = Some(round);
+            let stops = self.new_stops(base, cluster);
+            return stops.into_iter().chain(tables).collect();
+        }
+        let orders = self.new_orders(base, cluster).map(ToAgent::Assignments);
+        self.seen = Some(round.upto);
+        // The tables first: an instance that starts finds its node's services known.
+        tables.into_iter().chain(orders).collect()
+    }
+
+    fn new_orders(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<Assignments> {
+        let revoked = self.revoked.look(base, cluster);
+        let knows = self.told == revoked.print;
+        let last = self.orders.as_ref();
+        if last.is_some_and(|last| knows && !base.orders_changed(cluster, last.index)) {
+            return None;
+        }
+        let list = assignment::project(base, cluster);
+        let hash = Some(self.keys.hash_one(&list));
+        if let Some(last) = &mut self.orders
+            && knows
+            && last.hash == hash
+        {
+            last.index = base.index;
+            return None;
+        }
+        self.told.clone_from(&revoked.print);
+        self.orders = Some(SentAssignments {
+            index: base.index,
+            hash,
+        });
+        Some(Assignments {
+            revision: state(base),
+            list,
+            revoked: revoked.revoked.clone(),
+        })
+    }
+
+    /// The nodes whose tables may show something else than what was seen.
+    fn changed_nodes(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<Atom> {
+        let changed = self.seen.map_or(DirtyTables::All, |(_, seen)| {
+            base.tables_changed(cluster, seen)
+        });
+        match changed {
+            DirtyTables::All => {
+                let nodes = base.clusters.get(cluster).map(|it| &it.nodes);
+                let is_there = |node: &Atom| nodes.is_some_and(|nodes| nodes.contains_key(node));
+                self.tables.retain(|node, _| is_there(node));
+                nodes
+                    .into_iter()
+                    .flat_map(BTreeMap::keys)
+                    .cloned()
+                    .collect()
+            }
+            DirtyTables::Nodes(nodes) => nodes,
+        }
+    }
+
+    fn new_tables(
+        &mut self,
+        base: &KnowledgeBase,
+        cluster: &Name,
+        nodes: impl Iterator<Item = Atom>,
+    ) -> BTreeMap<String, Table> {
+        let awaited = awaited_revision(base);
+        let mut new = BTreeMap::new();
+        for node in nodes {
+            let Some(table) = table::project(base, cluster, &node) else {
+                self.tables.remove(&node);
+                continue;
+            };
+            let name = node.to_string();
+            if self.is_new(node, &table, awaited) {
+                new.insert(name, table);
+            }
+        }
+        new
+    }
+
+    /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
+    fn is_new(&mut self, node: Atom, table: &Table, awaited: Option<Revision>) -> bool {
+        let shown = (&table.mesh, &table.node, &table.peers, &table.services);
+        let hash = self.keys.hash_one(shown);
+        let last = self.tables.get(&node);
+        if last.is_some_and(|last| last.hash == hash && Some(last.revision) >= awaited) {
+            return false;
+        }
+        let revision = table.revision;
+        self.tables.insert(node, SentTable { revision, hash });
+        true
+    }
+}
+
+fn state(base: &KnowledgeBase) -> State {
+    (base.revision().incarnation, base.index)
+}
+
+/// The newest revision that a running migration waits for.
+fn awaited_revision(base: &KnowledgeBase) -> Option<Revision> {
+    base.migrations
+        .values()
+        .filter_map(|migration| match migration.state {
+            migration::State::Repointing { revision } => Some(revision),
+            _ => None,
+        })
+        .max()
+}
+
+#[cfg(test)]
+mod tests {
+    use control_core::{
+        base::SlotBindings,
+        command::Command,
+        name::Slot,
+        plan::Inputs,
+        report::{EndpointFact, InstanceReport, Phase, Report},
+    };
+
+    use super::*;
+    use crate::fixture::{apply, base, edge, report};
+
+    /// All that is new.
+    fn news(base: &KnowledgeBase, cluster: &Name, sent: &mut SentState) -> Vec<ToAgent> {
+        let mut news = Vec::from_iter(sent.begin(base, cluster));
+        while sent.is_looking() {
+            news.extend(sent.look(base, cluster));
+        }
+        news
+    }
+
+    fn tables(messages: &[ToAgent]) -> Vec<&str> {
+        let tables = messages.iter().filter_map(|message| match message {
+            ToAgent::Tables(tables) => Some(tables.keys().map(String::as_str)),
+            _ => None,
+        });
+        tables.flatten().collect()
+    }
+
+    /// An application of two services, of which one calls the other, both bound in the cluster and ready on its nodes.
+    fn run_shop(base: &mut KnowledgeBase, nodes: &[&str]) {
+        let goal = "\
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: shop }
+spec:
+  services:
+    - { name: front, image: front }
+    - { name: stock, image: stock, ports: [{ name: http, port: 80 }] }
+  links: [{ from: front, to: stock }]
+";
+        for goal in control_core::goal::parse(goal).unwrap() {
+            apply(base, Command::Apply(Box::new(goal)));
+        }
+        let now_ms = base.log_time_ms;
+        for command in control_core::plan::plan(base, &Inputs::default(), now_ms) {
+            apply(base, command);
+        }
+        say(base, nodes, 2);
+    }
+
+    /// The cluster reports every instance at endpoint `endpoint` of a node of its own.
+    fn say(base: &mut KnowledgeBase, nodes: &[&str], endpoint: u16) {
+        let slots: Vec<_> = base.slots.iter().collect();
+        let instance = |(at, (slot, bindings)): (usize, &(&Slot, &SlotBindings))| {
+            let node = nodes[at % nodes.len()];
+            let number = base.clusters[&edge()].nodes[node].number;
+            InstanceReport {
+                id: slot.at(*bindings.keys().next().unwrap()),
+                node: node.to_owned(),
+                phase: Phase::Ready,
+                endpoint: Some(EndpointFact {
+                    addr6: format!("fd00:1:2:0:0:{number:x}:0:{endpoint:x}")
+                        .parse()
+                        .unwrap(),
+                    addr4: None,
+                }),
+                reason: String::new(),
+            }
+        };
+        let report = Report {
+            nodes: base.clusters[&edge()]
+                .nodes
+                .iter()
+                .map(|(name, node)| (name.to_string(), node.report.clone()))
+                .collect(),
+            instances: slots.iter().enumerate().map(instance).collect(),
+        };
+        let command = Command::Report {
+            cluster: edge(),
+            session: 1,
+            report: Box::new(report),
+        };
+        apply(base, command);
+    }
+
+    #[test]
+    fn an_endpoint_s_change_is_told_to_the_caller_s_node_alone_and_orders_nothing() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        let nodes = ["n1", "n2", "n3"];
+        report(&mut base, &nodes, 100);
+        run_shop(&mut base, &nodes);
+        news(&base, &edge(), &mut sent);
+        say(&mut base, &nodes, 3);
+        let told = news(&base, &edge(), &mut sent);
+        assert_eq!(tables(&told), ["n1"], "{told:?}");
+        assert_eq!(told.len(), 1, "{told:?}");
+        assert_eq!(news(&base, &edge(), &mut sent), []);
+    }
+
+    #[test]
+    fn only_what_changed_is_sent_and_a_new_stream_gets_everything() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        report(&mut base, &["n1"], 100);
+        let first = news(&base, &edge(), &mut sent);
+        assert_eq!(tables(&first), ["n1"]);
+        assert!(matches!(first.last(), Some(ToAgent::Assignments(_))));
+        assert_eq!(news(&base, &edge(), &mut sent), []);
+        report(&mut base, &["n1"], 200);
+        assert_eq!(news(&base, &edge(), &mut sent), []);
+        report(&mut base, &["n1", "n2"], 200);
+        assert!(tables(&news(&base, &edge(), &mut sent)).contains(&"n2"));
+        let again = news(&base, &edge(), &mut SentState::default());
+        assert_eq!(tables(&again), ["n1", "n2"]);
+    }
+
+    #[test]
+    fn who_comes_from_another_lead_is_sent_what_changed_since() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
+        let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        report(&mut base, &nodes, 100);
+        run_shop(&mut base, &nodes);
+        assert_eq!(sent.reached(), None);
+        sent.begin(&base, &edge());
+        assert!(sent.has_much());
+        assert_eq!(tables(&sent.look(&base, &edge())).len(), AT_ONCE);
+        assert!(sent.is_looking() && !sent.orders_stand());
+        assert_eq!(sent.reached(), None);
+        assert!(tables(&news(&base, &edge(), &mut sent)).len() >= nodes.len() - AT_ONCE);
+        let reached = sent.reached();
+        assert_eq!(reached.as_ref().unwrap().state, (0, base.index));
+
+        let mut there = SentState::up_to(&base, &edge(), reached.clone());
+        assert!(there.orders_stand());
+        assert_eq!(news(&base, &edge(), &mut there), []);
+        say(&mut base, &nodes, 3);
+        let told = news(&base, &edge(), &mut sent);
+        let mut there = SentState::up_to(&base, &edge(), reached.clone());
+        assert!(there.orders_stand());
+        assert_eq!(news(&base, &edge(), &mut there), told);
+        assert_eq!(tables(&told), ["n10"]);
+
+        // Everything is resent for a resume point from another history or version, and without one.
+        let at = |state, by: &str| {
+            let by = by.to_owned();
+            let revoked = None;
+            Some(ResumePoint { state, by, revoked })
+        };
+        let index = base.index;
+        for reached in [
+            at((1, index), SOURCE_HASH),
+            at((0, index + 1), SOURCE_HASH),
+            at((0, index), "another"),
+            None,
+        ] {
+            let mut anew = SentState::up_to(&base, &edge(), reached);
+            assert!(anew.reached().is_none() && !anew.orders_stand());
+            let told = news(&base, &edge(), &mut anew);
+            assert_eq!(tables(&told), nodes);
+            assert!(matches!(told.last(), Some(ToAgent::Assignments(_))));
+        }
+    }
+
+    #[test]
+    fn who_comes_from_another_lead_is_told_what_is_revoked_if_it_was_told_another_list() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        news(&base, &edge(), &mut sent);
+        let before = sent.reached().unwrap();
+        apply(
+            &mut base,
+            Command::RevokeCertificate {
+                holder: "weft://demo/lead/a".to_owned(),
+                certificate: None,
+            },
+        );
+        let told = news(&base, &edge(), &mut sent);
+        assert!(
+            matches!(&told[..], [ToAgent::Assignments(it)] if !it.revoked.is_empty()),
+            "{told:?}"
+        );
+        let after = sent.reached().unwrap();
+        let mut there = SentState::up_to(&base, &edge(), Some(after.clone()));
+        assert!(there.orders_stand());
+        assert_eq!(news(&base, &edge(), &mut there), []);
+        let late = ResumePoint {
+            revoked: before.revoked,
+            ..after
+        };
+        let mut there = SentState::up_to(&base, &edge(), Some(late));
+        assert!(!there.orders_stand());
+        assert_eq!(news(&base, &edge(), &mut there), told);
+    }
+
+    #[test]
+    fn what_the_agent_knows_to_be_revoked_lets_no_orders_overtake_tables() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
+        let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        let revoke = |lead: &str| Command::RevokeCertificate {
+            holder: format!("weft://demo/lead/{lead}"),
+            certificate: None,
+        };
+        apply(&mut base, revoke("a"));
+        news(&base, &edge(), &mut sent);
+        let reached = sent.reached();
+        report(&mut base, &nodes, 100);
+        run_shop(&mut base, &nodes);
+        for overtakes in [false, true] {
+            let mut there = SentState::up_to(&base, &edge(), reached.clone());
+            assert!(!there.orders_stand());
+            let first = there.begin(&base, &edge());
+            assert!(there.has_much());
+            assert_eq!(first.is_some(), overtakes, "{first:?}");
+            apply(&mut base, revoke("b"));
+        }
+    }
+
+    #[test]
+    fn what_must_stop_waits_for_no_tables() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
+        let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        report(&mut base, &nodes, 100);
+        run_shop(&mut base, &nodes);
+        let is_orders = |it: &ToAgent| matches!(it, ToAgent::Assignments(_));
+        // Each cluster that joined has this.
+        let earlier = Command::RevokeCertificate {
+            holder: "weft://demo/agent/edge".to_owned(),
+            certificate: None,
+        };
+        apply(&mut base, earlier);
+        assert_eq!(sent.begin(&base, &edge()), None);
+        assert!(!sent.look(&base, &edge()).iter().any(is_orders));
+        // It runs an earlier copy of what was bound since.
+        let newest =
+            |(slot, lives): (&Slot, &SlotBindings)| (*lives.keys().max().unwrap(), slot.clone());
+        let (epoch, slot) = base.slots.iter().map(newest).max().unwrap();
+        let copy = InstanceReport {
+            id: slot.at(epoch - 1),
+            node: "n10".to_owned(),
+            phase: Phase::Ready,
+            endpoint: None,
+            reason: String::new(),
+        };
+        let command = Command::Report {
+            cluster: edge(),
+            session: 1,
+            report: Box::new(Report {
+                nodes: BTreeMap::new(),
+                instances: vec![copy],
+            }),
+        };
+        apply(&mut base, command);
+        let mut others = SentState::default();
+        let told = [sent.look(&base, &edge()), news(&base, &edge(), &mut others)];
+        for told in told {
+            assert!(is_orders(&told[0]), "{told:?}");
+            assert!(!told[1..].iter().any(is_orders), "{told:?}");
+        }
+    }
+}

@@ -1,0 +1,483 @@
+//! Requests that only the leader can serve.
+//!
+//! A follower forwards each [`Ask`], so any lead serves any client. A failed ask is retried until a leader answers or
+//! the time is up, unless a retry could apply a change twice.
+
+use std::{
+    net::SocketAddr,
+    sync::{PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use control_core::{base::ClusterState, command::Command, name::Name};
+use control_raft::{
+    BatchSize, CommitNotice, Done, Ended, Member, MemberError, PostError, ProposeError, Seat,
+};
+use netmanager_api::conditions::Conditions;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::{Lead, conditions, drain, members::ABOUT_LEASES};
+
+/// Total time to find a leader that serves an ask.
+const PATIENCE: Duration = Duration::from_secs(6);
+/// Base timeout of an ask; longer than the commit timeout.
+const ANSWER: Duration = Duration::from_secs(4);
+pub(crate) const ASK: &str = "/raft/v1/ask";
+/// Timeout for confirming the leadership.
+const CONFIRM: Duration = Duration::from_secs(2);
+/// Retry interval, cut short by a change of leader.
+const AGAIN: Duration = Duration::from_millis(100);
+/// Maximum wait for the local replica to reach an index.
+pub const CATCH_UP: Duration = Duration::from_secs(3);
+/// Maximum wait for the control loop.
+const PLAN: Duration = Duration::from_secs(3);
+/// Maximum wait of [`Ask::Settle`] for the control loop. After that the caller sends [`Ask::Planned`].
+const SOON: Duration = Duration::from_secs(1);
+
+/// A request to the leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Ask {
+    /// Propose these, in one entry.
+    Propose(Vec<Command>),
+    /// The same; answer when the control loop has seen them.
+    Settle(Vec<Command>),
+    /// Get the index that a linearizable read must wait for.
+    ReadIndex,
+    /// A cluster's agent is alive.
+    Renew { cluster: Name, session: u64 },
+    /// Report a cluster's conditions and get those of the mesh.
+    Exchange {
+        cluster: Name,
+        session: u64,
+        conditions: Conditions,
+    },
+    /// Get the index at which the plan for entry `index` is visible.
+    Planned { index: u64 },
+    /// List the members and their progress.
+    Seats,
+    /// Look up a member.
+    Seat(MemberKey),
+    /// Add a member, optionally as a replacement.
+    Admit {
+        name: String,
+        address: SocketAddr,
+        replaces: Option<String>,
+    },
+    /// Remove a member.
+    Dismiss { name: String },
+    /// Transfer the leadership, if the named lead has it or none is named.
+    HandOver { name: Option<String> },
+}
+
+impl Ask {
+    /// Whether a retry could apply a change twice.
+    fn counts_twice(&self) -> bool {
+        let is_keyed = |command: &Command| matches!(command, Command::Once(_));
+        let commands = self.commands();
+        commands.is_some_and(|commands| !commands.iter().all(is_keyed))
+    }
+
+    /// Whether it may be batched. Urgent commands may not: full disks refuse a batch as a whole.
+    fn can_batch(&self) -> bool {
+        let is_urgent = |commands: &[Command]| commands.iter().all(is_urgent);
+        !self.counts_twice() && !self.commands().is_some_and(is_urgent)
+    }
+
+    pub fn commands(&self) -> Option<&[Command]> {
+        match self {
+            Self::Propose(commands) | Self::Settle(commands) => Some(commands),
+            _ => None,
+        }
+    }
+
+    /// The timeout for the leader's answer.
+    pub(crate) fn limit(&self, lease: Duration) -> Duration {
+        let leases = match self {
+            Self::HandOver { .. } => drain::LEASES,
+            Self::Dismiss { .. } => ABOUT_LEASES + drain::LEASES,
+            _ => 0,
+        };
+        // To the leader, and from there to a majority.
+        let transfer = 2 * BatchSize::of(self.commands().unwrap_or_default()).transfer_time();
+        ANSWER + leases * lease + transfer
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum MemberKey {
+    /// Used by a joining lead, which has no id yet.
+    Name(String),
+    Id(u64),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    Done(Done),
+    /// The outcomes, and a commit that includes their plan unless planning took too long.
+    Settled(Done, Option<CommitNotice>),
+    Index(u64),
+    Renewed,
+    Conditions(Conditions),
+    Seats(Vec<Seat>),
+    Seat(Option<(u64, Member)>),
+    /// The name of the leader after a hand-over.
+    Leader(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum AskError {
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error("no leader was reached: a majority of the leads ({0}) must be up and connected")]
+    NoLeader(String),
+    /// The cluster has another session, or is lost.
+    #[error("session {session:x} of cluster {cluster} is over")]
+    SessionOver { cluster: Name, session: u64 },
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    #[error("the control loop is late")]
+    Late,
+    #[error("this lead lags behind the leader")]
+    Lagging,
+}
+
+impl AskError {
+    /// Whether another attempt may help.
+    fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Propose(ProposeError::NotLeader | ProposeError::NoMajority)
+        )
+    }
+}
+
+impl Lead {
+    /// Asks the leader, wherever it is.
+    pub async fn ask(&self, ask: Ask) -> Result<Answer, AskError> {
+        let give_up = Instant::now() + PATIENCE;
+        let mut standings = self.group.watch();
+        loop {
+            let last = match self.leader() {
+                None => None,
+                Some((id, _)) if id == self.id => match self.answer(ask.clone()).await {
+                    Err(error) if error.is_transient() => Some(error),
+                    answer => return answer,
+                },
+                Some((_, member)) => match self.deliver(&member, &ask).await {
+                    Ok(Err(error)) if error.is_transient() => Some(error),
+                    Ok(answer) => return answer,
+                    Err(error) => {
+                        tracing::debug!(%error, leader = member.name, "the leader did not answer");
+                        if ask.counts_twice() && !error.never_arrived() {
+                            // A retry could undo later changes by others.
+                            return Err(ProposeError::Unknown.into());
+                        }
+                        None
+                    }
+                },
+            };
+            if Instant::now() >= give_up {
+                let none = || AskError::NoLeader(self.member_list());
+                return Err(match last {
+                    Some(AskError::Propose(ProposeError::NoMajority)) | None => none(),
+                    Some(error) => error,
+                });
+            }
+            standings.mark_seen();
+            if let Ok(Err(Ended)) = timeout(AGAIN, standings.changed()).await {
+                return Err(ProposeError::Stopped.into());
+            }
+        }
+    }
+
+    /// Forwards an ask, batched where that is safe.
+    async fn deliver(
+        &self,
+        leader: &Member,
+        ask: &Ask,
+    ) -> Result<Result<Answer, AskError>, PostError> {
+        match ask {
+            Ask::Propose(_) | Ask::Settle(_) if ask.can_batch() => {
+                Ok(self.forwarder.forward(leader, ask).await)
+            }
+            Ask::Planned { index } => Ok(self.forwarder.planned(leader, *index).await),
+            _ => self.post_ask(leader, ask).await,
+        }
+    }
+
+    pub(crate) async fn post_ask(
+        &self,
+        leader: &Member,
+        ask: &Ask,
+    ) -> Result<Result<Answer, AskError>, PostError> {
+        let limit = ask.limit(self.pace.lease());
+        self.network.post(leader, ASK, ask, limit).await
+    }
+
+    /// Serves an ask as the leader.
+    pub async fn answer(&self, ask: Ask) -> Result<Answer, AskError> {
+        let proposing = match ask.commands() {
+            Some(_) => Some(self.proposing.read().await),
+            None => None,
+        };
+        if !self.leads() || self.gives_way.load(Ordering::Relaxed) {
+            return Err(ProposeError::NotLeader.into());
+        }
+        if !self.has_majority() {
+            return Err(ProposeError::NoMajority.into());
+        }
+        if let Some(commands) = ask.commands()
+            && !commands.iter().all(is_urgent)
+            && let Some(why) = self.rooms.borrow().closed.clone()
+        {
+            return Err(ProposeError::NoRoom(why).into());
+        }
+        match ask {
+            Ask::Propose(commands) => Ok(Answer::Done(self.proposer.propose(commands).await?)),
+            Ask::Settle(commands) => {
+                let done = self.proposer.propose(commands).await?;
+                // A leadership transfer waits for proposals, not for plans.
+                drop(proposing);
+                let shown = match done.outcomes.iter().any(Result::is_ok) {
+                    true => timeout(SOON, self.shown(done.index)).await.ok(),
+                    false => None,
+                };
+                Ok(Answer::Settled(done, shown.flatten()))
+            }
+            Ask::ReadIndex => self.read_index().await.map(Answer::Index),
+            Ask::Renew { cluster, session } => {
+                self.renew(cluster, session).map(|()| Answer::Renewed)
+            }
+            Ask::Exchange {
+                cluster,
+                session,
+                conditions,
+            } => self
+                .exchange(cluster, session, conditions)
+                .map(Answer::Conditions),
+            Ask::Planned { index } => self.planned(index).await.map(Answer::Index),
+            Ask::Seats => {
+                self.confirm().await?;
+                Ok(Answer::Seats(self.seats().await))
+            }
+            Ask::Seat(of) => self.seat(&of).await.map(Answer::Seat),
+            Ask::Admit {
+                name,
+                address,
+                replaces,
+            } => self.admit(name, address, replaces).await,
+            Ask::Dismiss { name } => self.dismiss(&name).await,
+            Ask::HandOver { name } => self.hand_over(name).await.map(Answer::Leader),
+        }
+    }
+
+    /// Waits until the control loop has planned for entry `index`, and returns the plan's last entry.
+    async fn planned(&self, index: u64) -> Result<u64, AskError> {
+        let mut planned = self.planned.subscribe();
+        let seen = async {
+            let seen = planned.wait_for(|planned| planned.seen >= index).await;
+            seen.map(|planned| planned.done)
+        };
+        let mut standings = self.group.watch();
+        let deposed = standings.find(|standing| (!standing.leads()).then_some(()));
+        tokio::select! {
+            seen = timeout(PLAN, seen) => match seen {
+                Ok(Ok(done)) => Ok(done),
+                _ => Err(AskError::Late),
+            },
+            // Its loop plans no more: the next leader's does.
+            _ = deposed => Err(ProposeError::NotLeader.into()),
+        }
+    }
+
+    /// A commit notice that covers the plan for entry `index`.
+    async fn shown(&self, index: u64) -> Option<CommitNotice> {
+        let shown = self.planned(index).await.ok()?;
+        let is_over = |word: &Option<CommitNotice>| word.is_none_or(|word| word.index() >= shown);
+        let mut standings = self.group.watch();
+        let known = standings.find(|standing| Some(standing.word()).filter(is_over));
+        known.await.ok()?
+    }
+
+    /// Makes sure that this lead still leads.
+    pub(crate) async fn confirm(&self) -> Result<(), AskError> {
+        self.read_index().await.map(|_| ())
+    }
+
+    async fn read_index(&self) -> Result<u64, AskError> {
+        match timeout(CONFIRM, self.group.confirm()).await {
+            Ok(Ok(index)) => Ok(index),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "leadership was not confirmed");
+                Err(ProposeError::NoMajority.into())
+            }
+            Err(_) => Err(ProposeError::NoMajority.into()),
+        }
+    }
+
+    fn renew(&self, cluster: Name, session: u64) -> Result<(), AskError> {
+        self.check_session(&cluster, session)?;
+        self.leases().renew(cluster, session, Instant::now());
+        Ok(())
+    }
+
+    fn exchange(
+        &self,
+        cluster: Name,
+        session: u64,
+        conditions: Conditions,
+    ) -> Result<Conditions, AskError> {
+        self.check_session(&cluster, session)?;
+        let own = self
+            .replica
+            .read(|base| conditions::own(base, &cluster, conditions));
+        let mut board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        board.put(cluster, own, Instant::now());
+        Ok(board.all())
+    }
+
+    fn check_session(&self, cluster: &Name, session: u64) -> Result<(), AskError> {
+        let is_current = self.replica.read(|base| {
+            base.clusters
+                .get(cluster)
+                .is_some_and(|it| it.session == session && it.state == ClusterState::Ready)
+        });
+        if is_current {
+            Ok(())
+        } else {
+            let cluster = cluster.clone();
+            Err(AskError::SessionOver { cluster, session })
+        }
+    }
+
+    /// Proposes, wherever the leader is.
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Done, AskError> {
+        match self.ask(Ask::Propose(commands)).await? {
+            // The forwarder answers all members of a batch with `Settled`.
+            Answer::Done(done) | Answer::Settled(done, _) => Ok(done),
+            _ => Err(ProposeError::Stopped.into()),
+        }
+    }
+
+    /// Proposes, and also returns the index at which the resulting plan is visible, if it was ready in time.
+    pub async fn settle(&self, commands: Vec<Command>) -> Result<(Done, Option<u64>), AskError> {
+        match self.ask(Ask::Settle(commands)).await? {
+            Answer::Settled(done, word) => Ok((done, word.map(|it| it.index()))),
+            _ => Err(ProposeError::Stopped.into()),
+        }
+    }
+
+    /// Waits until this lead's replica shows every change that was acknowledged before.
+    pub async fn catch_up(&self) -> Result<(), AskError> {
+        self.follow_to(Ask::ReadIndex).await
+    }
+
+    /// Like [`Lead::catch_up`], with a single attempt.
+    pub async fn catch_up_now(&self) -> Result<(), AskError> {
+        let answer = match self.leader() {
+            None => return Err(AskError::NoLeader(self.member_list())),
+            Some((id, _)) if id == self.id => self.answer(Ask::ReadIndex).await,
+            Some((_, leader)) => {
+                let none = |_| AskError::NoLeader(self.member_list());
+                let answer = self.post_ask(&leader, &Ask::ReadIndex).await;
+                answer.map_err(none)?
+            }
+        };
+        self.reach(answer?).await
+    }
+
+    /// Waits until the local replica shows the plan for entry `index`. Asks the leader unless `shown` names its index.
+    pub async fn await_plan(&self, index: u64, shown: Option<u64>) -> Result<(), AskError> {
+        match shown {
+            Some(shown) => self.reach(Answer::Index(shown)).await,
+            None => self.follow_to(Ask::Planned { index }).await,
+        }
+    }
+
+    async fn follow_to(&self, ask: Ask) -> Result<(), AskError> {
+        let answer = self.ask(ask).await?;
+        self.reach(answer).await
+    }
+
+    async fn reach(&self, answer: Answer) -> Result<(), AskError> {
+        let Answer::Index(index) = answer else {
+            return Err(ProposeError::Stopped.into());
+        };
+        if self.replica.reach(index, CATCH_UP).await {
+            Ok(())
+        } else {
+            Err(AskError::Lagging)
+        }
+    }
+
+    /// Waits for [`Lead::has_majority`], loss of leadership or a timeout. A stalled leader regains its lease with the
+    /// next heartbeat.
+    pub(crate) async fn hear_majority(&self) {
+        let grants = &self.network.grants;
+        let mut standings = self.group.watch();
+        let heard = standings
+            .find(|standing| (!standing.leads() || standing.has_majority(grants)).then_some(()));
+        // The proposal that follows checks the result.
+        let _ = timeout(CONFIRM, heard).await;
+    }
+
+    fn member_list(&self) -> String {
+        let members = self.members();
+        let names = members
+            .iter()
+            .map(|member| format!("{} at {}", member.name, member.address));
+        names.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Whether a command is accepted while the disks are full. Audit records are, since they precede repairs such as
+/// replacing a lead. So are revocations, which cannot wait.
+fn is_urgent(command: &Command) -> bool {
+    match command {
+        Command::Once(once) => is_urgent(&once.command),
+        Command::Signed(signed) => signed.command == Command::Tick || is_urgent(&signed.command),
+        Command::RevokeCertificate { .. }
+        | Command::RevokeToken { .. }
+        | Command::Withdraw { .. } => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_core::{
+        once::{Once, digest},
+        security::Signed,
+    };
+
+    use super::*;
+
+    #[test]
+    fn notes_and_revocations_are_urgent_and_nothing_else_is() {
+        let signed = |command| {
+            Command::Signed(Box::new(Signed {
+                by: "ann".to_owned(),
+                what: "something".to_owned(),
+                command,
+            }))
+        };
+        let once = |command| {
+            Command::Once(Box::new(Once {
+                key: "ann/1".to_owned(),
+                body: digest(&[]),
+                part: 0,
+                command,
+            }))
+        };
+        let name = || "ci".parse().unwrap();
+        assert!(is_urgent(&signed(Command::Tick)));
+        assert!(is_urgent(&once(signed(Command::RevokeToken {
+            name: name()
+        }))));
+        let cluster = Command::DrainCluster { cluster: name() };
+        for other in [Command::Tick, once(signed(cluster))] {
+            assert!(!is_urgent(&other), "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Polls free disk space: each lead its own, and the leader that of all members.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use control_raft::{DiskReserve, Roster, Space, Storage, rounded};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+
+use super::{Verdict, verdict};
+use crate::Lead;
+
+/// Polling interval. The reserve exceeds what a fast disk writes in this time.
+const LOOK: Duration = Duration::from_secs(1);
+/// Back-off after a failed leadership transfer, since each attempt stalls clients.
+const AGAIN: Duration = Duration::from_secs(10);
+/// Log interval while waiting for space.
+const SAY: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskState {
+    /// Its own; `None` while nobody knows.
+    pub(crate) own: Option<DiskReserve>,
+    /// The reason that this leader refuses changes.
+    pub(crate) closed: Option<String>,
+}
+
+async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
+    let (say, said) = oneshot::channel();
+    let asked = storage.clone();
+    let work = move || {
+        let _ = say.send(asked.space());
+    };
+    storage.run(Box::new(work)).await;
+    match said.await.ok()? {
+        Ok(space) => Some(space),
+        Err(error) => {
+            tracing::debug!(%error, %storage, "how much room there is is not known");
+            None
+        }
+    }
+}
+
+/// Returns once there is room to start.
+pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) {
+    let mut said: Option<Instant> = None;
+    // Storage that cannot report its space is tried anyway.
+    while let Some(space) = space(storage).await {
+        let room = DiskReserve::look(None, space, wanted);
+        if room.can_start() {
+            return;
+        }
+        if said.is_none_or(|at| at.elapsed() >= SAY) {
+            said = Some(Instant::now());
+            let (free, least) = (rounded(room.free), rounded(room.least()));
+            tracing::error!(
+                %storage, %free, %least,
+                "too little room to start: make room on this file system; the lead waits for it"
+            );
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Keeps [`Lead::rooms`] up to date.
+pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Option<u64>) {
+    let mut in_vain = None;
+    loop {
+        if let Some(space) = space(&storage).await {
+            look(&lead, space, wanted);
+        }
+        let closed = match lead.leads() {
+            true => judge(&lead, &mut in_vain).await,
+            false => None,
+        };
+        lead.rooms.send_if_modified(|rooms| {
+            let is_new = rooms.closed.is_some() != closed.is_some();
+            match &closed {
+                Some(why) if is_new => tracing::error!(why, "changes are refused: make room"),
+                None if is_new => tracing::info!("changes are taken again"),
+                _ => {}
+            }
+            rooms.closed = closed;
+            is_new
+        });
+        sleep(LOOK).await;
+    }
+}
+
+fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
+    lead.rooms.send_modify(|rooms| {
+        let was_short = rooms.own.is_some_and(|it| it.is_short);
+        let room = DiskReserve::look(rooms.own, space, wanted);
+        let (free, reserve) = (rounded(room.free), rounded(room.reserve));
+        match (was_short, room.is_short) {
+            (false, true) => tracing::warn!(%free, %reserve, "little room on this lead's disk"),
+            (true, false) => tracing::info!(%free, %reserve, "room on this lead's disk again"),
+            _ => {}
+        }
+        rooms.own = Some(room);
+    });
+}
+
+/// Returns the reason to refuse changes, if any. Transfers the leadership where that helps.
+async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
+    let roll = Roster::of(&lead.group);
+    let abouts = lead.abouts(&roll).await.into_iter();
+    let rooms = abouts.filter_map(|(id, about)| Some((id, about?.room?)));
+    let rooms: BTreeMap<_, _> = rooms.collect();
+    match verdict(lead.id, &roll.configs, &rooms) {
+        Verdict::Open => {
+            *in_vain = None;
+            return None;
+        }
+        Verdict::Closed => {}
+        Verdict::GiveWay => {
+            if in_vain.is_none_or(|at| at.elapsed() >= AGAIN) {
+                tracing::warn!("another is to lead: there is little room on this lead's disk");
+                *in_vain = match lead.hand_over(None).await {
+                    Ok(_) => None,
+                    Err(error) => {
+                        tracing::warn!(%error, "no other leads");
+                        Some(Instant::now())
+                    }
+                };
+            }
+            (*in_vain)?;
+        }
+    }
+    let short = rooms.iter().filter(|(_, room)| room.is_short);
+    let short = short.filter_map(|(id, room)| {
+        let name = &roll.nodes.get(id)?.name;
+        Some(format!("{name} has {room}"))
+    });
+    Some(short.collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,157 @@
+//! Forwards changes to the leader through one queue, batching those that arrive together.
+//!
+//! Only changes with idempotency keys are batched, because they are resent if the answer is lost.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+use control_core::command::Command;
+use control_raft::{BatchSize, Group, Member, Network, ProposeError, QUEUE, gather, share};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+};
+
+use crate::ask::{ASK, Answer, Ask, AskError};
+
+type Reply = Result<Answer, AskError>;
+type SharedReply = Shared<BoxFuture<'static, Reply>>;
+
+/// Keyed by leader name and log index.
+type PlanRequests = Mutex<BTreeMap<(String, u64), SharedReply>>;
+
+struct Job {
+    leader: Member,
+    /// Whether the answer waits for the control loop.
+    settles: bool,
+    commands: Vec<Command>,
+    size: BatchSize,
+    reply: oneshot::Sender<Reply>,
+}
+
+pub(crate) struct Forwarder {
+    network: Network,
+    jobs: mpsc::Sender<Job>,
+    /// [`Ask::Planned`] requests in flight. The members of a batch share one, so that a slow plan does not exhaust the
+    /// HTTP/2 streams to the leader.
+    planned: PlanRequests,
+}
+
+impl Forwarder {
+    /// Returns the forwarder and the task that drives it.
+    pub(crate) fn new(network: Network, group: Group) -> (Self, impl Future<Output = ()> + Send) {
+        let (jobs, queue) = mpsc::channel(QUEUE);
+        let forwarder = Self {
+            network: network.clone(),
+            jobs,
+            planned: Mutex::default(),
+        };
+        (forwarder, run((network, group), queue))
+    }
+
+    /// Queues the commands of `ask`. Their batch waits for the control loop if any of its members does.
+    pub(crate) async fn forward(&self, leader: &Member, ask: &Ask) -> Reply {
+        let commands = ask.commands().unwrap_or_default().to_vec();
+        let (reply, answer) = oneshot::channel();
+        let job = Job {
+            leader: leader.clone(),
+            settles: matches!(ask, Ask::Settle(_)),
+            size: BatchSize::of(&commands),
+            commands,
+            reply,
+        };
+        let stopped = || AskError::from(ProposeError::Stopped);
+        self.jobs.send(job).await.map_err(|_| stopped())?;
+        answer.await.map_err(|_| stopped())?
+    }
+
+    /// Asks `leader` which entry shows what came of entry `index`.
+    pub(crate) async fn planned(&self, leader: &Member, index: u64) -> Reply {
+        let key = (leader.name.clone(), index);
+        let asked = {
+            let mut planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
+            let ask = || {
+                let (network, leader) = (self.network.clone(), leader.clone());
+                let asked = async move { ask(&network, &leader, Ask::Planned { index }).await };
+                asked.boxed().shared()
+            };
+            planned.entry(key.clone()).or_insert_with(ask).clone()
+        };
+        let _over = InFlightGuard(&self.planned, key);
+        asked.await
+    }
+}
+
+/// Removes a shared request once it is answered or one waiter gives up.
+struct InFlightGuard<'a>(&'a PlanRequests, (String, u64));
+
+impl Drop for InFlightGuard<'_> {
+    fn drop(&mut self) {
+        let mut questions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        questions.remove(&self.1);
+    }
+}
+
+async fn run((network, group): (Network, Group), mut queue: mpsc::Receiver<Job>) {
+    let mut under_way = JoinSet::new();
+    loop {
+        tokio::select! {
+            first = queue.recv() => {
+                let Some(first) = first else { return };
+                let jobs = gather(first, &mut queue, |job| job.size).await;
+                under_way.spawn(send(network.clone(), group.clone(), jobs));
+            }
+            Some(_) = under_way.join_next() => {}
+        }
+    }
+}
+
+async fn send(network: Network, group: Group, jobs: Vec<Job>) {
+    // The newest job has the freshest view of the leader.
+    let Some(leader) = jobs.last().map(|job| job.leader.clone()) else {
+        return;
+    };
+    let settles = jobs.iter().any(|job| job.settles);
+    let (mut commands, mut waiting) = (Vec::new(), Vec::new());
+    for job in jobs {
+        waiting.push((job.commands.len(), job.reply));
+        commands.extend(job.commands);
+    }
+    let own = match settles {
+        true => Ask::Settle(commands),
+        false => Ask::Propose(commands),
+    };
+    let (done, shown) = match ask(&network, &leader, own).await {
+        Ok(Answer::Done(done)) => (Ok(done), None),
+        Ok(Answer::Settled(done, shown)) => (Ok(done), shown),
+        Ok(_) => (Err(ProposeError::Stopped.into()), None),
+        Err(error) => (Err(error), None),
+    };
+    if let Some(word) = shown {
+        word.tell(&group).await;
+    }
+    for (reply, own) in share(waiting, done) {
+        // An asker that went away needs no answer.
+        let _ = reply.send(own.map(|done| Answer::Settled(done, shown)));
+    }
+}
+
+/// Sends an ask. A transport failure becomes a retryable error.
+async fn ask(network: &Network, leader: &Member, ask: Ask) -> Reply {
+    match network
+        .post(leader, ASK, &ask, ask.limit(std::time::Duration::ZERO))
+        .await
+    {
+        Ok(answer) => answer,
+        Err(error) => {
+            tracing::debug!(%error, leader = leader.name, "the leader did not answer");
+            Err(ProposeError::NoMajority.into())
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! A lead as a member of its group: requests to the leader, the control loop, membership and leases.
+#![forbid(unsafe_code)]
+
+pub mod addresses;
+pub mod ask;
+mod clocks;
+mod conditions;
+mod consistency;
+pub mod contact;
+mod control;
+mod disk;
+mod drain;
+#[cfg(test)]
+mod fixture;
+mod forwarder;
+pub mod grounds;
+pub mod join;
+mod lead;
+pub mod leases;
+pub mod lifecycle;
+pub mod members;
+pub mod metrics;
+pub mod peers;
+mod probe;
+
+pub use crate::lead::Lead;

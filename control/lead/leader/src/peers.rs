@@ -1,0 +1,137 @@
+//! Routes for the other leads: Raft messages and requests to the leader.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Router,
+    body::Bytes,
+    extract::{DefaultBodyLimit, Request, State},
+    http::{StatusCode, request::Parts},
+    routing::post,
+};
+use control_raft::{PULSE, Server, decode, encode};
+use netmanager_api::identity::{Identity, Role};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    Lead, addresses,
+    ask::{Answer, Ask, AskError, MemberKey},
+    grounds::{self, Entry},
+    join::SEAT,
+    members,
+};
+
+/// The largest message of a lead, bytes.
+const LIMIT: usize = 64 << 20;
+
+type Reply = Result<Vec<u8>, (StatusCode, String)>;
+
+pub fn routes(lead: Arc<Lead>) -> Router {
+    Server::PATHS
+        .into_iter()
+        .fold(Router::new(), |router, path| router.route(path, post(raft)))
+        .route("/raft/v1/ask", post(ask))
+        .route(SEAT, post(seat))
+        .route(members::ABOUT, post(about))
+        .route(PULSE, post(pulse))
+        .route(addresses::HERE, post(here))
+        .route(grounds::TELL, post(hear_grounds))
+        .route(grounds::FIND, post(find_grounds))
+        .layer(DefaultBodyLimit::max(LIMIT))
+        .with_state(lead)
+}
+
+fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, (StatusCode, String)> {
+    decode(body).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
+}
+
+fn write<T: Serialize>(answer: &T) -> Reply {
+    encode(answer).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+async fn raft(State(lead): State<Arc<Lead>>, head: Parts, body: Bytes) -> Reply {
+    lead.server.answer(&Request::from_parts(head, body)).await
+}
+
+/// Asks can change the Knowledge Base, so a non-member may only ask whether it is a member.
+async fn ask(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    let ask = read(&body);
+    if !is_member(&lead, &identity) && !matches!(ask, Ok(Ask::Seat(MemberKey::Id(_)))) {
+        return Err(stranger(&identity));
+    }
+    write(&lead.answer(ask?).await)
+}
+
+fn is_member(lead: &Lead, identity: &Identity) -> bool {
+    let members = lead.members();
+    let mut members = members.iter();
+    members.any(|member| is_named(identity, &member.name))
+}
+
+fn is_named(identity: &Identity, lead: &str) -> bool {
+    matches!(&identity.role, Role::Lead { name } if name == lead)
+}
+
+fn stranger(identity: &Identity) -> (StatusCode, String) {
+    tracing::warn!(%identity, "refused: no member of the group");
+    let error = format!("{identity} is no member of this group");
+    (StatusCode::FORBIDDEN, error)
+}
+
+/// A joining lead may ask only about itself: the request implies that it has no data.
+async fn seat(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    let name: String = read(&body)?;
+    if !is_named(&identity, &name) {
+        return Err(stranger(&identity));
+    }
+    let answer = match lead.ask(Ask::Seat(MemberKey::Name(name))).await {
+        Ok(Answer::Seat(seat)) => Ok(seat),
+        Ok(_) => Err(AskError::Lagging),
+        Err(error) => Err(error),
+    };
+    write(&answer)
+}
+
+async fn pulse(State(lead): State<Arc<Lead>>) -> Reply {
+    write(&lead.pace.pulse(lead.id, lead.time_of_day.now_ms()))
+}
+
+/// A lead may announce only its own address.
+async fn here(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    let Role::Lead { name } = &identity.role else {
+        return Err(stranger(&identity));
+    };
+    write(&lead.hear_of(name, read(&body)?).await)
+}
+
+async fn about(State(lead): State<Arc<Lead>>) -> Reply {
+    write(&lead.about())
+}
+
+async fn hear_grounds(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    if !is_member(&lead, &identity) {
+        return Err(stranger(&identity));
+    }
+    let entry: Entry = read(&body)?;
+    write(&lead.grounds.hear(entry, lead.clock.now_ms()).await)
+}
+
+async fn find_grounds(State(lead): State<Arc<Lead>>, body: Bytes) -> Reply {
+    write(&lead.grounds.find(read(&body)?).await)
+}

@@ -1,0 +1,316 @@
+//! The lead's TLS listeners and their routes. Users, agents and leads share one port.
+//!
+//! ```text
+//!  TCP --> TLS (certificate of this mesh required, not revoked) --> HTTP/2 or HTTP/1.1
+//!      --> roles::admit(who, where) --> /v1/...  LeadDoor  RenewDoor  /raft/v1/...
+//!                                         '--> roles::authorise(access, method, route, namespace)
+//! ```
+//!
+//! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].
+//!
+//! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
+
+pub(crate) mod joins;
+
+use std::{
+    convert::Infallible,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    Extension, Router,
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
+    response::Response,
+};
+use control_api::{
+    line,
+    permits::{KeyedPermit, KeyedSemaphore, host},
+    preface::PrefaceTimeout,
+};
+use hyper::body::Incoming;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+    service::TowerToHyperService,
+};
+use netmanager_api::identity::{
+    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, VerifiedStream,
+};
+use rustls::{ServerConfig, server::Acceptor};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::{Layer, Service};
+use weft_lead_access::{
+    caller::{Caller, Peer},
+    limits::Limits,
+    problem::Refusal,
+    roles,
+    tokens::AuthDeadline,
+};
+use weft_lead_leader::{
+    Lead,
+    metrics::{Area, Counters},
+};
+
+use crate::listener::joins::JoinListener;
+
+/// The limit of one TLS handshake.
+const HANDSHAKE: Duration = Duration::from_secs(5);
+/// Maximum concurrent requests per connection.
+const STREAMS: u32 = 256;
+/// Keep-alive interval.
+const PROBE: Duration = Duration::from_secs(5);
+/// Back-off after a failed accept.
+const EXHAUSTED: Duration = Duration::from_millis(100);
+
+/// Connection limit of the main listener: 1,000 agents, with headroom.
+pub(crate) const CONNECTIONS: usize = 4_096;
+/// Connection limit of the token listener. It is low because its clients start unauthenticated.
+pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
+
+pub(crate) struct Listener {
+    pub(crate) listener: TcpListener,
+    pub(crate) tls: Arc<ServerConfig>,
+    /// `None` on the token listener, which asks for no certificate.
+    pub(crate) revoked: Option<RevokedList>,
+    pub(crate) routes: Router,
+    /// The join service on the same port.
+    pub(crate) joins: Option<JoinListener>,
+    /// Maximum concurrent connections; further clients wait.
+    pub(crate) connections: usize,
+    /// Maximum connections without a certificate per address.
+    pub(crate) strangers: u32,
+    pub(crate) limits: Arc<Limits>,
+}
+
+pub(crate) fn tls(credentials: &Credentials) -> Result<Arc<ServerConfig>, IdentityError> {
+    credentials.server(&[b"h2", b"http/1.1"])
+}
+
+/// TLS without client certificates.
+pub(crate) fn tls_for_tokens(
+    credentials: &Credentials,
+) -> Result<Arc<ServerConfig>, IdentityError> {
+    credentials.server_for_all(&[b"h2", b"http/1.1"])
+}
+
+/// Puts `routes` behind the role check, the rate limit and the request counters.
+pub(crate) fn guard(lead: &Lead, routes: Router) -> Router {
+    routes.layer(from_fn_with_state(lead.counters.clone(), count))
+}
+
+async fn count(State(counters): State<Arc<Counters>>, request: Request, next: Next) -> Response {
+    let area = Area::of(request.uri().path());
+    let answer = admit(request, next).await;
+    counters.answered(area, answer.status());
+    answer
+}
+
+async fn admit(mut request: Request, next: Next) -> Response {
+    let identity = request
+        .extensions()
+        .get::<Identity>()
+        .expect("every connection has one");
+    let limits = request.extensions().get::<Arc<Limits>>();
+    if let Some(Err(refusal)) = limits.map(|limits| limits.ask_as(identity)) {
+        tracing::debug!(%identity, path = request.uri().path(), "refused: too many requests");
+        return refusal.answer();
+    }
+    if let Err(expected) = roles::admit(&identity.role, request.uri().path()) {
+        tracing::warn!(%identity, path = request.uri().path(), takes = expected, "refused");
+        return Refusal::role(identity, expected).answer();
+    }
+    if let Some(caller) = Caller::of(identity) {
+        request.extensions_mut().insert(caller);
+    }
+    next.run(request).await
+}
+
+impl Listener {
+    /// Serves until `shutdown`; connections are ended then.
+    pub(crate) async fn serve(self, shutdown: CancellationToken) {
+        let tasks = TaskTracker::new();
+        let state = Arc::new(ListenerState {
+            tls: self.tls,
+            revoked: self.revoked,
+            routes: self.routes,
+            joins: self.joins,
+            strangers: KeyedSemaphore::new(self.strangers),
+            limits: self.limits,
+        });
+        let room = Arc::new(Semaphore::new(self.connections));
+        loop {
+            let accepted = tokio::select! {
+                accepted = accept(&self.listener, &room) => accepted,
+                () = shutdown.cancelled() => break,
+            };
+            let (place, tcp, peer) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection");
+                    tokio::time::sleep(EXHAUSTED).await;
+                    continue;
+                }
+            };
+            // Checked before the spawn, so that the newest connections are the ones refused.
+            let Some(stranger) = state.strangers.take(host(peer.ip())) else {
+                // At this level, so that a flood does not fill the log.
+                tracing::debug!(%peer, "refused: its address has too many connections that showed no certificate");
+                continue;
+            };
+            let (state, shutdown) = (state.clone(), shutdown.clone());
+            tasks.spawn(async move {
+                let _place = place;
+                tokio::select! {
+                    () = state.connection(tcp, peer, stranger) => {}
+                    () = shutdown.cancelled() => {}
+                }
+            });
+        }
+        tasks.close();
+        tasks.wait().await;
+    }
+}
+
+/// The next connection, once there is room for it.
+async fn accept(
+    listener: &TcpListener,
+    room: &Arc<Semaphore>,
+) -> io::Result<(OwnedSemaphorePermit, TcpStream, SocketAddr)> {
+    if room.available_permits() == 0 {
+        tracing::warn!("the door is full: the next connection waits until one ends");
+    }
+    let place = room.clone().acquire_owned().await;
+    let place = place.expect("nobody closes the semaphore");
+    let (tcp, peer) = listener.accept().await?;
+    Ok((place, tcp, peer))
+}
+
+/// State shared by a listener's connections.
+struct ListenerState {
+    tls: Arc<ServerConfig>,
+    revoked: Option<RevokedList>,
+    routes: Router,
+    joins: Option<JoinListener>,
+    strangers: Arc<KeyedSemaphore<IpAddr>>,
+    limits: Arc<Limits>,
+}
+
+impl ListenerState {
+    /// The permit `stranger` is held until the client presents a certificate.
+    async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: KeyedPermit<IpAddr>) {
+        // Tuning is best effort.
+        let _ = line::tune(&tcp, 2 * PROBE);
+        let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp)).await {
+            Ok(Ok(accepted)) => accepted,
+            // A port probe.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return tracing::debug!(%peer, "gone before the TLS handshake");
+            }
+            Ok(Err(error)) => return tracing::warn!(%peer, %error, "refused at the TLS handshake"),
+            Err(_) => return tracing::warn!(%peer, "refused: the TLS handshake took too long"),
+        };
+        if let Some(joins) = joins {
+            return joins.serve(stream, peer).await;
+        }
+        let Some(revoked) = self.revoked.clone() else {
+            let welcome = AuthDeadline::default();
+            let routes = Extension(Peer(peer)).layer(self.routes.clone());
+            let routes = Extension(welcome.clone()).layer(routes);
+            let routes = Extension(self.limits.clone()).layer(routes);
+            return tokio::select! {
+                () = speak(stream, peer, routes) => {}
+                () = welcome.fails_to_come() => {
+                    tracing::warn!(%peer, "refused: it showed no token that counts for too long");
+                }
+            };
+        };
+        let shown = match CertificateInfo::of_peer(stream.get_ref().1) {
+            Ok(shown) => Arc::new(shown),
+            Err(error) => return tracing::warn!(%peer, %error, "refused"),
+        };
+        drop(stranger);
+        let identity = &shown.identity;
+        let Some(_place) = self.limits.connect(identity) else {
+            return tracing::warn!(%peer, %identity, "refused: it has too many connections");
+        };
+        let routes = Extension(self.limits.clone()).layer(self.routes.clone());
+        let routes = Extension(shown.identity.clone()).layer(routes);
+        let routes = Extension(shown.clone()).layer(routes);
+        speak(VerifiedStream::new(stream, shown, revoked), peer, routes).await;
+    }
+
+    /// Runs the handshake. Also returns the join service if the client selected it.
+    async fn accept(
+        &self,
+        tcp: TcpStream,
+    ) -> io::Result<(TlsStream<TcpStream>, Option<&JoinListener>)> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let joins = self
+            .joins
+            .as_ref()
+            .filter(|_| joins::is_asked_for(&start.client_hello()));
+        let tls = joins.map_or(&self.tls, |joins| &joins.tls);
+        Ok((start.into_stream(tls.clone()).await?, joins))
+    }
+}
+
+/// Serves HTTP until the connection ends. Per-connection extensions wrap `routes` from outside: router layers would
+/// clone the routes for every request.
+pub(crate) async fn speak<S, R>(stream: S, peer: SocketAddr, routes: R)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    R: Service<hyper::Request<Incoming>, Response = Response, Error = Infallible>,
+    R: Clone + Send + 'static,
+    R::Future: Send,
+{
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS)
+        .keep_alive_interval(PROBE)
+        .keep_alive_timeout(line::BUSY_PING);
+    builder.http1().timer(TokioTimer::new());
+    let served = builder
+        .serve_connection(
+            TokioIo::new(PrefaceTimeout::new(stream)),
+            TowerToHyperService::new(routes),
+        )
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%peer, error, "a connection broke");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_door_takes_the_next_one_when_one_has_left() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        let room = Arc::new(Semaphore::new(1));
+        let _first = TcpStream::connect(at).await.unwrap();
+        let _next = TcpStream::connect(at).await.unwrap();
+        let (place, _, _) = accept(&listener, &room).await.unwrap();
+        let mut next = pin!(accept(&listener, &room));
+        let early = timeout(Duration::from_millis(100), &mut next).await;
+        assert!(early.is_err(), "{early:?}");
+        drop(place);
+        let (_place, _, _) = timeout(HANDSHAKE, next).await.unwrap().unwrap();
+    }
+}

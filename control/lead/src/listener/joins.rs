@@ -1,0 +1,75 @@
+//! Serves clusters that join with a token and have no certificate yet.
+//!
+//! ```text
+//!  TCP --> TLS (ALPN weft-join/1; the lead shows its certificate and the authorities) --> JoinDoor/Join
+//! ```
+//!
+//! These connections share the main port, but reach a single route, and are few and short-lived.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{Extension, Router};
+use control_api::{
+    join::ALPN,
+    permits::{KeyedSemaphore, host},
+};
+use netmanager_api::identity::{Credentials, IdentityError};
+use rustls::{ServerConfig, server::ClientHello};
+use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
+use tokio_rustls::server::TlsStream;
+use tower::Layer;
+use weft_lead_access::caller::Peer;
+
+use crate::listener::speak;
+
+/// Maximum concurrent connections. Further ones are closed, so that they cannot fill the main listener.
+const CONNECTIONS: usize = 32;
+/// The same per address.
+const CONNECTIONS_OF_ONE: u32 = 8;
+/// Lifetime of a connection: enough to find a leader and commit.
+const LASTS: Duration = Duration::from_secs(15);
+
+pub(crate) struct JoinListener {
+    pub(super) tls: Arc<ServerConfig>,
+    routes: Router,
+    room: Arc<Semaphore>,
+    addresses: Arc<KeyedSemaphore<IpAddr>>,
+}
+
+pub(crate) fn tls(credentials: &Credentials) -> Result<Arc<ServerConfig>, IdentityError> {
+    credentials.server_that_introduces(&[ALPN])
+}
+
+/// Whether the client offers only the join protocol.
+pub(super) fn is_asked_for(hello: &ClientHello<'_>) -> bool {
+    hello
+        .alpn()
+        .is_some_and(|mut names| names.all(|name| name == ALPN))
+}
+
+impl JoinListener {
+    pub(crate) fn new(tls: Arc<ServerConfig>, routes: Router) -> Self {
+        Self {
+            tls,
+            routes,
+            room: Arc::new(Semaphore::new(CONNECTIONS)),
+            addresses: KeyedSemaphore::new(CONNECTIONS_OF_ONE),
+        }
+    }
+
+    pub(super) async fn serve(&self, stream: TlsStream<TcpStream>, peer: SocketAddr) {
+        let place = self.addresses.take(host(peer.ip()));
+        let place = place.zip(self.room.clone().try_acquire_owned().ok());
+        let Some(_place) = place else {
+            return tracing::warn!(%peer, "refused: too many join at once");
+        };
+        let routes = Extension(Peer(peer)).layer(self.routes.clone());
+        if timeout(LASTS, speak(stream, peer, routes)).await.is_err() {
+            tracing::warn!(%peer, "who would join took too long");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Backup and restore, while the group runs.
+
+use axum::{
+    Json,
+    extract::{State, rejection::StringRejection},
+    http::{StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use control_api::http::{Problem, Restored};
+use control_core::{
+    backup,
+    base::KnowledgeBase,
+    command::{BASE_LEVEL, Command, Outcome},
+};
+use control_raft::ProposeError;
+use weft_lead_access::problem::Refusal;
+use weft_lead_leader::ask::AskError;
+
+use super::{Answer, BACKUP, FOLLOW, Shared, check_level};
+use crate::idempotency::Key;
+
+/// The Knowledge Base as it is now, as a file.
+#[utoipa::path(get, path = "/v1/backup",
+    responses((status = 200, body = String, content_type = "application/x-weft-backup"), (status = 503, body = Problem)))]
+pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
+    lead.catch_up().await?;
+    let base = lead.replica.read(KnowledgeBase::sketch);
+    // It takes long in a large mesh.
+    let text = lead.workers.work(move || backup::write(&base)).await;
+    let text = text.ok_or(AskError::Propose(ProposeError::Stopped))?;
+    let text = text.ok_or_else(|| Refusal::from(control_core::command::Refusal::NoMesh))?;
+    let kind = [(header::CONTENT_TYPE, "application/x-weft-backup")];
+    Ok((StatusCode::OK, kind, text).into_response())
+}
+
+/// Makes the mesh what a backup says, in another incarnation.
+#[utoipa::path(post, path = "/v1/restore",
+    request_body(content = String, content_type = "application/x-weft-backup"),
+    responses((status = 200, body = Restored), (status = 400, body = Problem),
+        (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn restore(
+    State(lead): Shared,
+    key: Key,
+    body: Result<String, StringRejection>,
+) -> Answer<Restored> {
+    let hint = "it is no backup of weft backup: those are smaller";
+    let body = body.map_err(|error| Refusal::text(&error, BACKUP, hint))?;
+    let transfer = control_api::line::transfer_time(body.len());
+    let request = key.request(body.as_bytes());
+    let read = lead.workers.work(move || (backup::read(&body), body)).await;
+    let (read, body) = read.ok_or(AskError::Propose(ProposeError::Stopped))?;
+    let (header, _) = read.map_err(|error| Refusal::field("backup", "", error))?;
+    lead.catch_up().await?;
+    // An older lead would drop the fields that it does not know, and diverge.
+    let needed = BASE_LEVEL.max(header.level);
+    check_level(&lead, "a restore of this backup", needed)?;
+    tracing::warn!(index = header.index, "restoring a backup");
+    let command = Command::RestoreText(body);
+    let done = lead.propose(request.once(&lead, vec![command])?).await?;
+    let refused = done.outcomes.into_iter().find_map(Outcome::err);
+    if let Some(refusal) = refused {
+        return Err(refusal.into());
+    }
+    // The answer names the incarnation, which this lead knows once the entry has come here.
+    if !lead.replica.reach(done.index, FOLLOW + transfer).await {
+        return Err(AskError::Lagging.into());
+    }
+    let incarnation = lead
+        .replica
+        .read(|base| base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation));
+    Ok(Json(Restored {
+        incarnation,
+        backup_index: header.index,
+        index: done.index,
+    }))
+}

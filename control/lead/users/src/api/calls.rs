@@ -1,0 +1,327 @@
+//! Calls to instances: their output, and commands that run inside them.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::{Path, Query, State, rejection::QueryRejection},
+    http::header::CONTENT_TYPE,
+    response::{IntoResponse, Response},
+};
+use control_api::{
+    call::{CallOperation, ExecQuery, Frame, Frames, LogsQuery, Opening},
+    http::{Binding, List, Problem, ReadQuery},
+    permits::KeyedPermit,
+};
+use control_core::{
+    base::KnowledgeBase,
+    name::{ServiceName, Slot},
+    report::Phase,
+};
+use futures::{StreamExt, stream};
+use tokio::time::{Instant, sleep_until};
+use weft_lead_access::{
+    caller::{Authorisation, TokenCheck},
+    limits::Limits,
+    problem::Refusal,
+};
+use weft_lead_clusters::calls::CallChannel;
+use weft_lead_leader::Lead;
+
+use super::{Answer, Read, Shared, Users, bad_query, list, rollouts::no_service, show};
+use crate::idempotency::note;
+
+/// Interval at which the caller's token is revalidated.
+const LOOK: Duration = Duration::from_secs(1);
+/// The longest that a call lasts.
+const LASTS: Duration = Duration::from_secs(24 * 3600);
+/// The longest command that is run, bytes with its arguments.
+const COMMAND: usize = 64 << 10;
+
+type Path3 = Path<(String, String, String)>;
+type Path4 = Path<(String, String, String, u32)>;
+
+/// All instances of a service, those among them that start, drain or stop.
+#[utoipa::path(get, path = "/v1/services/{namespace}/{application}/{service}/instances",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
+    responses((status = 200, body = List<Binding>), (status = 404, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn instances(
+    State(lead): Shared,
+    Path((namespace, application, service)): Path3,
+    query: Read,
+) -> Answer<List<Binding>> {
+    let name = service_name(&namespace, &application, &service)?;
+    let listed = list(&lead, query, |base| show::instances(base, &name)).await?;
+    match lead.replica.read(|base| known(base, &name)) {
+        Err(refusal) if listed.items.is_empty() => Err(refusal),
+        _ => Ok(listed),
+    }
+}
+
+fn service_name(namespace: &str, application: &str, service: &str) -> Result<ServiceName, Refusal> {
+    let text = format!("{namespace}/{application}/{service}");
+    text.parse()
+        .map_err(|error| Refusal::name("service", &text, &error))
+}
+
+fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
+    match base.services.contains_key(name) {
+        true => Ok(()),
+        false => Err(no_service(base, name)),
+    }
+}
+
+/// What an instance has written to its standard output and standard error, as it is.
+#[utoipa::path(get, path = "/v1/logs/{namespace}/{application}/{service}/{instance}",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
+        ("instance" = u32, Path), LogsQuery),
+    responses((status = 200, body = String, content_type = "text/plain"), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 429, body = Problem), (status = 501, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn logs(
+    State(Users { lead, clusters, .. }): State<Users>,
+    asking: Authorisation,
+    standing: Option<Extension<TokenCheck>>,
+    limits: Option<Extension<Arc<Limits>>>,
+    Path((namespace, application, service, instance)): Path4,
+    query: Result<Query<LogsQuery>, QueryRejection>,
+) -> Result<Response, Refusal> {
+    let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let slot = service_name(&namespace, &application, &service)?.slot(instance);
+    let place = take_place(limits, &asking)?;
+    lead.catch_up().await?;
+    let opening = open(&lead, &slot, CallOperation::Logs(query))?;
+    let line = clusters.call(opening).await?;
+    let call = Call::new(lead, standing, line, place);
+    let text = stream::unfold(call, |mut call| async {
+        loop {
+            match call.next().await? {
+                Ok(Frame::Output(text)) => return Some((Ok(text), call)),
+                Ok(_) => {}
+                Err(cut) => return Some((Err(cut), call)),
+            }
+        }
+    });
+    let body = Body::from_stream(text);
+    Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response())
+}
+
+/// Runs a command inside an instance, as its user and with its environment. The body is a line of JSON, and then frames for the
+/// command's input; the answer is frames: see the page about the API.
+#[utoipa::path(post, path = "/v1/exec/{namespace}/{application}/{service}/{instance}",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
+        ("instance" = u32, Path)),
+    request_body(content = ExecQuery, content_type = "application/octet-stream"),
+    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 400, body = Problem),
+        (status = 403, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 429, body = Problem), (status = 501, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn exec(
+    State(Users { lead, clusters, .. }): State<Users>,
+    asking: Authorisation,
+    standing: Option<Extension<TokenCheck>>,
+    limits: Option<Extension<Arc<Limits>>>,
+    Path((namespace, application, service, instance)): Path4,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let slot = service_name(&namespace, &application, &service)?.slot(instance);
+    let place = take_place(limits, &asking)?;
+    let mut body = body.into_data_stream();
+    let mut read = Vec::new();
+    let end = loop {
+        if let Some(end) = read.iter().position(|byte| *byte == b'\n') {
+            break end;
+        }
+        let more = body.next().await.and_then(Result::ok);
+        match more.filter(|_| read.len() <= COMMAND) {
+            Some(more) => read.extend_from_slice(&more),
+            None => {
+                let rule = format!("its first line must say the command, in {COMMAND} bytes");
+                return Err(Refusal::field("body", "", rule));
+            }
+        }
+    };
+    let query: ExecQuery =
+        serde_json::from_slice(&read[..end]).map_err(|error| Refusal::field("body", "", error))?;
+    if query.command.is_empty() {
+        return Err(Refusal::field(
+            "command",
+            "",
+            "name the program that is to run",
+        ));
+    }
+    lead.catch_up().await?;
+    let command = query.command.join(" ");
+    let opening = open(&lead, &slot, CallOperation::Exec(query))?;
+    let epoch = opening.instance.epoch;
+    let what = format!("run in {slot}@{epoch}: {command}");
+    note(&lead, &asking.caller.name, what).await?;
+    let line = clusters.call(opening).await?;
+    let mut frames = Frames::default();
+    frames.push(&read[end + 1..]);
+    let to = line.to.clone();
+    let listening = async move {
+        loop {
+            while let Ok(Some(frame)) = frames.take() {
+                if to.send(frame).await.is_err() {
+                    return;
+                }
+            }
+            match body.next().await {
+                Some(Ok(more)) => frames.push(&more),
+                // The end of the body is that of the input.
+                _ => return to.send(Frame::InputEnds).await.unwrap_or_default(),
+            }
+        }
+    };
+    let call = Call::new(lead, standing, line, place);
+    let heard = call.heard(listening);
+    let answer = stream::unfold(heard, |mut call| async {
+        let frame = call.next().await?;
+        Some((frame.map(|frame| frame.to_bytes()), call))
+    });
+    let body = Body::from_stream(answer);
+    Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())
+}
+
+fn take_place(
+    limits: Option<Extension<Arc<Limits>>>,
+    asking: &Authorisation,
+) -> Result<Option<KeyedPermit<String>>, Refusal> {
+    let place = limits.map(|Extension(limits)| limits.call(&asking.caller.name));
+    place.transpose()
+}
+
+/// Resolves the instance to call, or explains why there is none.
+fn open(lead: &Lead, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
+    lead.replica.read(|base| opening(base, slot, wish))
+}
+
+fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
+    let epoch = match &wish {
+        CallOperation::Logs(query) => query.epoch,
+        CallOperation::Exec(query) => query.epoch,
+    };
+    let lives = base.slots.get(slot);
+    let found = match epoch {
+        Some(epoch) => lives.and_then(|lives| Some((epoch, &**lives.get(&epoch)?))),
+        // Without a live instance, take the newest.
+        None => base.live(slot).or_else(|| {
+            let last = lives?.iter().next_back();
+            last.map(|(epoch, binding)| (*epoch, &**binding))
+        }),
+    };
+    let Some((epoch, binding)) = found else {
+        known(base, &slot.service)?;
+        let replicas = base.goal(&slot.service).map_or(0, |goal| goal.replicas);
+        let service = &slot.service;
+        return Err(match epoch {
+            Some(epoch) => Refusal::no_instance(
+                format!("instance {slot}@{epoch} has ended"),
+                "weft get bindings lists those that are there",
+            ),
+            None if slot.instance >= replicas => {
+                let hint = format!("it has {replicas}, counted from 0");
+                Refusal::missing("instance", &slot.to_string(), &hint)
+            }
+            None => Refusal::no_instance(
+                format!("{slot} runs nowhere yet"),
+                &format!("weft explain {service} says why"),
+            ),
+        });
+    };
+    let cluster = binding.cluster.to_string();
+    if base.is_lost(&binding.cluster) {
+        return Err(Refusal::no_instance(
+            format!("{slot} is in cluster {cluster}, which is lost: nobody there is reached"),
+            "weft get clusters says since when",
+        ));
+    }
+    let has_ended = matches!(binding.phase, Phase::Stopped | Phase::Refused);
+    if has_ended && matches!(wish, CallOperation::Exec(_)) {
+        let reason = &binding.reason;
+        return Err(Refusal::no_instance(
+            format!("{slot} does not run in {cluster}: {reason}"),
+            "weft logs shows what it wrote",
+        ));
+    }
+    Ok(Opening {
+        cluster,
+        instance: slot.at(epoch),
+        wish,
+    })
+}
+
+/// The user's side of a call.
+struct Call {
+    lead: Arc<Lead>,
+    standing: Option<TokenCheck>,
+    line: CallChannel,
+    ends: Instant,
+    is_over: bool,
+    /// Forwards the user's input.
+    listening: Option<tokio::task::JoinHandle<()>>,
+    _place: Option<KeyedPermit<String>>,
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(listening) = &self.listening {
+            listening.abort();
+        }
+    }
+}
+
+impl Call {
+    fn new(
+        lead: Arc<Lead>,
+        standing: Option<Extension<TokenCheck>>,
+        line: CallChannel,
+        place: Option<KeyedPermit<String>>,
+    ) -> Self {
+        Self {
+            lead,
+            standing: standing.map(|Extension(standing)| standing),
+            line,
+            ends: Instant::now() + LASTS,
+            is_over: false,
+            listening: None,
+            _place: place,
+        }
+    }
+
+    fn heard(mut self, listening: impl Future<Output = ()> + Send + 'static) -> Self {
+        self.listening = Some(tokio::spawn(listening));
+        self
+    }
+
+    /// The next frame. An error aborts the response, so that it is not mistaken for complete.
+    async fn next(&mut self) -> Option<Result<Frame, String>> {
+        if self.is_over {
+            return None;
+        }
+        let frame = self.frame().await;
+        self.is_over = !matches!(frame, Ok(Frame::Output(_) | Frame::Errors(_)));
+        Some(frame)
+    }
+
+    async fn frame(&mut self) -> Result<Frame, String> {
+        loop {
+            if let Some(standing) = &self.standing {
+                let refused = |refusal| Problem::from(refusal).error;
+                standing.check(&self.lead).map_err(refused)?;
+            }
+            let look = (Instant::now() + LOOK).min(self.ends);
+            tokio::select! {
+                frame = self.line.from.message() => {
+                    let frame = frame.map_err(|status| status.message().to_owned())?;
+                    return frame.ok_or_else(|| "the agent is gone".to_owned());
+                }
+                () = sleep_until(look) => {}
+            }
+            if Instant::now() >= self.ends {
+                return Err(format!("a call lasts {LASTS:?} at the most"));
+            }
+        }
+    }
+}

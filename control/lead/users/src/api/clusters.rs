@@ -1,0 +1,172 @@
+//! The clusters: which there are, inviting one, emptying one, using it again, and taking it out of the mesh.
+
+use axum::{
+    Json,
+    extract::{
+        Path, Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
+};
+use control_api::http::{
+    Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery,
+};
+use control_core::{
+    base::KnowledgeBase,
+    command::{self, BASE_LEVEL, Command},
+    name::Name,
+    plan::is_given_up,
+    security::check_hash,
+};
+use weft_lead_access::problem::Refusal;
+use weft_lead_leader::{Lead, leases::failover};
+
+use super::{Answer, Read, Shared, bad_query, change, check_level, list, show};
+use crate::idempotency::{Key, Request};
+
+const WHAT: &str = "draining and forgetting clusters";
+
+const JOINING: &str = "joining and leaving";
+
+/// The longest life of an invitation, minutes.
+const MINUTES: u64 = 24 * 60;
+
+/// The clusters.
+#[utoipa::path(get, path = "/v1/clusters", params(ReadQuery),
+    responses((status = 200, body = List<Cluster>), (status = 503, body = Problem)))]
+pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cluster>> {
+    list(&lead, query, show::clusters).await
+}
+
+/// Empties a cluster: it gets nothing new, and what runs there moves away.
+#[utoipa::path(post, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn drain(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+) -> Answer<Changed> {
+    let command = |cluster| Command::DrainCluster { cluster };
+    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+}
+
+/// Uses a cluster again that was emptied.
+#[utoipa::path(delete, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn undrain(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+) -> Answer<Changed> {
+    let command = |cluster| Command::UndrainCluster { cluster };
+    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+}
+
+/// Lets a cluster join, once, by who shows the secret of this hash.
+#[utoipa::path(post, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
+    request_body = InvitationRequest,
+    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn invite(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+    wish: Result<Json<InvitationRequest>, JsonRejection>,
+) -> Answer<Changed> {
+    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    if !(1..=MINUTES).contains(&wish.minutes) {
+        let rule = format!("an invitation lasts 1 to {MINUTES} minutes");
+        return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
+    }
+    check_hash("hash", &wish.hash)?;
+    let request = key.request(format!("{wish:?}").as_bytes());
+    let command = |cluster| Command::Invite {
+        cluster,
+        hash: wish.hash,
+        lasts_ms: wish.minutes * 60_000,
+    };
+    ask(&lead, request, &cluster, JOINING, command).await
+}
+
+/// Takes an invitation back.
+#[utoipa::path(delete, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn withdraw(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+) -> Answer<Changed> {
+    let command = |cluster| Command::Withdraw { cluster };
+    let request = key.request(b"");
+    ask(&lead, request, &cluster, JOINING, command).await
+}
+
+/// Notes that a cluster is to leave the mesh, and empties it.
+#[utoipa::path(post, path = "/v1/clusters/{name}/leave", params(("name" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn leave(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+) -> Answer<Changed> {
+    let command = |cluster| Command::LeaveCluster { cluster };
+    let request = key.request(b"");
+    ask(&lead, request, &cluster, JOINING, command).await
+}
+
+/// Asks for a change of a cluster. `what` names it if the feature level is too low.
+async fn ask(
+    lead: &Lead,
+    request: Request,
+    cluster: &str,
+    what: &str,
+    command: impl FnOnce(Name) -> Command,
+) -> Answer<Changed> {
+    check_level(lead, what, BASE_LEVEL)?;
+    let cluster = cluster
+        .parse()
+        .map_err(|error| Refusal::name("cluster", cluster, &error))?;
+    change(lead, &request, command(cluster)).await
+}
+
+/// Refuses to forget a cluster whose instances wait for an operator's word; they would be waited for in vain.
+fn check_given_up(base: &KnowledgeBase, cluster: &Name) -> Result<(), Refusal> {
+    let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+    let waits = base.clusters.contains_key(cluster)
+        && base.is_lost(cluster)
+        && base.bound_to(cluster) > 0
+        && !is_given_up(base, failover(base, lease_ms), cluster);
+    if !waits {
+        return Ok(());
+    }
+    let problem = format!(
+        "instances are bound there, and failover is paused because many clusters were lost at once: if this one is gone for good, \
+         weft cluster drain {cluster} has them placed elsewhere (after weft cluster undrain {cluster}, if it was drained before)"
+    );
+    Err(command::Refusal::ClusterInUse {
+        cluster: cluster.clone(),
+        problem,
+    }
+    .into())
+}
+
+/// Takes a lost cluster, to which nothing is bound any more, out of the mesh.
+#[utoipa::path(delete, path = "/v1/clusters/{name}", params(("name" = String, Path), ForgetQuery),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 409, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn forget(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+    query: Result<Query<ForgetQuery>, QueryRejection>,
+) -> Answer<Changed> {
+    let Query(ForgetQuery { abandon }) = query.map_err(|error| bad_query(&error))?;
+    if let Ok(cluster) = cluster.parse() {
+        lead.catch_up().await?;
+        lead.replica.read(|base| check_given_up(base, &cluster))?;
+    }
+    let command = |cluster| Command::ForgetCluster { cluster, abandon };
+    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+}

@@ -1,0 +1,122 @@
+//! Routes for rollout status, restarts and scaling.
+
+use axum::{
+    Json,
+    extract::{Path, State, rejection::JsonRejection},
+};
+use control_api::{
+    http::{Changed, Problem, ReadQuery},
+    rollout::{Rollout, ScaleRequest},
+};
+use control_core::{
+    base::{KnowledgeBase, RESTARTS},
+    command::Command,
+    name::{AppName, ServiceName},
+};
+use weft_lead_access::problem::Refusal;
+use weft_lead_clusters::rollout::rollout;
+use weft_lead_leader::Lead;
+
+use super::{Answer, Read, Shared, change, check_level, read};
+use crate::idempotency::Key;
+
+/// Maximum number of names in a hint.
+const NAMES: usize = 10;
+
+/// How far an application is from what its owner wants, and what each slot that is not there waits for.
+#[utoipa::path(get, path = "/v1/rollouts/{namespace}/{application}",
+    params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
+    responses((status = 200, body = Rollout), (status = 404, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn show(
+    State(lead): Shared,
+    Path((namespace, application)): Path<(String, String)>,
+    query: Read,
+) -> Answer<Rollout> {
+    let text = format!("{namespace}/{application}");
+    let name: AppName = text
+        .parse()
+        .map_err(|error| Refusal::name("application", &text, &error))?;
+    let now_ms = lead.clock.now_ms();
+    let shown = read(&lead, query, |base, _| rollout(base, &name, now_ms));
+    let Json(shown) = shown.await?;
+    let missing = || Refusal::missing("application", &text, "see weft get applications");
+    shown.map(Json).ok_or_else(missing)
+}
+
+/// Has new instances take the place of all that run, one after another.
+#[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/restart",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn restart(
+    State(lead): Shared,
+    key: Key,
+    Path(path): Path<(String, String, String)>,
+) -> Answer<Changed> {
+    check_level(&lead, "restarts", RESTARTS)?;
+    let service = known(&lead, path).await?;
+    let request = key.request(b"");
+    change(&lead, &request, Command::Restart { service }).await
+}
+
+/// Gives a service another number of replicas, until a goal file that says otherwise is applied.
+#[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/scale",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
+    request_body = ScaleRequest,
+    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 404, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn scale(
+    State(lead): Shared,
+    key: Key,
+    Path(path): Path<(String, String, String)>,
+    wish: Result<Json<ScaleRequest>, JsonRejection>,
+) -> Answer<Changed> {
+    let Json(ScaleRequest { replicas }) =
+        wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    check_level(&lead, "other numbers of replicas", RESTARTS)?;
+    let service = known(&lead, path).await?;
+    let request = key.request(replicas.to_string().as_bytes());
+    change(&lead, &request, Command::Scale { service, replicas }).await
+}
+
+/// The service that a path names, or an error that lists existing ones.
+async fn known(
+    lead: &Lead,
+    (namespace, application, service): (String, String, String),
+) -> Result<ServiceName, Refusal> {
+    let text = format!("{namespace}/{application}/{service}");
+    let name: ServiceName = text
+        .parse()
+        .map_err(|error| Refusal::name("service", &text, &error))?;
+    lead.catch_up().await?;
+    lead.replica
+        .read(|base| match base.services.contains_key(&name) {
+            true => Ok(name),
+            false => Err(no_service(base, &name)),
+        })
+}
+
+/// Says that there is no such service, and which there are: of its application, else of its namespace, else of all.
+pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
+    let near: [&dyn Fn(&ServiceName) -> bool; 3] = [
+        &|it| it.app() == name.app(),
+        &|it| it.namespace == name.namespace,
+        &|_| true,
+    ];
+    let found = near.iter().find_map(|is_near| {
+        let names = base.services.keys().filter(|it| is_near(it));
+        let names: Vec<_> = names.take(NAMES + 1).map(ToString::to_string).collect();
+        (!names.is_empty()).then_some(names)
+    });
+    let hint = match found {
+        None => "no service is there: weft apply".to_owned(),
+        Some(names) if names.len() > NAMES => {
+            format!(
+                "there are {} and more: weft get services",
+                names[..NAMES].join(", ")
+            )
+        }
+        Some(names) => format!("there are: {}", names.join(", ")),
+    };
+    Refusal::missing("service", &name.to_string(), &hint)
+}

@@ -1,0 +1,90 @@
+//! Routes for secrets. None of them returns a value.
+
+use axum::{
+    body::Bytes,
+    extract::{Path, State},
+};
+use control_api::http::{Changed, List, Problem, ReadQuery, Secret};
+use control_core::{
+    base::KnowledgeBase,
+    command::Command,
+    name::Name,
+    secret::{LEVEL, Value},
+};
+use weft_lead_access::problem::Refusal;
+
+use super::{Answer, Read, Shared, change, check_level, list};
+use crate::idempotency::Key;
+
+const WHAT: &str = "secrets";
+
+fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> {
+    let of = |field: &str, text: &str| {
+        let name = text.parse();
+        name.map_err(|error| Refusal::name(field, text, &error))
+    };
+    Ok((of("namespace", namespace)?, of("name", name)?))
+}
+
+/// The names of all secrets, and the services whose goals name them.
+#[utoipa::path(get, path = "/v1/secrets", params(ReadQuery),
+    responses((status = 200, body = List<Secret>), (status = 503, body = Problem)))]
+pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Secret>> {
+    let show = |base: &KnowledgeBase| {
+        let secrets = base.secrets.iter();
+        let show = |(namespace, name, secret): (&Name, &Name, &control_core::secret::Secret)| {
+            let services = base.services.iter().filter(|(service, state)| {
+                let mut named = state.template.runtime.secrets.iter();
+                service.namespace == *namespace && named.any(|it| it.name == *name)
+            });
+            Secret {
+                namespace: namespace.to_string(),
+                name: name.to_string(),
+                changed_ms: secret.changed_ms,
+                services: services.map(|(service, _)| service.to_string()).collect(),
+            }
+        };
+        secrets.map(show).collect()
+    };
+    list(&lead, query, show).await
+}
+
+/// Gives a secret a value, which is the body: instances that start from now on are given it.
+#[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn set(
+    State(lead): Shared,
+    key: Key,
+    Path(path): Path<(String, String)>,
+    value: Bytes,
+) -> Answer<Changed> {
+    check_level(&lead, WHAT, LEVEL)?;
+    let (namespace, name) = names(&path)?;
+    if value.is_empty() {
+        return Err(Refusal::field("body", "", "the value is empty"));
+    }
+    let request = key.request(&value);
+    let value = Value::new(&value);
+    let command = Command::SetSecret {
+        namespace,
+        name,
+        value,
+    };
+    change(&lead, &request, command).await
+}
+
+/// Deletes a secret: instances that run keep what they were given, and none that names it starts.
+#[utoipa::path(delete, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
+    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn remove(
+    State(lead): Shared,
+    key: Key,
+    Path(path): Path<(String, String)>,
+) -> Answer<Changed> {
+    check_level(&lead, WHAT, LEVEL)?;
+    let (namespace, name) = names(&path)?;
+    let request = key.request(b"");
+    change(&lead, &request, Command::DeleteSecret { namespace, name }).await
+}

@@ -1,0 +1,419 @@
+//! Converts the Knowledge Base to the control API's types.
+
+use std::collections::BTreeSet;
+
+use control_api::{
+    http::{
+        Application, Binding, Cluster, Member, Mesh, Migration, Node, PlacedSlot, Port, Service,
+        Status, Vip,
+    },
+    watch::{Item, Kind},
+};
+use control_core::{
+    base::{self, AppState, BindingState, ClusterState, KnowledgeBase},
+    command::Reason,
+    goal::{Application as Goal, Protocol},
+    index::ObjectKey,
+    migration::{self, State},
+    name::{AppName, Atom, Name, ServiceName, Slot},
+    placement::{self, Verdict},
+    plan::Failover,
+    report::Phase,
+};
+use control_raft::GroupStatus;
+use serde::Serialize;
+use weft_lead_leader::{Lead, leases::failover};
+
+/// A plain variant's name as JSON writes it.
+fn word<T: Serialize>(value: T) -> String {
+    match serde_json::to_value(value) {
+        Ok(serde_json::Value::String(word)) => word,
+        Ok(other) => other.to_string(),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// The keys of all objects of a kind.
+pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
+    let nodes = |(cluster, it): (&Name, &base::Cluster)| {
+        let node = |node: &Atom| ObjectKey::Node(cluster.clone(), node.clone());
+        it.nodes.keys().map(node).collect::<Vec<_>>()
+    };
+    let bindings = |(slot, lives): (&Slot, &base::SlotBindings)| {
+        let binding = |epoch: &u64| ObjectKey::Binding(slot.clone(), *epoch);
+        lives.keys().map(binding).collect::<Vec<_>>()
+    };
+    match kind {
+        Kind::Applications => base
+            .applications
+            .keys()
+            .cloned()
+            .map(ObjectKey::Application)
+            .collect(),
+        Kind::Services => base
+            .services
+            .keys()
+            .cloned()
+            .map(ObjectKey::Service)
+            .collect(),
+        Kind::Bindings => base.slots.iter().flat_map(bindings).collect(),
+        Kind::Clusters => base
+            .clusters
+            .keys()
+            .cloned()
+            .map(ObjectKey::Cluster)
+            .collect(),
+        Kind::Nodes => base.clusters.iter().flat_map(nodes).collect(),
+        Kind::Migrations => base
+            .migrations
+            .keys()
+            .cloned()
+            .map(ObjectKey::Migration)
+            .collect(),
+    }
+}
+
+pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
+    Some(match thing {
+        ObjectKey::Application(name) => {
+            Item::Application(application(base, name, base.applications.get(name)?))
+        }
+        ObjectKey::Service(name) => Item::Service(service(base, name, base.services.get(name)?)),
+        ObjectKey::Binding(slot, epoch) => {
+            Item::Binding(binding(slot, *epoch, base.slots.get(slot)?.get(epoch)?))
+        }
+        ObjectKey::Migration(slot) => Item::Migration(migration(slot, base.migrations.get(slot)?)),
+        ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
+        ObjectKey::Node(cluster, name) => {
+            let known = base.clusters.get(cluster)?;
+            Item::Node(node(cluster, name, known.nodes.get(name)?))
+        }
+    })
+}
+
+pub(super) fn applications(base: &KnowledgeBase) -> Vec<Application> {
+    let applications = base.applications.iter();
+    applications
+        .map(|(name, state)| application(base, name, state))
+        .collect()
+}
+
+fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
+    let services = app.spec.services.keys();
+    let services: Vec<ServiceName> = services.map(|it| app.spec.name.service(it)).collect();
+    Application {
+        name: name.to_string(),
+        generation: app.generation,
+        wanted: services.iter().map(|it| wanted(base, it)).sum(),
+        ready: services.iter().map(|it| ready(base, it)).sum(),
+        services: services.iter().map(ToString::to_string).collect(),
+        changed_ms: app.changed_ms,
+        updates: services.iter().flat_map(|it| updates(base, it)).collect(),
+    }
+}
+
+/// The reasons that slots of a service still run an old version.
+fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
+    let replicas = base.goal(name).map_or(0, |goal| goal.replicas);
+    let Some(service) = base.services.get(name) else {
+        return Vec::new();
+    };
+    let update = |instance: u32| {
+        let slot = name.slot(instance);
+        let (_, live) = base.live(&slot)?;
+        if live.template == service.template {
+            return None;
+        }
+        let migration = base.migrations.get(&slot);
+        let migration = migration.filter(|it| it.reason == Reason::Update);
+        let what = match migration {
+            Some(it) if it.state.is_running() => {
+                let lives = base.slots.get(&slot);
+                let target = lives.and_then(|lives| lives.get(&it.target));
+                let reason = target.map_or("", |target| &*target.reason);
+                let seconds = base.log_time_ms.saturating_sub(it.since_ms) / 1_000;
+                let text = format!("its new version starts in {} since {seconds} s", it.to);
+                match reason {
+                    "" => text,
+                    reason => format!("{text}: {reason}"),
+                }
+            }
+            Some(it) if it.state == State::RolledBack => {
+                format!("its new version was given up: {}", it.failure)
+            }
+            _ => "its new version waits: weft explain says where there is room".to_owned(),
+        };
+        Some(format!("{slot}: {what}"))
+    };
+    (0..replicas).filter_map(update).collect()
+}
+
+/// The slots of a service, or the pods of an exported one.
+fn wanted(base: &KnowledgeBase, service: &ServiceName) -> u32 {
+    let pods = u32::try_from(base.declared.pods(service).count()).unwrap_or(u32::MAX);
+    base.goal(service).map_or(0, |goal| goal.replicas.max(pods))
+}
+
+/// The ready ones among them.
+fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
+    let replicas = base.goal(service).map_or(0, |goal| goal.replicas);
+    let is_ready = |instance: &u32| {
+        base.live(&service.slot(*instance))
+            .is_some_and(|(_, binding)| binding.phase == Phase::Ready)
+    };
+    let pods = base.declared.pods(service);
+    let pods = pods.filter(|(cluster, pod)| pod.is_ready && !base.is_lost(cluster));
+    let count = (0..replicas).filter(is_ready).count() + pods.count();
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
+    let services = base.services.iter();
+    services.map(|(name, it)| service(base, name, it)).collect()
+}
+
+fn service(base: &KnowledgeBase, name: &ServiceName, service: &base::Service) -> Service {
+    let goal = base.goal(name);
+    let wanted = wanted(base, name);
+    let clusters: BTreeSet<String> = (0..wanted)
+        .filter_map(|instance| base.live(&name.slot(instance)))
+        .map(|(_, binding)| binding.cluster.to_string())
+        .chain(
+            base.declared
+                .pods(name)
+                .map(|(cluster, _)| cluster.to_string()),
+        )
+        .collect();
+    let ports = goal.map(|goal| goal.ports.as_slice()).unwrap_or_default();
+    Service {
+        name: name.to_string(),
+        number: service.number6,
+        wanted,
+        ready: ready(base, name),
+        clusters: clusters.into_iter().collect(),
+        ports: ports
+            .iter()
+            .map(|port| Port {
+                name: port.name.to_string(),
+                protocol: match port.protocol {
+                    Protocol::Tcp => "TCP".to_owned(),
+                    Protocol::Udp => "UDP".to_owned(),
+                },
+                port: port.port,
+                target_port: port.target_port,
+            })
+            .collect(),
+        vips: base
+            .vips(name)
+            .into_iter()
+            .map(|vip| Vip {
+                policy: vip.policy.to_string(),
+                instance: vip.instance,
+                addr6: vip.addr6,
+                addr4: vip.addr4,
+            })
+            .collect(),
+    }
+}
+
+pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
+    base.slots
+        .iter()
+        .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
+        .map(|(slot, epoch, life)| binding(slot, *epoch, life))
+        .collect()
+}
+
+/// All bindings of a service's slots, of every epoch.
+pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Binding> {
+    let slots = base.slots.range(service.slots());
+    slots
+        .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
+        .map(|(slot, epoch, life)| binding(slot, *epoch, life))
+        .collect()
+}
+
+fn binding(slot: &Slot, epoch: u64, life: &base::Binding) -> Binding {
+    Binding {
+        slot: slot.to_string(),
+        epoch,
+        cluster: life.cluster.to_string(),
+        node: life.node.to_string(),
+        state: match life.state {
+            BindingState::Active => "active",
+            BindingState::Probing => "probing",
+            BindingState::Draining { .. } => "draining",
+            BindingState::Stopping => "stopping",
+        }
+        .to_owned(),
+        phase: word(life.phase),
+        reason: life.reason.to_string(),
+        generation: life.generation,
+        addr6: life.endpoint.as_ref().map(|endpoint| endpoint.addr6),
+        addr4: life.endpoint.as_ref().and_then(|endpoint| endpoint.addr4),
+        since_ms: life.since_ms,
+    }
+}
+
+pub(super) fn clusters(base: &KnowledgeBase) -> Vec<Cluster> {
+    let clusters = base.clusters.iter();
+    clusters.map(|(name, it)| cluster(base, name, it)).collect()
+}
+
+fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluster {
+    let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
+    let (state, lost_since_ms) = match cluster.state {
+        ClusterState::Ready => ("ready", None),
+        ClusterState::Lost { since_ms } => ("lost", Some(since_ms)),
+    };
+    let ready = cluster.nodes.values().filter(|node| is_ready(node));
+    Cluster {
+        name: name.to_string(),
+        state: state.to_owned(),
+        lost_since_ms,
+        drained_since_ms: cluster.drained_since_ms,
+        leaving_since_ms: cluster.leaving_since_ms,
+        certificate_ends_ms: cluster.certificate_ends_ms,
+        tier: cluster.facts.tier,
+        region: cluster.facts.region.clone(),
+        labels: cluster.facts.labels.clone(),
+        session: cluster.session,
+        nodes: count(cluster.nodes.len()),
+        ready: count(ready.count()),
+        bindings: base.bound_to(name),
+        reported_ms: cluster.reported_ms,
+        without_ipv4: cluster.without_ipv4.clone(),
+    }
+}
+
+fn is_ready(node: &base::Node) -> bool {
+    node.report.ready && node.absent_since_ms.is_none()
+}
+
+pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
+    base.clusters
+        .iter()
+        .flat_map(|(cluster, it)| {
+            it.nodes
+                .iter()
+                .map(move |(name, it)| node(cluster, name, it))
+        })
+        .collect()
+}
+
+fn node(cluster: &Name, name: &str, node: &base::Node) -> Node {
+    Node {
+        cluster: cluster.to_string(),
+        name: name.to_owned(),
+        number: node.number,
+        ready: is_ready(node),
+        cpu_milli: node.report.cpu_milli,
+        memory_bytes: node.report.memory_bytes,
+        gpus: node.report.gpus,
+        tunnel: node.report.tunnel,
+        underlay: node.report.underlay.clone(),
+        applied: [node.report.applied.0, node.report.applied.1],
+        rtt_us: node.report.rtt_us.clone(),
+    }
+}
+
+pub(super) fn migrations(base: &KnowledgeBase) -> Vec<Migration> {
+    let migrations = base.migrations.iter();
+    migrations.map(|(slot, it)| migration(slot, it)).collect()
+}
+
+fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
+    Migration {
+        slot: slot.to_string(),
+        from: migration.from.to_string(),
+        to: migration.to.to_string(),
+        source: migration.source,
+        target: migration.target,
+        state: match migration.state {
+            State::Starting => "starting",
+            State::Repointing { .. } => "repointing",
+            State::Draining { .. } => "draining",
+            State::Stopping => "stopping",
+            State::Done => "done",
+            State::RolledBack => "rolled_back",
+        }
+        .to_owned(),
+        reason: word(migration.reason),
+        since_ms: migration.since_ms,
+        state_since_ms: migration.state_since_ms,
+        failure: Some(migration.failure.clone()).filter(|it| !it.is_empty()),
+    }
+}
+
+/// The placement of each slot of a goal, or the reasons that it is pending.
+pub(super) fn placed(base: &KnowledgeBase, goal: &Goal, now_ms: u64) -> Vec<PlacedSlot> {
+    let services = goal.services.keys();
+    let services = services.map(|service| goal.name.service(service));
+    let waits = |(cluster, verdict): (Name, Verdict)| (cluster.to_string(), waiting_for(verdict));
+    let slots = placement::outlook(base, services, now_ms).into_iter();
+    slots
+        .map(|slot| PlacedSlot {
+            slot: slot.slot.to_string(),
+            footprint: slot
+                .bound
+                .as_ref()
+                .and_then(|cluster| slot.footprints.get(cluster).copied()),
+            cluster: slot.bound.map(|cluster| cluster.to_string()),
+            decision: slot.decision,
+            pending: slot.now.into_iter().map(waits).collect(),
+        })
+        .collect()
+}
+
+fn waiting_for(verdict: Verdict) -> Vec<String> {
+    match verdict {
+        Verdict::Refused(reasons) => reasons,
+        Verdict::Eligible(_) => vec!["it is eligible, but not bound yet".to_owned()],
+    }
+}
+
+pub(super) async fn status(lead: &Lead) -> Status {
+    let stale = lead.catch_up_now().await.is_err();
+    let age_ms = match stale {
+        true => super::Freshness::stale(lead).await.age_ms,
+        false => Some(0),
+    };
+    let leader = lead.leader().map(|(_, member)| member.name);
+    let members = lead.members();
+    let known = |standing: GroupStatus<'_>| (standing.term(), standing.written());
+    let (term, log_index) = lead.group.see(known);
+    let applied_index = lead.replica.applied();
+    lead.replica.read(|base| {
+        let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+        Status {
+            lead: lead.name.clone(),
+            leader,
+            term,
+            members: members
+                .into_iter()
+                .map(|member| Member {
+                    name: member.name,
+                    address: member.address,
+                })
+                .collect(),
+            log_index,
+            applied_index,
+            mesh: base.mesh.as_ref().map(|mesh| Mesh {
+                name: mesh.name.clone(),
+                prefix6: mesh.prefix6.to_string(),
+                prefix4: mesh.prefix4.map(|prefix| prefix.to_string()),
+                incarnation: mesh.incarnation,
+                lease_ms,
+            }),
+            log_time_ms: base.log_time_ms,
+            failover: match failover(base, lease_ms) {
+                Failover::Run => "run".to_owned(),
+                Failover::Paused => "paused".to_owned(),
+            },
+            stale,
+            age_ms,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: base.level,
+        }
+    })
+}

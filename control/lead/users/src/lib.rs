@@ -1,0 +1,6 @@
+//! A lead's control API: routes, watches and idempotency keys.
+#![forbid(unsafe_code)]
+
+pub mod api;
+mod idempotency;
+pub mod watches;
