@@ -1,8 +1,8 @@
 //! A small mesh for tests: agents that do what their assignments say, nodes that apply their tables.
 //!
-//! One step is a second, unless a test says otherwise: agents act and report, the leader plans, all of it goes through the log. Two
-//! replicas are kept, one of which is stored and loaded again now and then (I1), and after every entry it
-//! is checked that no slot has two live bindings (I7) and no address two services (I2).
+//! A step is a second by default: agents act and report, the leader plans, and all of it goes through the log. After
+//! every entry the world checks that two replicas are equal (one is now and then stored and reloaded), that no slot has
+//! two live bindings and that no address names two services.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,7 +85,7 @@ pub(crate) fn founded() -> KnowledgeBase {
     kb
 }
 
-/// What comes of one command, proposed at a time of its own.
+/// Applies one command at the given log time.
 pub(crate) fn apply(kb: &mut KnowledgeBase, log_time_ms: u64, command: Command) -> Outcome {
     let batch = Batch {
         log_time_ms,
@@ -105,7 +105,6 @@ pub(crate) fn facts(tier: Tier, cpu_price_ueur_h: u64) -> ClusterFacts {
     }
 }
 
-/// An agent of the test's.
 pub(crate) struct Agent {
     pub(crate) facts: ClusterFacts,
     pub(crate) session: u64,
@@ -137,13 +136,13 @@ pub(crate) struct World {
     pub(crate) acknowledge: bool,
     vips: BTreeMap<IpAddr, (ServiceName, u64)>,
     streams: Streams,
-    /// What each cluster reported last, in which session, and what of it is said again.
+    /// Each cluster's last report, its session, and the instances to report again.
     said: BTreeMap<Name, (u64, Report, BTreeSet<InstanceId>)>,
-    /// Never forgotten here: nothing but a change may find a place for what found none.
+    /// Never expires here, so only a change can place a pending instance.
     tried: PlanCache,
 }
 
-/// What is known by who looks only at what may have changed.
+/// Projections that are updated incrementally, as a lead does.
 #[derive(Default)]
 struct Streams {
     seen: BTreeMap<Name, u64>,
@@ -152,7 +151,7 @@ struct Streams {
 }
 
 impl Streams {
-    /// Looks at what may have changed, and asserts that it is then as if it had looked at everything.
+    /// Updates the dirty projections and asserts that they equal a full recomputation.
     fn check(&mut self, kb: &KnowledgeBase) {
         kb.lookup.check(kb);
         for (name, cluster) in &kb.clusters {
@@ -188,7 +187,7 @@ impl Streams {
                     assert_eq!(self.tables[&key], table, "table of {name}/{node}");
                 }
             }
-            // What is on no node is in no table.
+            // An instance without a node is in no table.
             let mut lives = kb.slots.values().flat_map(SlotBindings::values);
             let is_on_a_node =
                 |it: &Arc<Binding>| it.cluster != *name || cluster.nodes.contains_key(&it.node);
@@ -301,7 +300,6 @@ impl World {
         self.join_with(cluster, facts, 2);
     }
 
-    /// A cluster of so many nodes.
     pub(crate) fn join_with(&mut self, cluster: &str, facts: ClusterFacts, nodes: usize) {
         let nodes = (1..=nodes).map(|number| format!("n{number}"));
         let agent = Agent {
@@ -378,14 +376,14 @@ impl World {
             let snapshot = serde_json::to_string(&self.replica).unwrap();
             self.replica = serde_json::from_str(&snapshot).unwrap();
         }
-        assert_eq!(self.kb, self.replica, "I1");
+        assert_eq!(self.kb, self.replica, "the replicas differ");
         check_one_live_binding(&self.kb);
         self.check_vips();
         self.streams.check(&self.kb);
         outcomes
     }
 
-    /// What is looked at for one slot in one cluster says the same as what is looked at for all.
+    /// Asserts that the view of one slot in one cluster agrees with the full view.
     fn check_view(&self, command: &Command) {
         let (slot, cluster) = match command {
             Command::Bind(bind) => (&bind.slot, &bind.cluster),
@@ -398,7 +396,7 @@ impl World {
         assert_eq!(refusals(around), whole, "{slot} in {cluster}");
     }
 
-    /// I2: an address names another service only after its rest.
+    /// An address names another service only after its quarantine.
     fn check_vips(&mut self) {
         for service in self.kb.services.keys() {
             for vip in self.kb.vips(service) {
@@ -407,7 +405,10 @@ impl World {
                     let now = self.kb.log_time_ms;
                     if let Some((owner, seen_ms)) = self.vips.get(&address) {
                         let rested = now - seen_ms >= crate::base::REST_MS;
-                        assert!(owner == service || rested, "I2: {address} of {owner}");
+                        assert!(
+                            owner == service || rested,
+                            "reused too soon: {address} of {owner}"
+                        );
                     }
                     self.vips.insert(address, (service.clone(), now));
                 }
@@ -446,7 +447,7 @@ impl World {
         commands
     }
 
-    /// How a report is logged: whole at first and now and then, else what changed of it.
+    /// Logs a report in full at first and now and then, and otherwise as a delta.
     fn say(&self, cluster: &Name, report: &Report) -> Command {
         let session = self.agents[cluster].session;
         let changes = |after, last: &Report, again: &BTreeSet<_>| Command::ReportChanges {
@@ -455,7 +456,7 @@ impl World {
             after,
             changes: Box::new(report.since(last, again)),
         };
-        // As a lead says it that has not heard the last one.
+        // Imitates a lead that missed the last report.
         let anew = self.kb.reported(cluster, session);
         let anew = anew.map(|(after, last)| changes(after, &last, &BTreeSet::new()));
         let after = self.kb.clusters[cluster].reported_index;
@@ -481,7 +482,7 @@ impl World {
         }
     }
 
-    /// What is planned now, from what a draft has copied, without what was tried already.
+    /// Plans from a draft, skipping cached failures.
     fn drafted(&mut self) -> Vec<Command> {
         let (kb, inputs, now_ms) = (&self.kb, &self.inputs, self.now_ms);
         let mut commands = follow_up(kb, inputs, now_ms);
@@ -633,7 +634,6 @@ impl World {
         self.kb.migrations.values().all(|m| !m.state.is_running())
     }
 
-    /// What a command is refused for.
     pub(crate) fn refusal(&mut self, command: Command) -> Refusal {
         let before = self.kb.clone();
         let refusal = self.one(command).unwrap_err();
@@ -644,16 +644,19 @@ impl World {
     }
 }
 
-/// I7: a slot has one live binding, and a probing one only while it migrates.
+/// A slot has one live binding, and a probing one only while it migrates.
 pub(crate) fn check_one_live_binding(kb: &KnowledgeBase) {
     for (slot, bindings) in &kb.slots {
         let count = |state: BindingState| bindings.values().filter(|b| b.state == state).count();
         assert!(!bindings.is_empty(), "{slot} is empty");
-        assert!(count(BindingState::Active) <= 1, "I7: {slot} {bindings:?}");
+        assert!(
+            count(BindingState::Active) <= 1,
+            "too many bindings: {slot} {bindings:?}"
+        );
         let probing = count(BindingState::Probing);
         assert!(
             probing <= usize::from(kb.migrating(slot).is_some()),
-            "I7: {slot}"
+            "too many bindings: {slot}"
         );
     }
 }

@@ -18,7 +18,7 @@ use netmanager_api::table::{BackendState, Table};
 use crate::{
     agent::AgentHost,
     host::{CLUSTERS, cluster_name},
-    plant::{Deed, Serving},
+    plant::{PlantEvent, Serving},
 };
 
 /// Deadlines for rebinding a lost cluster's instances at the default lease of 10 s, milliseconds: many writers, one
@@ -126,23 +126,25 @@ impl ClusterChecker {
         for agent in agents {
             for deed in agent.plant.deeds() {
                 match deed {
-                    Deed::TooSoon(id, why) => {
+                    PlantEvent::TooSoon(id, why) => {
                         return Err(format!(
                             "host {} is back and starts {id:?}, but {why}",
                             agent.id
                         ));
                     }
-                    Deed::TooLate(id) if calm.leads.is_some_and(|since| since + 4_000 < now) => {
+                    PlantEvent::TooLate(id)
+                        if calm.leads.is_some_and(|since| since + 4_000 < now) =>
+                    {
                         return Err(format!(
                             "host {} is back and {id:?} still runs after 2 s",
                             agent.id
                         ));
                     }
-                    Deed::Returned => {
+                    PlantEvent::Returned => {
                         self.returns += 1;
                         self.back.insert(agent.cluster, now);
                     }
-                    Deed::TooLate(_) => {}
+                    PlantEvent::TooLate(_) => {}
                 }
             }
         }

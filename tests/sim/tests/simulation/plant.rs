@@ -5,8 +5,7 @@
 //!    '--tables--> nodes (attach, apply, measure) --events--> agent
 //! ```
 //!
-//! Processes and nodes go on while the agent is away. What has one writer ends with the lease that the agent has kept,
-//! whether the agent is there or not (DESIGN, I7: fenced by their node).
+//! Processes and nodes go on while the agent is away. The node fences a single writer when the stored lease expires.
 
 mod node;
 
@@ -32,10 +31,9 @@ use weft_agent::{
     event,
 };
 
-use self::node::{Around, Node};
+use self::node::{Node, NodeContext};
 use crate::random::Random;
 
-/// A process of an instance.
 #[derive(Clone, Copy, Debug)]
 struct Process {
     /// When it takes connections.
@@ -44,9 +42,9 @@ struct Process {
     ends_at: Option<u64>,
 }
 
-/// What a keeper is busy with.
+/// The supervisor's operation in progress.
 #[derive(Clone, Copy, Debug)]
-enum Doing {
+enum PendingOperation {
     Attach,
     Start,
     Detach,
@@ -60,18 +58,18 @@ struct Instance {
     /// How often its process was started.
     lives: u64,
     process: Option<Process>,
-    doing: Option<(u64, Doing)>,
+    doing: Option<(u64, PendingOperation)>,
     /// Orders to stop that the keeper has not read.
     stops: Vec<Duration>,
     stopping: bool,
 }
 
-/// How long what a cluster was to have stopped may run once it is back (I7), milliseconds.
+/// Milliseconds within which a returning cluster must complete its pending stops.
 const CUT_OFF: u64 = 2_000;
 
-/// Something that a judge looks at.
+/// An event for the invariant checker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum PlantEvent {
     /// The agent wants it to run, although it has just come back and has not stopped what it owes.
     TooSoon(InstanceId, String),
     /// The cluster was lost, is back, and this still runs too long afterwards.
@@ -80,7 +78,7 @@ pub(crate) enum Deed {
     Returned,
 }
 
-/// How it stands between the agent and the leads.
+/// The agent's session with the leads.
 #[derive(Debug, Default)]
 struct Contact {
     /// The session that the agent was given last.
@@ -89,13 +87,12 @@ struct Contact {
     since: Option<u64>,
     /// The first orders since then came, or those from before stand, and want these stopped.
     stops: Option<Vec<InstanceId>>,
-    /// What the last orders wanted stopped.
+    /// The stops in the last assignments.
     last: Vec<InstanceId>,
     /// Whether the cluster was lost before.
     was_lost: bool,
 }
 
-/// A process that runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
     pub(crate) id: InstanceId,
@@ -113,15 +110,13 @@ struct Inner {
     instances: BTreeMap<InstanceId, Instance>,
     nodes: BTreeMap<String, Node>,
     streams: u64,
-    deeds: Vec<Deed>,
+    deeds: Vec<PlantEvent>,
     contact: Contact,
-    /// Whether other processes run, or answer, than when somebody looked last.
     has_changed: bool,
     /// Whether an agent is there, which keeps the instances.
     is_kept: bool,
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Plant(Arc<Mutex<Inner>>);
 
@@ -181,7 +176,7 @@ impl Plant {
         let last = &inner.contact.last;
         inner.contact.stops = welcome.orders_stand.then(|| last.clone());
         if inner.contact.was_lost {
-            inner.deeds.push(Deed::Returned);
+            inner.deeds.push(PlantEvent::Returned);
         }
     }
 
@@ -247,7 +242,6 @@ impl Plant {
         std::mem::take(&mut self.inner().has_changed)
     }
 
-    /// The processes that run.
     pub(crate) fn running(&self) -> Vec<Running> {
         let inner = self.inner();
         let running = inner.instances.iter().filter_map(|(id, instance)| {
@@ -261,8 +255,8 @@ impl Plant {
         running.collect()
     }
 
-    /// What happened since this was asked last.
-    pub(crate) fn deeds(&self) -> Vec<Deed> {
+    /// Takes the events since the last call.
+    pub(crate) fn deeds(&self) -> Vec<PlantEvent> {
         std::mem::take(&mut self.inner().deeds)
     }
 
@@ -274,7 +268,7 @@ impl Plant {
         tables.collect()
     }
 
-    /// Ends at once what has one writer on a node: its lease is over.
+    /// Kills a node's single writers: its lease has expired.
     pub(crate) fn fence(&self, node: &str) {
         let inner = &mut *self.inner();
         for instance in inner.instances.values_mut() {
@@ -333,7 +327,7 @@ impl Inner {
             .is_some_and(|it| it.process.is_some())
     }
 
-    /// What a cluster that is back was to have stopped is gone in time.
+    /// Checks that a returning cluster completes its pending stops in time.
     fn look_after_stops(&mut self) {
         let (true, Some(since)) = (self.contact.was_lost, self.contact.since) else {
             return;
@@ -346,11 +340,11 @@ impl Inner {
             self.contact.was_lost = false;
         } else if self.now > since + CUT_OFF {
             self.contact.was_lost = false;
-            self.deeds.extend(left.into_iter().map(Deed::TooLate));
+            self.deeds.extend(left.into_iter().map(PlantEvent::TooLate));
         }
     }
 
-    /// Whether the agent may start things now; why not.
+    /// The reason why the agent may not start instances yet, if any.
     fn is_too_soon(&self) -> Option<String> {
         self.contact.since?;
         let Some(stops) = &self.contact.stops else {
@@ -385,9 +379,9 @@ impl Inner {
         // One thing at a time; a few may take no time at all.
         for _ in 0..4 {
             let (most, doing) = match instance.life.todo(at) {
-                LifecycleAction::Attach => (60, Doing::Attach),
-                LifecycleAction::Start => (60, Doing::Start),
-                LifecycleAction::Detach { .. } => (120, Doing::Detach),
+                LifecycleAction::Attach => (60, PendingOperation::Attach),
+                LifecycleAction::Start => (60, PendingOperation::Start),
+                LifecycleAction::Detach { .. } => (120, PendingOperation::Detach),
                 LifecycleAction::Probe(check) => {
                     let process = instance.process;
                     let answers = process.is_some_and(|it| it.answers_at <= self.now);
@@ -426,14 +420,19 @@ impl Inner {
         is_moved
     }
 
-    fn finish(&mut self, id: &InstanceId, instance: &mut Instance, doing: Doing) -> Event {
+    fn finish(
+        &mut self,
+        id: &InstanceId,
+        instance: &mut Instance,
+        doing: PendingOperation,
+    ) -> Event {
         let node = self.nodes.get_mut(&instance.node);
         match doing {
-            Doing::Attach => match node.is_some_and(|node| node.attach(id)) {
+            PendingOperation::Attach => match node.is_some_and(|node| node.attach(id)) {
                 true => Event::Attached,
                 false => Event::AttachFailed("its node has no table".to_owned()),
             },
-            Doing::Start => {
+            PendingOperation::Start => {
                 instance.lives += 1;
                 self.has_changed = true;
                 let takes = *self.random.pick(&[10, 200, 1_500]);
@@ -443,7 +442,7 @@ impl Inner {
                 });
                 Event::Started
             }
-            Doing::Detach => {
+            PendingOperation::Detach => {
                 instance.process = None;
                 self.has_changed = true;
                 if let Some(node) = node {
@@ -454,12 +453,11 @@ impl Inner {
         }
     }
 
-    /// Says how the instances are.
     fn publish(&mut self) {
         let instances = &self.instances;
         self.statuses.send_if_modified(|statuses| {
             let before = statuses.clone();
-            // What was stopped before it was known stays until it is forgotten.
+            // An instance that was stopped before it was known stays until it is forgotten.
             statuses.retain(|id, status| {
                 instances.contains_key(id) || matches!(status.state, State::Gone)
             });
@@ -484,7 +482,7 @@ impl Inner {
     }
 
     fn step_nodes(&mut self, events: Option<&mpsc::Sender<event::Event>>, serving: &Serving) {
-        let mut around = Around {
+        let mut around = NodeContext {
             now: self.now,
             streams: &mut self.streams,
             random: &mut self.random,
@@ -509,7 +507,7 @@ impl Driver for Plant {
         }
         let lives = inner.instances.get(id).map_or(0, |it| it.lives);
         if let Some(why) = inner.is_too_soon() {
-            inner.deeds.push(Deed::TooSoon(id.clone(), why));
+            inner.deeds.push(PlantEvent::TooSoon(id.clone(), why));
         }
         let instance = Instance {
             node: node.to_owned(),

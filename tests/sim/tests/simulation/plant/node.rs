@@ -23,18 +23,17 @@ const APPLIES: u64 = 150;
 /// How long a draining backend has flows from a node, at the most, milliseconds.
 const FLOWS: u64 = 4_000;
 
-/// What a node finds around it.
-pub(super) struct Around<'a> {
+pub(super) struct NodeContext<'a> {
     pub(super) now: u64,
     /// The number of the last stream of any node.
     pub(super) streams: &'a mut u64,
     pub(super) random: &'a mut Random,
-    /// Where the agent listens, if there is one.
+    /// The agent's event queue, while it runs.
     pub(super) events: Option<&'a mpsc::Sender<Event>>,
     pub(super) serving: &'a Serving,
 }
 
-impl Around<'_> {
+impl NodeContext<'_> {
     fn send(&self, event: Event) {
         if let Some(events) = self.events {
             // A full queue loses it, as a broken stream would: the node says it again.
@@ -60,7 +59,7 @@ pub(super) struct Node {
     /// Its present stream, and where its tables come from.
     stream: Option<(u64, watch::Receiver<Option<Arc<Table>>>)>,
     pub(super) table: Option<Arc<Table>>,
-    /// What comes next, and when it is applied.
+    /// The next table and the time to apply it.
     next: Option<(u64, Arc<Table>)>,
     model: model::Node,
     told_endpoints: Option<BTreeMap<InstanceId, u32>>,
@@ -95,8 +94,7 @@ impl Node {
         self.next = None;
     }
 
-    /// Does what is to be done now.
-    pub(super) fn step(&mut self, name: &str, around: &mut Around<'_>) {
+    pub(super) fn step(&mut self, name: &str, around: &mut NodeContext<'_>) {
         let now = around.now;
         if let Some((_, table)) = self.next.take_if(|(at, _)| *at <= now) {
             let revision = table.revision;
@@ -124,7 +122,7 @@ impl Node {
         self.speak(name, around);
     }
 
-    fn connect(&mut self, name: &str, around: &mut Around<'_>) {
+    fn connect(&mut self, name: &str, around: &mut NodeContext<'_>) {
         *around.streams += 1;
         let stream = *around.streams;
         let (tables, table) = watch::channel(None);
@@ -147,7 +145,7 @@ impl Node {
     }
 
     /// Says what is new, and every second what it measured.
-    fn speak(&mut self, name: &str, around: &mut Around<'_>) {
+    fn speak(&mut self, name: &str, around: &mut NodeContext<'_>) {
         let (Some((stream, _)), Some(_)) = (&self.stream, &self.table) else {
             return;
         };
@@ -163,7 +161,7 @@ impl Node {
         }
     }
 
-    fn measure(&mut self, around: &mut Around<'_>) -> Measured {
+    fn measure(&mut self, around: &mut NodeContext<'_>) -> Measured {
         let mut measured = Measured::default();
         let probing = self.model.report.reached.iter();
         let reached = probing.filter(|id| around.serving.contains(id));

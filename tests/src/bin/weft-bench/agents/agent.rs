@@ -36,7 +36,7 @@ pub(super) struct Change {
     pub(super) addr6: std::net::Ipv6Addr,
 }
 
-/// What an agent was sent beside answers to what it said.
+/// Unsolicited messages that an agent received.
 #[derive(Debug)]
 pub(super) struct News {
     pub(super) cluster: usize,
@@ -55,7 +55,6 @@ pub(crate) struct Agent {
     end: CancellationToken,
 }
 
-/// Whether a stream is up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Welcomes {
     /// How often one ended.
@@ -64,7 +63,6 @@ pub(crate) struct Welcomes {
     pub(super) up_since: Option<Instant>,
 }
 
-/// What all agents share.
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
     pub(super) leads: Vec<SocketAddr>,
@@ -124,7 +122,7 @@ impl Agent {
             end: common.shutdown.child_token(),
         };
         let end = agent.end.clone();
-        let mut heart = Heart {
+        let mut heart = EventHandler {
             number,
             cluster: agent.cluster.clone(),
             outbox: agent.outbox.clone(),
@@ -201,9 +199,9 @@ fn publish(outbox: &watch::Sender<Outbox>, cluster: &Mutex<Cluster>, session: Op
     });
 }
 
-/// What takes an agent's messages.
+/// Handles an agent's messages.
 #[derive(Debug)]
-struct Heart {
+struct EventHandler {
     number: usize,
     cluster: Arc<Mutex<Cluster>>,
     outbox: Arc<watch::Sender<Outbox>>,
@@ -212,7 +210,7 @@ struct Heart {
     news: mpsc::UnboundedSender<News>,
 }
 
-impl Heart {
+impl EventHandler {
     async fn beat(&mut self, mut events: mpsc::Receiver<Event>) {
         while let Some(event) = events.recv().await {
             let mut says_something = self.take(event);

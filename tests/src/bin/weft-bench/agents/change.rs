@@ -1,4 +1,4 @@
-//! One endpoint's change: who is told of it, and when.
+//! Measures which agents receive one endpoint's change, and when.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,11 @@ use super::{
 
 /// How long a change may take.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How long it is watched afterwards who else is told something; the leads put changes of 20 ms together.
+/// Time to watch for stray messages afterwards; the leads batch changes for 20 ms.
 const AFTER: Duration = Duration::from_millis(250);
 
-/// What came of a change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Told {
+pub(super) struct Propagation {
     /// From the report until the last concerned node's table was with its agent.
     pub(super) time: Duration,
     /// Agents that were sent something and that it does not concern.
@@ -49,7 +48,7 @@ impl Changes {
         &mut self,
         (shape, turn): (&Shape, usize),
         agents: &[Agent],
-    ) -> Result<Told> {
+    ) -> Result<Propagation> {
         let (service, instance) = shape.changed(turn);
         let concerned = concerned(shape, agents, service);
         while self.news.try_recv().is_ok() {}
@@ -73,7 +72,7 @@ impl Changes {
         while let Ok(Some(news)) = tokio::time::timeout_at(end, self.news.recv()).await {
             watched.take(&news);
         }
-        Ok(Told {
+        Ok(Propagation {
             time,
             agents: watched.agents.len(),
             tables: watched.tables,

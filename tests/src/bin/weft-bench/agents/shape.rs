@@ -1,4 +1,4 @@
-//! What runs where: applications of ten services of ten instances, which call each other as a tree.
+//! The workload: applications of ten services of ten instances, which call each other as a tree.
 //!
 //! ```text
 //!  each application, all of it in one cluster         across: the root of a cluster's first application
@@ -27,7 +27,6 @@ const ACROSS: usize = 2;
 /// The namespace of everything.
 const NAMESPACE: &str = "bench";
 
-/// How large the mesh is.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) clusters: usize,
@@ -37,7 +36,6 @@ pub(super) struct Shape {
     endpoints: usize,
 }
 
-/// One service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Service {
     /// The cluster in which all of it runs.
@@ -126,7 +124,7 @@ spec:
         })
     }
 
-    /// What other clusters call of `cluster`.
+    /// The service of `cluster` that other clusters call.
     fn shared(&self, cluster: usize) -> Service {
         Service {
             cluster,
@@ -183,7 +181,6 @@ impl Service {
     }
 }
 
-/// The name of a cluster.
 pub(crate) fn cluster_name(cluster: usize) -> String {
     format!("c{cluster:03}")
 }
