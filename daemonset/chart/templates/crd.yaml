@@ -36,10 +36,10 @@ spec:
       openAPIV3Schema:
         properties:
           spec:
-            description: What is wanted of an application.
+            description: The desired state of the application.
             properties:
               grants:
-                description: Who else may call.
+                description: Permissions to call without a link.
                 items:
                   description: "Permission to call without a link: to a namespace, or to the hosts of a cluster."
                   properties:
@@ -62,7 +62,7 @@ spec:
                   type: object
                 type: array
               links:
-                description: Who calls whom; a link is also what allows it.
+                description: Calls between services; a link also permits the call.
                 items:
                   description: One service calls another.
                   properties:
@@ -97,7 +97,7 @@ spec:
                         x-kubernetes-int-or-string: true
                       type: array
                     constraints:
-                      description: Where it may run.
+                      description: Placement constraints.
                       properties:
                         gpu:
                           description: GPUs that one instance needs; the same as `requests.gpu`.
@@ -115,7 +115,7 @@ spec:
                         tier:
                           description: Any of these tiers.
                           items:
-                            description: Where in the continuum a cluster stands.
+                            description: A cluster's position in the cloud-edge continuum.
                             x-kubernetes-int-or-string: true
                           type: array
                       type: object
@@ -136,7 +136,7 @@ spec:
                             description: Its permissions, octal; `0644` when it is left out.
                             x-kubernetes-int-or-string: true
                           path:
-                            description: Where an instance finds it.
+                            description: The path inside the instance.
                             x-kubernetes-int-or-string: true
                         required:
                         - path
@@ -147,7 +147,7 @@ spec:
                       description: Container image.
                       x-kubernetes-int-or-string: true
                     ingress:
-                      description: Where its users call from.
+                      description: The clusters that its users call from.
                       items:
                         description: Calls of users from outside the application.
                         properties:
@@ -173,7 +173,7 @@ spec:
                           x-kubernetes-int-or-string: true
                       type: object
                     liveness:
-                      description: "Whether its process is restarted: looked at once it was ready."
+                      description: Restarts the process on failure; checked once the instance has been ready.
                       properties:
                         exec:
                           description: A command inside the instance that exits with 0.
@@ -225,7 +225,7 @@ spec:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
                         tcp:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -234,7 +234,7 @@ spec:
                           - port
                           type: object
                         tcpSocket:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -243,11 +243,11 @@ spec:
                           - port
                           type: object
                         timeoutSeconds:
-                          description: When a check has failed; 1 when it is left out.
+                          description: The timeout of one check; 1 when it is left out.
                           type: integer
                       type: object
                     livenessProbe:
-                      description: "Whether its process is restarted: looked at once it was ready."
+                      description: Restarts the process on failure; checked once the instance has been ready.
                       properties:
                         exec:
                           description: A command inside the instance that exits with 0.
@@ -299,7 +299,7 @@ spec:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
                         tcp:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -308,7 +308,7 @@ spec:
                           - port
                           type: object
                         tcpSocket:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -317,7 +317,7 @@ spec:
                           - port
                           type: object
                         timeoutSeconds:
-                          description: When a check has failed; 1 when it is left out.
+                          description: The timeout of one check; 1 when it is left out.
                           type: integer
                       type: object
                     name:
@@ -413,7 +413,7 @@ spec:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
                         tcp:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -422,7 +422,7 @@ spec:
                           - port
                           type: object
                         tcpSocket:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -431,7 +431,7 @@ spec:
                           - port
                           type: object
                         timeoutSeconds:
-                          description: When a check has failed; 1 when it is left out.
+                          description: The timeout of one check; 1 when it is left out.
                           type: integer
                       type: object
                     readinessProbe:
@@ -489,7 +489,7 @@ spec:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
                         tcp:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -498,7 +498,7 @@ spec:
                           - port
                           type: object
                         tcpSocket:
-                          description: A connection that is taken.
+                          description: A TCP connection that is accepted.
                           properties:
                             port:
                               description: The instance's port, or the name of a declared one.
@@ -507,14 +507,14 @@ spec:
                           - port
                           type: object
                         timeoutSeconds:
-                          description: When a check has failed; 1 when it is left out.
+                          description: The timeout of one check; 1 when it is left out.
                           type: integer
                       type: object
                     replicas:
-                      description: How many instances; 1 when it is left out.
+                      description: The number of instances; 1 when it is left out.
                       type: integer
                     requests:
-                      description: What one instance needs.
+                      description: Resources that one instance needs.
                       properties:
                         cpu:
                           description: "Processing power: `250m`, `2`."
@@ -548,7 +548,9 @@ spec:
                       description: Does nothing and is accepted with a warning. All connections use TCP.
                       type: boolean
                     startupSeconds:
-                      description: How long an instance may take to get ready; 30 when it is left out.
+                      description: >-
+                        The time that an instance may take to get ready; by default 60 s until it runs,
+                        and 600 s from then on.
                       type: integer
                     stopSignal:
                       description: The signal that asks an instance to end; SIGTERM when it is left out.
@@ -586,7 +588,7 @@ spec:
                               machine where it runs.
                             x-kubernetes-int-or-string: true
                           mountPath:
-                            description: Where an instance finds it.
+                            description: The path inside the instance.
                             x-kubernetes-int-or-string: true
                           name:
                             description: An RFC 1123 label, unique in the service.
@@ -610,7 +612,7 @@ spec:
                   type: object
                 type: array
               weights:
-                description: What matters how much; all alike when it is left out.
+                description: Weights of the placement goals; equal when it is left out.
                 properties:
                   cost:
                     description: Money.
@@ -619,10 +621,10 @@ spec:
                     description: Carbon of the power drawn.
                     type: number
                   latency:
-                    description: Time that calls spend on the way.
+                    description: Network latency of calls.
                     type: number
                   performance:
-                    description: Room to breathe.
+                    description: Spare capacity in the cluster.
                     type: number
                 type: object
             required:
