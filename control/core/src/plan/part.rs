@@ -84,7 +84,7 @@ impl Draft {
         }
     }
 
-    /// PlacementState applications in turn, checking `is_enough` after each.
+    /// Places applications in turn, checking `is_enough` after each.
     #[must_use]
     pub fn place(self, is_enough: impl FnMut() -> bool) -> Part {
         let Some((kb, places)) = self.copy else {
