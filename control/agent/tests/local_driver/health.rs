@@ -87,6 +87,29 @@ fn a_port_that_is_not_listened_on_any_more_takes_the_instance_out_and_no_connect
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn sockets_that_open_during_the_readiness_probe_count_at_once() {
+    // Opens its port, on IPv4 alone, only while it answers the probe on another.
+    let server = "exec perl -MIO::Socket::INET -e '$s = IO::Socket::INET->new(Listen => 5, LocalPort => 9090); \
+                  while ($c = $s->accept) { while (<$c> =~ /\\w/) {} \
+                  $t ||= IO::Socket::INET->new(Listen => 5, LocalPort => 8080); \
+                  print $c \"HTTP/1.0 200 OK\\r\\n\\r\\n\"; close $c }'";
+    let path = "/".to_owned();
+    let mut run = shell(server);
+    run.runtime.readiness = probe(ProbeCheck::Http { path, port: 9090 }, 30).map(|probe| Probe {
+        period_s: 3_600,
+        ..probe
+    });
+    let site = Site::new();
+    let driver = site.open();
+    driver.run(&id(1), "edge-1", &run);
+    let serving = wait_for_state(&driver, &id(1), State::Serving);
+    driver.stop(&id(1), GRACE);
+    wait_for_state(&driver, &id(1), State::Gone);
+    assert!(serving.families.v4 && !serving.families.v6, "{serving:?}");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_command_inside_the_instance_decides_whether_it_is_ready() {
     let site = Site::new();
     let driver = site.open();

@@ -80,6 +80,11 @@ pub(super) fn listens(ports: &[Port], addresses: &[IpAddr]) -> Result<Families, 
     if tcp.is_empty() {
         return Ok(Families::BOTH);
     }
+    let families = judge(&tcp, addresses, &listeners()?)?;
+    if families.v4 {
+        return Ok(families);
+    }
+    // IPv4 is listed first, so a server that starts between the two dumps looks IPv6-only.
     judge(&tcp, addresses, &listeners()?)
 }
 

@@ -35,6 +35,13 @@ impl Keeper {
                 Check::Liveness => "liveness",
             };
             let result = probing.result();
+            // After the probe, not before it: the server may have opened its sockets while the probe ran.
+            if check == Check::Readiness
+                && result.is_ok()
+                && let Ok(families) = self.listens()
+            {
+                self.kept.families = families;
+            }
             let result = result.map_err(|why| format!("its {name} probe fails: {why}"));
             self.life.on(Event::Probed(check, result), Instant::now());
         }
@@ -59,12 +66,10 @@ impl Keeper {
             if let Err(error) = process::rotate(&self.pod) {
                 tracing::debug!(pod = self.pod.name(), %error, "failed to put a log aside");
             }
-            let listens = self.listens();
-            if let Ok(families) = listens {
-                self.kept.families = families;
-            }
             if probe.is_none() {
-                return Some(Event::Probed(check, listens.map(drop)));
+                let listens = self.listens();
+                let result = listens.map(|families| self.kept.families = families);
+                return Some(Event::Probed(check, result));
             }
         }
         let begun = RunningProbe::begin(&probe?, &self.kept.addresses, self.start_inside());
