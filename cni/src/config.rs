@@ -178,7 +178,7 @@ impl Config {
         })
     }
 
-    /// Whether this plugin must handle the call. In a chain that all pods pass through, it never blocks pods that did
+    /// True if this plugin must handle the call. In a chain that all pods pass through, it never blocks pods that did
     /// not opt in, even on a node without a NetManager.
     pub(crate) fn concerns(&self, call: &Call, command: Command) -> bool {
         if !self.is_by_annotation {

@@ -150,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the state is complete enough for a report. With a scheduler and no stored state, the agent waits for its
+    /// True if the state is complete enough for a report. With a scheduler and no stored state, the agent waits for its
     /// nodes: only they know the endpoints, and an instance without an endpoint gets no traffic.
     #[must_use]
     pub fn knows_enough(&self, now: Instant) -> bool {

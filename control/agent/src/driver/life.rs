@@ -95,7 +95,7 @@ pub struct Lifecycle {
     reason: String,
     /// Consecutive failures.
     failures: u32,
-    /// Whether the final state is `Refused` rather than `Gone`.
+    /// True if the final state is `Refused` rather than `Gone`.
     refused: bool,
 }
 
@@ -115,7 +115,7 @@ enum Phase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ending {
-    /// Whether the stop signal was sent.
+    /// True if the stop signal was sent.
     term: bool,
     kill_at: Instant,
     /// Whether it is started again.

@@ -47,7 +47,7 @@ pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
     )
 }
 
-/// Whether a pod or namespace requests attachment, as the CNI plugin reads it, and any annotation error.
+/// The attachment request of a pod or namespace, as the CNI plugin reads it, and any annotation error.
 pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
     let checked = check_keys(metadata, &[ATTACH]).and(flag(metadata, ATTACH));
     (

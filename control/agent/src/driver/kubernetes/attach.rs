@@ -31,7 +31,7 @@ pub(super) struct PodFacts {
     is_own: bool,
     /// It runs in a network namespace of its own, and is not being deleted.
     has_sandbox: bool,
-    /// Whether it requests an interface; `None` defers to its namespace.
+    /// True if it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
     mistake: Option<String>,
 }
