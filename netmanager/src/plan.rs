@@ -65,8 +65,8 @@ pub enum Op {
     Caller(CallerKey, Option<u32>),
     /// Writes the slots of a run.
     Run(u32, Vec<u32>),
-    /// Clears the slots of a run of this length.
-    DropRun(u32, u32),
+    /// Forgets a run. Its slots are not cleared: no VIP points to them, and a new run may already cover them.
+    DropRun(u32),
     /// Writes or clears an element of `BACKENDS`.
     Backend(u32, Option<layout::Backend>),
     /// Puts or removes an entry of `TARGETS`.
@@ -74,11 +74,11 @@ pub enum Op {
 }
 
 impl Op {
-    /// The write that sets or clears a run.
-    fn run(base: u32, had: Option<&Vec<u32>>, slots: Option<&Vec<u32>>) -> Self {
+    /// The write that sets or drops a run.
+    fn run(base: u32, slots: Option<&Vec<u32>>) -> Self {
         match slots {
             Some(slots) => Self::Run(base, slots.clone()),
-            None => Self::DropRun(base, had.map_or(0, |slots| slots.len() as u32)),
+            None => Self::DropRun(base),
         }
     }
 
@@ -93,7 +93,7 @@ impl Op {
             Self::Vip(_, None) => 5,
             Self::Endpoint(_, None) | Self::Local(_, None) | Self::Caller(_, None) => 6,
             Self::Backend(..) | Self::Target(_, None) => 7,
-            Self::DropRun(..) => 8,
+            Self::DropRun(_) => 8,
             Self::Config(None) => 9,
         }
     }
@@ -106,36 +106,36 @@ pub fn diff(have: &KernelState, want: &KernelState) -> Vec<Op> {
     if have.config != want.config {
         ops.push(Op::Config(want.config));
     }
-    merge(&have.endpoints, &want.endpoints, |key, _, value| {
+    merge(&have.endpoints, &want.endpoints, |key, value| {
         ops.push(Op::Endpoint(*key, value.copied()));
     });
-    merge(&have.local, &want.local, |key, _, value| {
+    merge(&have.local, &want.local, |key, value| {
         ops.push(Op::Local(*key, value.copied()));
     });
-    merge(&have.vips, &want.vips, |key, _, value| {
+    merge(&have.vips, &want.vips, |key, value| {
         ops.push(Op::Vip(*key, value.copied()));
     });
-    merge(&have.callers, &want.callers, |key, _, value| {
+    merge(&have.callers, &want.callers, |key, value| {
         ops.push(Op::Caller(*key, value.copied()));
     });
-    merge(&have.backends, &want.backends, |key, _, value| {
+    merge(&have.backends, &want.backends, |key, value| {
         ops.push(Op::Backend(*key, value.copied()));
     });
-    merge(&have.targets, &want.targets, |key, _, value| {
+    merge(&have.targets, &want.targets, |key, value| {
         ops.push(Op::Target(*key, value.copied()));
     });
-    merge(&have.runs, &want.runs, |key, had, value| {
-        ops.push(Op::run(*key, had, value));
+    merge(&have.runs, &want.runs, |key, value| {
+        ops.push(Op::run(*key, value));
     });
     ops.sort_by_key(Op::rank);
     ops
 }
 
-/// Calls `change` for every key whose value differs, with the value that it has and the one it should have.
+/// Calls `change` for every key whose value differs, with the value that it should have.
 fn merge<K: Ord, V: PartialEq>(
     have: &BTreeMap<K, V>,
     want: &BTreeMap<K, V>,
-    mut change: impl FnMut(&K, Option<&V>, Option<&V>),
+    mut change: impl FnMut(&K, Option<&V>),
 ) {
     let (mut have, mut want) = (have.iter().peekable(), want.iter().peekable());
     loop {
@@ -151,7 +151,7 @@ fn merge<K: Ord, V: PartialEq>(
         if had_value != value
             && let Some((key, _)) = had.or(wanted)
         {
-            change(key, had_value, value);
+            change(key, value);
         }
     }
 }
@@ -178,39 +178,39 @@ impl DirtyKeys {
         changes(
             &self.endpoints,
             (&have.endpoints, &want.endpoints),
-            |key, _, value| {
+            |key, value| {
                 ops.push(Op::Endpoint(*key, value.copied()));
             },
         );
-        changes(&self.local, (&have.local, &want.local), |key, _, value| {
+        changes(&self.local, (&have.local, &want.local), |key, value| {
             ops.push(Op::Local(*key, value.copied()));
         });
-        changes(&self.vips, (&have.vips, &want.vips), |key, _, value| {
+        changes(&self.vips, (&have.vips, &want.vips), |key, value| {
             ops.push(Op::Vip(*key, value.copied()));
         });
         changes(
             &self.callers,
             (&have.callers, &want.callers),
-            |key, _, value| {
+            |key, value| {
                 ops.push(Op::Caller(*key, value.copied()));
             },
         );
         changes(
             &self.backends,
             (&have.backends, &want.backends),
-            |key, _, value| {
+            |key, value| {
                 ops.push(Op::Backend(*key, value.copied()));
             },
         );
         changes(
             &self.targets,
             (&have.targets, &want.targets),
-            |key, _, value| {
+            |key, value| {
                 ops.push(Op::Target(*key, value.copied()));
             },
         );
-        changes(&self.runs, (&have.runs, &want.runs), |key, had, value| {
-            ops.push(Op::run(*key, had, value));
+        changes(&self.runs, (&have.runs, &want.runs), |key, value| {
+            ops.push(Op::run(*key, value));
         });
         ops.sort_by_key(Op::rank);
         ops
@@ -221,12 +221,12 @@ impl DirtyKeys {
 fn changes<K: Ord, V: PartialEq>(
     keys: &BTreeSet<K>,
     (have, want): (&BTreeMap<K, V>, &BTreeMap<K, V>),
-    mut change: impl FnMut(&K, Option<&V>, Option<&V>),
+    mut change: impl FnMut(&K, Option<&V>),
 ) {
     for key in keys {
         let (had, wanted) = (have.get(key), want.get(key));
         if had != wanted {
-            change(key, had, wanted);
+            change(key, wanted);
         }
     }
 }
@@ -247,7 +247,7 @@ impl KernelState {
             Op::Vip(key, value) => put(&mut self.vips, key, value.as_ref()),
             Op::Caller(key, value) => put(&mut self.callers, key, value.as_ref()),
             Op::Run(base, slots) => put(&mut self.runs, base, Some(slots)),
-            Op::DropRun(base, _) => put(&mut self.runs, base, None),
+            Op::DropRun(base) => put(&mut self.runs, base, None),
             Op::Backend(key, value) => put(&mut self.backends, key, value.as_ref()),
             Op::Target(key, value) => put(&mut self.targets, key, value.as_ref()),
         }

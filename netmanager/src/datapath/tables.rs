@@ -140,11 +140,7 @@ impl Tables {
                         slots.push(slot, *backend);
                     }
                 }
-                Op::DropRun(base, length) => {
-                    for slot in *base..base.saturating_add(*length) {
-                        slots.push(slot, 0);
-                    }
-                }
+                Op::DropRun(_) => {}
             }
         }
         backends.put(&self.backends)?;

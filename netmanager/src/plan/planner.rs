@@ -47,6 +47,7 @@ pub struct Planner {
     want: KernelState,
     /// Keys at which `have` and `want` may differ; `None` means all.
     touched: Option<DirtyKeys>,
+    unwritten: PendingRemovals,
     /// By number.
     services: BTreeMap<u32, ServiceAllocation>,
     /// The inputs of the last plan.
@@ -55,6 +56,13 @@ pub struct Planner {
     carbon: BTreeMap<u32, u32>,
     /// This node's endpoints, indexed by the names that links and grants use.
     residents: CallerIndex,
+}
+
+/// Numbers of removals that are planned but not written. Insertions are written first and cannot use their room.
+#[derive(Clone, Copy, Debug, Default)]
+struct PendingRemovals {
+    callers: u32,
+    targets: u32,
 }
 
 /// A service's entries in the maps.
@@ -123,6 +131,7 @@ impl Planner {
             want: have.clone(),
             have,
             touched: Some(DirtyKeys::default()),
+            unwritten: PendingRemovals::default(),
             services,
             last: None,
             carbon: BTreeMap::new(),
@@ -165,7 +174,7 @@ impl Planner {
             None => NetworkChanges::default(),
         };
         let carbon = desired::carbon(inputs.table);
-        super::merge(&self.carbon, &carbon, |node, _, _| {
+        super::merge(&self.carbon, &carbon, |node, _| {
             moved.carbon.insert(*node);
         });
         self.carbon = carbon;
@@ -234,6 +243,7 @@ impl Planner {
             self.have.apply(op);
         }
         self.touched = Some(DirtyKeys::default());
+        self.unwritten = PendingRemovals::default();
     }
 
     /// Takes the maps' actual contents after a partly failed write.
@@ -259,10 +269,10 @@ impl Planner {
             }
         }
         if let Some(touched) = &mut self.touched {
-            super::merge(&self.want.endpoints, &endpoints, |key, _, _| {
+            super::merge(&self.want.endpoints, &endpoints, |key, _| {
                 touched.endpoints.insert(*key);
             });
-            super::merge(&self.want.local, &local, |key, _, _| {
+            super::merge(&self.want.local, &local, |key, _| {
                 touched.local.insert(*key);
             });
         }

@@ -88,7 +88,8 @@ impl Planner {
                 service: service.number,
             };
             if !self.want.callers.contains_key(&key) {
-                if self.want.callers.len() as u32 >= self.capacity.callers {
+                if self.want.callers.len() as u32 + self.unwritten.callers >= self.capacity.callers
+                {
                     shortage.get_or_insert_with(|| Shortage::Callers {
                         service: service.name.clone(),
                         capacity: self.capacity.callers,
@@ -110,7 +111,7 @@ impl Planner {
     ) {
         for &endpoint in endpoints {
             let key = CallerKey { endpoint, service };
-            self.want.callers.remove(&key);
+            self.unwritten.callers += u32::from(self.want.callers.remove(&key).is_some());
             self.touch(|touched| touched.callers.insert(key));
         }
     }

@@ -36,11 +36,11 @@ impl NetworkChanges {
             (&before.rtt_us, &now.rtt_us),
             (&before.estimated_us, &now.estimated_us),
         ] {
-            merge(before, now, |node, _, _| {
+            merge(before, now, |node, _| {
                 moved.distance.insert(*node);
             });
         }
-        merge(&before.load, &now.load, |identity, _, _| {
+        merge(&before.load, &now.load, |identity, _| {
             moved.load.insert(*identity);
         });
         if before.round != now.round {

@@ -92,7 +92,10 @@ impl Planner {
                 };
                 let value = u32::from(target.to_be());
                 let known = self.want.targets.get(&key);
-                if known.is_none() && self.want.targets.len() as u32 >= self.capacity.targets {
+                if known.is_none()
+                    && self.want.targets.len() as u32 + self.unwritten.targets
+                        >= self.capacity.targets
+                {
                     shortage.get_or_insert_with(|| Shortage::Targets {
                         service: service.name.clone(),
                         capacity: self.capacity.targets,
@@ -117,7 +120,7 @@ impl Planner {
 
     pub(super) fn drop_targets<'a>(&mut self, keys: impl Iterator<Item = &'a TargetKey>) {
         for key in keys {
-            self.want.targets.remove(key);
+            self.unwritten.targets += u32::from(self.want.targets.remove(key).is_some());
             self.touch(|touched| touched.targets.insert(*key));
         }
     }

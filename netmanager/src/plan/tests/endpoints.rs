@@ -110,3 +110,38 @@ fn only_the_datagrams_of_a_port_that_says_so_follow() {
         assert_eq!(vip.flags, if follows { VIP_FOLLOW } else { 0 }, "{key:?}");
     }
 }
+
+#[test]
+fn writes_never_overfill_a_map_whose_entries_are_replaced() {
+    let capacity = Capacity {
+        callers: 1,
+        targets: 1,
+        ..CAPACITY
+    };
+    let mut planner = planner(capacity);
+    let mut kernel = KernelState::default();
+    // The second plan only makes room.
+    for (number, fits) in [(1, true), (2, false), (2, true)] {
+        let mut table = table(vec![backend(number, BackendState::Ready)]);
+        let service = &mut table.services[0];
+        service.backends[0].ports = Some(service.ports.clone());
+        service.ports[0].target_port = 9090;
+        service.callers = Some(table::Callers {
+            services: vec![service_name(&number)],
+            ..table::Callers::default()
+        });
+        let sight = NetworkView::default();
+        let planned = plan_for(&table, &[pod(number)], &sight, &mut planner, NOW);
+        let writes = planner.writes();
+        for op in &writes {
+            kernel.apply(op);
+            assert!(
+                kernel.callers.len().max(kernel.targets.len()) <= 1,
+                "{op:?}"
+            );
+        }
+        planner.wrote(&writes);
+        assert_eq!(planned.is_ok(), fits, "{planned:?}");
+    }
+    assert_eq!((kernel.callers.len(), kernel.targets.len()), (1, 1));
+}
