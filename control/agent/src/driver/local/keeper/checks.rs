@@ -15,6 +15,7 @@ use crate::driver::{
     local::{
         account::Account,
         listening::{self, PortCheckError},
+        pod::on_a_thread,
         probe::{self, RunningProbe, Start},
         process,
     },
@@ -111,14 +112,17 @@ impl Keeper {
         let (shared, pod, kept) = (self.shared.clone(), self.pod.clone(), self.kept.clone());
         Box::new(move |command| {
             let process = kept.process.ok_or(io::ErrorKind::NotFound)?;
-            pod.join(process, &kept.run)?;
-            let env = process::environment(&shared.pods, &kept);
-            let user = kept.run.runtime.user.as_deref();
-            let account = user.map(Account::find).transpose();
-            if let Some(account) = account.map_err(io::Error::other)? {
-                account.lend(command);
-            }
-            let child = command.env_clear().envs(env).spawn()?;
+            // This thread stays outside: the instance's mount namespace hides the cgroup hierarchies.
+            let child = on_a_thread(|| {
+                pod.join(process, &kept.run)?;
+                let env = process::environment(&shared.pods, &kept);
+                let user = kept.run.runtime.user.as_deref();
+                let account = user.map(Account::find).transpose();
+                if let Some(account) = account.map_err(io::Error::other)? {
+                    account.lend(command);
+                }
+                command.env_clear().envs(env).spawn()
+            })?;
             shared.cgroups.join(pod.name(), child.id().cast_signed());
             Ok(child)
         })
