@@ -89,6 +89,12 @@ pub(crate) fn in_a_lab(
     if args.keep {
         mesh.keep(&report);
     } else {
+        if !report.failed().is_empty() {
+            report.say(&match mesh.save_logs() {
+                Ok(folder) => format!("the lab's logs are in {}", folder.display()),
+                Err(error) => format!("failed to save the lab's logs: {error:#}"),
+            });
+        }
         let own = mesh.id().to_owned();
         let down = mesh.down();
         let down = down

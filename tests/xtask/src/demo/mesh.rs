@@ -65,6 +65,16 @@ impl Mesh {
         &self.dir
     }
 
+    /// Copies the logs of leads, agents and nodes to a folder that outlives the lab.
+    pub(crate) fn save_logs(&self) -> Result<PathBuf> {
+        let (from, to) = (
+            self.dir.join("log"),
+            crate::build::target().join(format!("logs-{}", self.id)),
+        );
+        output(Command::new("cp").arg("-r").args([&from, &to]))?;
+        Ok(to)
+    }
+
     /// Takes the lab down.
     pub(crate) fn down(mut self) -> Result<()> {
         self.stays = true;
