@@ -1,5 +1,10 @@
 //! The planner against the kernel's maps. Its own model of them has neither overlapping slots nor size limits.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "a step of a test that fails, fails the test, here as in its body"
+)]
+
 use std::{sync::Arc, time::Duration};
 
 use netmanager_api::table::Table;
