@@ -16,7 +16,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{Binding, DRAIN_MS, KnowledgeBase, Node, TOGETHER},
+    base::{Binding, BindingState, DRAIN_MS, KnowledgeBase, Node, TOGETHER},
     command::{BASE_LEVEL, Reason},
     name::{Name, Slot},
     report::{InstanceId, Phase},
@@ -214,10 +214,22 @@ pub fn observe(
     happened.then_some(event)
 }
 
-/// Whether every affected node has reported zero flows to a draining binding.
+/// Whether a binding that drains outside a migration may stop. Its deadline is extended by up to [`ACKNOWLEDGE_MS`]
+/// while an affected node has not reported on it, because that node may still send it new flows.
 #[must_use]
-pub fn drained(kb: &KnowledgeBase, slot: &Slot, epoch: u64, now_ms: u64) -> bool {
-    AffectedNodes::of(kb, slot, now_ms).drained(&slot.at(epoch))
+pub fn may_stop(
+    kb: &KnowledgeBase,
+    (slot, epoch): (&Slot, u64),
+    binding: &Binding,
+    now_ms: u64,
+) -> bool {
+    let BindingState::Draining { deadline_ms } = binding.state else {
+        return false;
+    };
+    let (nodes, id) = (AffectedNodes::of(kb, slot, now_ms), slot.at(epoch));
+    let is_picked = binding.phase == Phase::Ready && !nodes.counted(&id);
+    let extension_ms = if is_picked { ACKNOWLEDGE_MS } else { 0 };
+    now_ms >= deadline_ms.saturating_add(extension_ms) || nodes.drained(&id)
 }
 
 /// The nodes that a migration waits for: those whose tables hold the service, unless their cluster is lost or their
@@ -245,6 +257,11 @@ impl<'a> AffectedNodes<'a> {
     fn acknowledged(&self, revision: Revision) -> bool {
         let want = (revision.incarnation, revision.index);
         self.0.iter().all(|node| node.report.applied >= want)
+    }
+
+    fn counted(&self, id: &InstanceId) -> bool {
+        let counts = |node: &&Node| node.report.draining_flows.iter().any(|(it, _)| it == id);
+        self.0.iter().all(counts)
     }
 
     /// A missing count is not zero: a node that has not measured yet may still have flows.

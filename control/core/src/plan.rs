@@ -4,7 +4,7 @@
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
 
 use crate::{
-    base::{BindingState, ClusterState, KnowledgeBase, LAST},
+    base::{ClusterState, KnowledgeBase, LAST},
     command::{Command, Reason, Refusal, StartMigration},
     migration::{self, Event, Migration, State},
     name::{Name, Slot},
@@ -148,9 +148,7 @@ fn end_drains(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
             continue;
         }
         for (epoch, binding) in bindings {
-            if let BindingState::Draining { deadline_ms } = binding.state
-                && (now_ms >= deadline_ms || migration::drained(kb, slot, *epoch, now_ms))
-            {
+            if migration::may_stop(kb, (slot, *epoch), binding, now_ms) {
                 commands.push(Command::Unbind {
                     slot: slot.clone(),
                     epoch: *epoch,

@@ -520,6 +520,31 @@ fn scaling_down_drains_and_then_stops() {
 }
 
 #[test]
+fn scaling_down_waits_for_callers_that_have_not_heard_of_it() {
+    use crate::{base::DRAIN_MS, migration::ACKNOWLEDGE_MS};
+
+    let mut world = World::new();
+    let two = SHOP.replacen("command: [front]", "command: [front]\n      replicas: 2", 1);
+    world.apply(&two).unwrap();
+    world.settle();
+    world.flows = 1;
+    world.apply(SHOP).unwrap();
+    let deadline_ms = world.now_ms + DRAIN_MS;
+    let stops = |world: &World, at_ms| !follow_up(&world.kb, &world.inputs, at_ms).is_empty();
+    assert!(!stops(&world, deadline_ms), "callers still pick it");
+    assert!(stops(&world, deadline_ms + ACKNOWLEDGE_MS));
+    world.step();
+    assert!(!stops(&world, deadline_ms - 1) && stops(&world, deadline_ms));
+
+    // No table lists an instance that is not ready, so no node reports on it.
+    for agent in world.agents.values_mut() {
+        agent.mute.insert("default/shop/front".to_owned());
+    }
+    world.run(2);
+    assert!(stops(&world, deadline_ms));
+}
+
+#[test]
 fn a_deleted_application_leaves_nothing_behind() {
     let mut world = shop();
     let application = "default/shop".parse().unwrap();
