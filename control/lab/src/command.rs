@@ -123,6 +123,9 @@ pub struct Up {
     /// The one-way delay between two sites, for instance `cloud-edge=15ms`.
     #[arg(long = "delay")]
     delays: Vec<String>,
+    /// Time that a cluster may be silent before its instances are placed elsewhere, seconds.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
+    lease: u64,
     /// The owner process; the lab counts as dead once it exits.
     #[arg(long)]
     owner: Option<i32>,
@@ -217,7 +220,7 @@ impl Up {
             "mount a bpffs on {}",
             bpffs.display()
         )))?;
-        manifest.programs = mesh::prepare(lab, manifest)?;
+        manifest.programs = mesh::prepare(lab, manifest, self.lease)?;
         lab.write(manifest)?;
         for program in &manifest.programs {
             mesh::start(lab, manifest, program)?;

@@ -15,8 +15,6 @@ use crate::{
     spec::{AGENT_PORT, Kind, LEAD_PORT, Machine, Spec},
 };
 
-/// Time that a cluster may be silent before its instances are bound elsewhere.
-const LEASE: &str = "3s";
 /// The name of the certificate that the CLI uses.
 pub(crate) const USER: &str = "admin";
 /// The product's binaries that the lab starts, `weft` itself among them.
@@ -36,7 +34,11 @@ pub(crate) fn check_binaries(dir: &Path) -> Result<(), LabError> {
 }
 
 /// Makes the CA, every certificate and the agents' configuration; returns the programs, in starting order.
-pub(crate) fn prepare(lab: &Lab, manifest: &Manifest) -> Result<Vec<Program>, LabError> {
+pub(crate) fn prepare(
+    lab: &Lab,
+    manifest: &Manifest,
+    lease_s: u64,
+) -> Result<Vec<Program>, LabError> {
     let spec = &manifest.spec;
     for dir in ["log", "config", "credentials"] {
         lab.folder(dir)?;
@@ -71,7 +73,7 @@ pub(crate) fn prepare(lab: &Lab, manifest: &Manifest) -> Result<Vec<Program>, La
             .filter(|machine| machine.kind == kind)
         {
             let command = match kind {
-                Kind::Lead => lead(lab, spec, machine)?,
+                Kind::Lead => lead(lab, spec, machine, lease_s)?,
                 Kind::Agent => agent(lab, manifest, machine)?,
                 Kind::Node => node(lab, spec, machine)?,
             };
@@ -148,7 +150,12 @@ fn output(command: &mut Command) -> Result<String, LabError> {
     })
 }
 
-fn lead(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
+fn lead(
+    lab: &Lab,
+    spec: &Spec,
+    machine: &Machine<'_>,
+    lease_s: u64,
+) -> Result<Vec<String>, LabError> {
     let own = format!("{}:{LEAD_PORT}", machine.address);
     let mesh = lab.path("ca/mesh.json");
     let data = lab.folder(format!("lead/{}", machine.site.lead))?;
@@ -158,7 +165,7 @@ fn lead(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, La
         "--name",
         &machine.site.lead,
         "--lease",
-        LEASE,
+        &format!("{lease_s}s"),
     ]);
     command.extend(words(&["--data", &text(&data), "--mesh", &text(&mesh)]));
     command.extend(words(&["--credentials", &credentials(lab, &machine.name)]));

@@ -54,19 +54,20 @@ pub(crate) fn run(args: &DemoArgs) -> Result<()> {
         Some(dir) => dir.clone(),
         None => build::demo()?,
     };
-    in_a_lab(args, &binaries, steps)
+    in_a_lab(args, &binaries, &[], steps)
 }
 
 /// Goes through `steps` in a lab of its own, and fails if one of their claims did not hold.
 pub(crate) fn in_a_lab(
     args: &DemoArgs,
     binaries: &Path,
+    lab_options: &[&str],
     steps: impl FnOnce(&Mesh, &Report) -> Result<()>,
 ) -> Result<()> {
     let report = Report::new(args.json);
     let before = Machine::look();
     let interrupt = Interrupt::heard(binaries.join("weft"))?;
-    let mesh = Mesh::up(binaries, args.keep).context("the lab did not come up")?;
+    let mesh = Mesh::up(binaries, lab_options, args.keep).context("the lab did not come up")?;
     if !args.keep {
         interrupt.takes_down(mesh.id());
     }

@@ -56,7 +56,7 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
     }
     exchange(&newer, &folder, "bookinfo")?;
     let steps = |mesh: &Mesh, report: &Report| steps(mesh, report, (&newer, &folder));
-    demo::in_a_lab(&DemoArgs::default(), &folder, steps)
+    demo::in_a_lab(&DemoArgs::default(), &folder, &[], steps)
 }
 
 /// Replaces a binary that may be running.

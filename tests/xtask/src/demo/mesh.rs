@@ -35,11 +35,11 @@ pub(crate) struct Mesh {
 
 impl Mesh {
     /// Makes a lab; it is given up with this process unless it stays.
-    pub(crate) fn up(binaries: &Path, stays: bool) -> Result<Self> {
+    pub(crate) fn up(binaries: &Path, options: &[&str], stays: bool) -> Result<Self> {
         let weft = binaries.join("weft");
         let own = std::process::id().to_string();
         let mut command = Command::new(&weft);
-        command.args(["lab", "up", "--json"]);
+        command.args(["lab", "up", "--json"]).args(options);
         if !stays {
             command.args(["--owner", &own]);
         }
