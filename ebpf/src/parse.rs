@@ -188,7 +188,7 @@ impl Packet {
         self.l4.get() & odd::FURTHEST
     }
 
-    /// Marks the packet as untranslated for now.
+    /// Marks the packet as untranslated; a later translation overrides this.
     #[inline(always)]
     pub(crate) fn stays(&mut self) {
         if self.part == Part::First {

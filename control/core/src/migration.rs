@@ -214,7 +214,7 @@ pub fn observe(
     happened.then_some(event)
 }
 
-/// Whether a binding that drains outside a migration may stop. Its deadline is extended by up to [`ACKNOWLEDGE_MS`]
+/// True if a binding that drains outside a migration may stop. Its deadline is extended by up to [`ACKNOWLEDGE_MS`]
 /// while an affected node has not reported on it, because that node may still send it new flows.
 #[must_use]
 pub fn may_stop(

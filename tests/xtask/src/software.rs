@@ -42,7 +42,7 @@ pub(crate) fn run(args: &DemoArgs) -> Result<()> {
         Some(dir) => dir.clone(),
         None => build::debug()?,
     };
-    // The leads' default lease. With the lab's 3 s, a stall while two JVMs start counts as a lost cluster.
+    // The leads' default lease. With the lab's 3 s, a stall while two JVMs start can count as a lost cluster.
     demo::in_a_lab(args, &binaries, &["--lease", "10"], steps)
 }
 
