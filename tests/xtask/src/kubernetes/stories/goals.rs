@@ -61,7 +61,7 @@ pub(super) fn serves(bed: &Testbed, service: &str) -> Result<()> {
 
 pub(super) fn apply(bed: &Testbed) -> Result<()> {
     bed.report.step("goal files by kubectl apply");
-    // Smaller, and without latency limits: all nodes share this machine's processors.
+    // Smaller, and blind to latency: all nodes share this machine's processors, so their round trips are noise.
     let bookinfo = example("bookinfo/bookinfo.yaml")?
         .replace(
             "      command:",
@@ -69,6 +69,7 @@ pub(super) fn apply(bed: &Testbed) -> Result<()> {
         )
         .replace("0m,", "m,")
         .replace("maxLatency: 100ms, ", "")
+        .replace("latency: 1,", "latency: 0,")
         .replace("tier: [edge]", "residency: [de]")
         .replace("toHostsOf: edge", "toNamespace: shop");
     bed.paris.apply(&bookinfo)?;

@@ -1,19 +1,33 @@
 //! Paris is cut off, and comes back.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 
 use super::{annotated, chart, goals, load::BOOKS, pods};
 use crate::{
-    demo::report::seconds,
+    demo::{mesh::text, report::seconds},
     kubernetes::{cluster::wait, testbed::Testbed},
 };
 
 const LONG: Duration = Duration::from_secs(300);
+const GREEN_PODS: &str = "app.kubernetes.io/part-of=green";
 
 pub(super) struct Partition {
     since: Instant,
+    /// The instances' pods in paris at that time. New ones may start there as soon as it is back.
+    stale: BTreeSet<String>,
+}
+
+fn pods_in_paris(bed: &Testbed) -> Result<BTreeSet<String>> {
+    let pods = bed
+        .paris
+        .list("pods -l app.kubernetes.io/managed-by=weft")?;
+    let names = pods.iter().map(|pod| text(&pod["metadata"], "name"));
+    Ok(names.map(str::to_owned).collect())
 }
 
 impl Partition {
@@ -24,16 +38,22 @@ impl Partition {
             "french",
             "constraints: { residency: [fr] },",
         ))?;
-        bed.soon("two applications have instances there", || {
+        let green = goals::small("shop", "green", "requests: { cpu: 100m },");
+        bed.berlin
+            .apply(&green.replace("spec: {", "spec: { weights: { energy: 1 },"))?;
+        bed.soon("three applications have instances there", || {
+            pods::ready(&bed.paris, GREEN_PODS, 1)?;
             pods::ready(&bed.paris, "app.kubernetes.io/name=details", 1)?;
             goals::shows(&bed.berlin, "french", &["Running"])
         })?;
+        let stale = pods_in_paris(bed)?;
         bed.berlin.on("cp", "ip link set dev far down")?;
         let since = Instant::now();
         bed.soon(
-            "its service of Bookinfo runs in berlin, and the page is served",
+            "the two that may leave run in berlin, and Bookinfo's page is served",
             || {
                 pods::ready(&bed.berlin, "app.kubernetes.io/name=details", 1)?;
+                pods::ready(&bed.berlin, GREEN_PODS, 1)?;
                 goals::serves(bed, BOOKS)
             },
         )?;
@@ -60,7 +80,7 @@ impl Partition {
                 .kubectl("-n shop wait --for=delete meshapplication/french")
                 .map(|_| "")
         });
-        Ok(Self { since })
+        Ok(Self { since, stale })
     }
 
     /// Lets it last for five minutes.
@@ -94,10 +114,18 @@ impl Partition {
             "its stale pods end, and its nginx takes requests again",
             || {
                 chart::is_in_mesh(bed, &bed.paris)?;
-                pods::ready(&bed.paris, "app.kubernetes.io/managed-by=weft", 0)?;
+                let left = &pods_in_paris(bed)? & &self.stale;
+                ensure!(left.is_empty(), "{left:?} are still there");
                 goals::shows(&bed.paris, "bookinfo", &["Running"])?;
                 annotated::both_answer(bed)
             },
-        )
+        )?;
+        bed.soon("a service moves back to its cleaner power", || {
+            pods::ready(&bed.paris, GREEN_PODS, 1)?;
+            pods::ready(&bed.berlin, GREEN_PODS, 0).map(drop)
+        })?;
+        bed.berlin
+            .kubectl("-n shop delete meshapplication green --timeout=2m")
+            .map(drop)
     }
 }
