@@ -101,6 +101,10 @@ impl Report {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
             println!("{:#}", json!({ "claims": told.claims, "took_ms": took_ms }));
         } else {
+            // Again, because logs may have pushed them off the screen.
+            for it in told.claims.iter().filter(|claim| !claim.held) {
+                println!("FAILED {}: {}", it.claim, it.seen);
+            }
             let all = told.claims.len();
             println!("{held} of {all} claims held, {:.1} s", took.as_secs_f64());
         }
