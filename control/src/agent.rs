@@ -36,6 +36,9 @@ pub(crate) enum Keepers {
     /// Sets up an instance's sandbox and executes its program.
     #[command(hide = true)]
     Launch(Instance),
+    /// Joins a running instance and executes a probe's or a user's command.
+    #[command(hide = true)]
+    Enter(Instance),
     /// Copies instances' output into their logs.
     #[command(hide = true)]
     Output {
@@ -60,24 +63,9 @@ impl Keepers {
                 std::process::exit(code.into())
             }
             Self::Launch(_) => Ok(weft_agent::launch()?),
+            Self::Enter(_) => Ok(weft_agent::enter()?),
             Self::Output { run_dir } => Ok(weft_agent::record(&run_dir)?),
         }
-    }
-}
-
-/// Begins a session on the terminal that is standard input; weft agent starts it for weft exec.
-#[derive(Debug, Args)]
-pub(crate) struct Session {
-    /// The command that runs in it.
-    #[arg(last = true, required = true)]
-    command: Vec<String>,
-}
-
-impl Session {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        let program = &self.command[0];
-        Err(weft_agent::session(&self.command))
-            .with_context(|| format!("failed to run {program:?}"))
     }
 }
 

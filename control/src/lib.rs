@@ -83,9 +83,6 @@ enum Command {
     Agent(Box<agent::Agent>),
     #[command(flatten)]
     Keepers(agent::Keepers),
-    /// Begins a session on the terminal that is standard input; weft agent starts it for weft exec.
-    #[command(hide = true)]
-    Session(agent::Session),
     /// Applies goal files.
     Apply(goals::Apply),
     /// Lists resources of one kind.
@@ -184,7 +181,6 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Cluster(cluster) => cluster.run(),
         Command::Agent(agent) => agent.run(),
         Command::Keepers(keepers) => keepers.run(),
-        Command::Session(session) => session.run(),
         Command::Apply(apply) => apply.run(),
         Command::Get(get) => get.run(),
         Command::Explain(explain) => explain.run(),

@@ -53,8 +53,8 @@ use crate::{
 pub use crate::{
     command::{Args, CommandError, run},
     driver::local::{
+        enter::enter,
         fence::{FenceError, fence},
-        inside::session,
         launch::{LaunchError, launch},
         output::{OutputError, record},
     },

@@ -13,6 +13,7 @@
 //!  inside --> logs.rs   what instances write, inside.rs   commands inside them
 //!
 //!  processes of their own:  launch.rs  becomes the instance, within surroundings.rs (private.rs, mounts.rs, account.rs)
+//!                           enter.rs   becomes a probe's or a user's command inside it
 //!                           fence.rs   ends with the lease what has one writer
 //!                           output.rs  carries what all instances print into their logs
 //! ```
@@ -24,8 +25,9 @@
 mod account;
 mod cgroup;
 mod cni;
+pub(crate) mod enter;
 pub(crate) mod fence;
-pub(crate) mod inside;
+mod inside;
 mod keeper;
 pub(crate) mod launch;
 mod leftover;

@@ -21,7 +21,7 @@ const HTTP: &str = "exec perl -MIO::Socket::INET -e '$s = IO::Socket::INET->new(
 const SLOW: &str =
     "trap \"echo told; sleep 1; echo clean; exit\" TERM INT; echo up; while :; do sleep 0.05; done";
 
-fn probe(check: ProbeCheck, timeout_s: u32) -> Option<Probe> {
+pub(super) fn probe(check: ProbeCheck, timeout_s: u32) -> Option<Probe> {
     Some(Probe {
         check,
         initial_delay_s: 0,
@@ -134,24 +134,6 @@ fn a_command_inside_the_instance_decides_whether_it_is_ready() {
         "{silent:?}"
     );
     ok("kill", &["-USR1", &pid]);
-    wait_for_state(&driver, &id(1), State::Serving);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
-}
-
-#[test]
-#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn a_probe_command_runs_in_the_cgroups_of_its_instance() {
-    let site = Site::new();
-    let driver = site.open();
-    let same = "until cat /proc/self/cgroup | cmp -s - /tmp/main; do sleep 0.05; done";
-    let command = ["sh", "-c", same].map(str::to_owned).to_vec();
-    let runtime = Runtime {
-        readiness: probe(ProbeCheck::Exec { command }, 5),
-        ..Runtime::default()
-    };
-    let main = "cat /proc/self/cgroup > /tmp/main; exec sleep 60";
-    driver.run(&id(1), "edge-1", &without_ports(main, runtime));
     wait_for_state(&driver, &id(1), State::Serving);
     driver.stop(&id(1), GRACE);
     wait_for_state(&driver, &id(1), State::Gone);

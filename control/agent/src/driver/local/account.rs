@@ -6,13 +6,9 @@ use std::{
     io,
     os::{
         fd::AsFd,
-        unix::{
-            fs::{chown, fchown},
-            process::CommandExt,
-        },
+        unix::fs::{chown, fchown},
     },
     path::Path,
-    process::Command,
 };
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
@@ -97,11 +93,6 @@ impl Account {
     /// Makes the user the owner of an open file.
     pub(super) fn own_open(&self, file: impl AsFd) -> io::Result<()> {
         fchown(file, Some(self.uid), Some(self.gid))
-    }
-
-    /// Runs `command` as this user, without supplementary groups: the standard library sets none.
-    pub(super) fn lend(&self, command: &mut Command) {
-        command.uid(self.uid).gid(self.gid);
     }
 
     /// Permanently switches the calling process, which must be single-threaded, to this user.

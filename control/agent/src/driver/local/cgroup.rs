@@ -134,14 +134,17 @@ impl Cgroups {
         }
     }
 
-    /// Adds a process to an instance's groups without changing their limits.
-    pub(super) fn join(&self, name: &str, pid: i32) {
-        for hierarchy in &self.hierarchies {
+    /// Opens an instance's `cgroup.procs` files. A process joins a group by writing `0` to one.
+    pub(super) fn open(&self, name: &str) -> Vec<fs::File> {
+        let files = self.hierarchies.iter().filter_map(|hierarchy| {
             let procs = self.dir(hierarchy, name).join("cgroup.procs");
-            if let Err(error) = fs::write(procs, pid.to_string()) {
+            let file = fs::File::options().write(true).open(procs);
+            file.inspect_err(|error| {
                 self.complain(&format!("{}: {error}", hierarchy.root.display()));
-            }
-        }
+            })
+            .ok()
+        });
+        files.collect()
     }
 
     /// The number of an instance's OOM kills since the last call.

@@ -15,7 +15,7 @@ use std::{
     fs,
     io::{self, Write},
     net::Shutdown,
-    os::unix::net::UnixStream,
+    os::unix::{net::UnixStream, process::CommandExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -165,7 +165,7 @@ fn start(
     mounted.map_err(run)?;
     let pod = &order.launch.surroundings.pod;
     let (mut command, line) = waiting(Path::new("/proc/self/exe"), "launch", pod).map_err(run)?;
-    let mut child = command.spawn().map_err(run)?;
+    let mut child = command.process_group(0).spawn().map_err(run)?;
     drop(command); // And with it the other end of the line.
     if let Err(why) = hand_over(line, &order.launch) {
         // It ends by itself, unless it hangs.

@@ -10,11 +10,8 @@
 use std::{
     fs::File,
     io::{self, Read, Write},
-    os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::process::CommandExt,
-    },
-    process::{Child, Command, ExitStatus, Stdio},
+    os::fd::OwnedFd,
+    process::ExitStatus,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -34,13 +31,7 @@ use rustix::{
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
-use super::{
-    Shared,
-    account::Account,
-    logs::Output,
-    pod::{Pod, PodRecord, Process, on_a_thread},
-    process::{environment, is_alive, not_run},
-};
+use super::{Shared, enter, logs::Output, pod::Pod, process::is_alive};
 use crate::driver::{CallChannels, CallFuture, InstanceAccess, State};
 
 /// Polling interval for new log output.
@@ -130,15 +121,6 @@ impl Drop for ExecGuard {
 /// Makes a frame of what was read.
 type FrameConstructor = fn(bytes::Bytes) -> Frame;
 
-/// A spawned command and its streams.
-struct ExecChild {
-    child: Child,
-    /// Its input, and its outputs with their frame types.
-    input: Option<Box<dyn Write + Send>>,
-    outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
-    terminal: Option<File>,
-}
-
 async fn run(
     shared: Arc<Shared>,
     id: &InstanceId,
@@ -147,24 +129,21 @@ async fn run(
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
     let kept = pod.kept().ok_or("it has ended")?;
-    let process = kept.process.filter(|process| is_alive(*process));
-    let process = process.ok_or_else(|| {
+    if !kept.process.is_some_and(is_alive) {
         let reason = shared.status(id).map(|status| status.reason);
-        format!("no process of it runs: {}", reason.unwrap_or_default())
-    })?;
-    let started = spawn_blocking(move || {
-        let started = start(&shared, (&kept, process), &query)?;
-        let pid = i32::try_from(started.child.id()).expect("the kernel's pids are below 2^22");
-        shared.cgroups.join(pod.name(), pid);
-        Ok::<_, String>((started, Pid::from_raw(pid)))
-    });
-    let (started, pid) = started.await.map_err(|error| error.to_string())??;
-    let ExecChild {
-        mut child,
+        let reason = reason.unwrap_or_default();
+        return Err(format!("no process of it runs: {reason}"));
+    }
+    let Streams {
+        its,
         input,
         outputs,
         terminal,
-    } = started;
+    } = Streams::new(query.terminal)
+        .map_err(|error| format!("failed to open the command's streams: {error}"))?;
+    let started = spawn_blocking(move || enter::spawn(&shared, &kept, &query.command, its));
+    let mut child = started.await.map_err(|error| error.to_string())??;
+    let pid = Pid::from_raw(child.id().cast_signed());
     let is_over = Arc::new(AtomicBool::new(false));
     let _running = ExecGuard {
         pid,
@@ -174,7 +153,7 @@ async fn run(
         return Ok(0);
     }
     let CallChannels { from, to } = ends;
-    std::thread::spawn(move || listen(from, input, terminal));
+    std::thread::spawn(move || listen(from, Some(input), terminal));
     let readers: Vec<_> = outputs
         .into_iter()
         .map(|(output, frame)| {
@@ -260,23 +239,19 @@ fn size(rows: u16, columns: u16) -> Winsize {
 
 /// Standard input, output and error of a command: its ends, and ours.
 struct Streams {
-    its: [Stdio; 3],
+    its: [OwnedFd; 3],
     input: Box<dyn Write + Send>,
     outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
     terminal: Option<File>,
 }
 
 impl Streams {
-    /// Opens a terminal of (rows, columns), or else three pipes. The account owns them, so that it can reopen them by
-    /// name (`/dev/stderr`).
-    fn new(terminal: Option<(u16, u16)>, account: Option<&Account>) -> io::Result<Self> {
-        let give = |end: BorrowedFd<'_>| account.map_or(Ok(()), |account| account.own_open(end));
+    /// Opens a terminal of (rows, columns), or else three pipes.
+    fn new(terminal: Option<(u16, u16)>) -> io::Result<Self> {
         if let Some((rows, columns)) = terminal {
             let (outer, inner) = open_terminal(rows, columns)?;
-            give(inner.as_fd())?;
-            let end = || inner.try_clone().map(Stdio::from);
             return Ok(Self {
-                its: [end()?, end()?, end()?],
+                its: [inner.try_clone()?, inner.try_clone()?, inner],
                 input: Box::new(outer.try_clone()?),
                 outputs: vec![(Box::new(outer.try_clone()?), Frame::Output)],
                 terminal: Some(outer),
@@ -285,9 +260,6 @@ impl Streams {
         let (its_input, input) = io::pipe()?;
         let (output, its_output) = io::pipe()?;
         let (errors, its_errors) = io::pipe()?;
-        for end in [its_input.as_fd(), its_output.as_fd(), its_errors.as_fd()] {
-            give(end)?;
-        }
         Ok(Self {
             its: [its_input.into(), its_output.into(), its_errors.into()],
             input: Box::new(input),
@@ -300,59 +272,6 @@ impl Streams {
     }
 }
 
-/// Starts a command inside the instance of `process`.
-fn start(
-    shared: &Shared,
-    (kept, process): (&PodRecord, Process),
-    query: &ExecQuery,
-) -> Result<ExecChild, String> {
-    let (program, arguments) = query.command.split_first().ok_or("there is no command")?;
-    let account = kept.run.runtime.user.as_deref();
-    let account = account.map(Account::find).transpose()?;
-    let streams = Streams::new(query.terminal, account.as_ref());
-    let streams = streams.map_err(|error| format!("failed to prepare {program:?}: {error}"))?;
-    let mut env = environment(&shared.pods, kept);
-    let mut command = match query.terminal {
-        // Only the child itself can start a session with a controlling terminal.
-        Some(_) => {
-            env.entry("TERM".to_owned())
-                .or_insert_with(|| "xterm".to_owned());
-            let mut command = Command::new(&shared.weft);
-            command.arg0("weft").args(["session", "--"]).arg(program);
-            command
-        }
-        None => {
-            let mut command = Command::new(program);
-            command.process_group(0);
-            command
-        }
-    };
-    let [input, output, errors] = streams.its;
-    command
-        .args(arguments)
-        .env_clear()
-        .envs(env)
-        .stdin(input)
-        .stdout(output)
-        .stderr(errors);
-    if let Some(account) = &account {
-        account.lend(&mut command);
-    }
-    let pod = Pod::of(&shared.pods, &kept.id)?;
-    let spawned = on_a_thread(|| {
-        pod.join(process, &kept.run)?;
-        Ok(command.spawn())
-    });
-    drop(command); // And with it the command's ends of the streams.
-    let spawned = spawned.map_err(|error| format!("failed to enter the instance: {error}"))?;
-    Ok(ExecChild {
-        child: spawned.map_err(|error| not_run(program, &error))?,
-        input: Some(streams.input),
-        outputs: streams.outputs,
-        terminal: streams.terminal,
-    })
-}
-
 /// Opens a pseudoterminal; returns master and slave.
 fn open_terminal(rows: u16, columns: u16) -> io::Result<(File, OwnedFd)> {
     let outer = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
@@ -363,19 +282,4 @@ fn open_terminal(rows: u16, columns: u16) -> io::Result<(File, OwnedFd)> {
     let name = name.to_string_lossy().into_owned();
     let inner = File::options().read(true).write(true).open(name)?;
     Ok((File::from(outer), inner.into()))
-}
-
-/// Starts a session with standard input as its terminal and executes `command`. Returns only on failure.
-pub fn session(command: &[String]) -> io::Error {
-    let begin = || {
-        rustix::process::setsid()?;
-        rustix::process::ioctl_tiocsctty(rustix::stdio::stdin())
-    };
-    if let Err(error) = begin() {
-        return error.into();
-    }
-    match command.split_first() {
-        Some((program, arguments)) => Command::new(program).args(arguments).exec(),
-        None => io::ErrorKind::InvalidInput.into(),
-    }
 }

@@ -46,7 +46,7 @@ pub(super) struct Launch {
 
 #[derive(Debug, thiserror::Error)]
 #[error("weft agent starts the processes of its instances, nobody else")]
-pub struct LaunchError(#[source] io::Error);
+pub struct LaunchError(#[source] pub(super) io::Error);
 
 /// Runs `weft launch`: reads the order from standard input and executes the program.
 ///
@@ -101,8 +101,7 @@ pub(super) fn waiting(weft: &Path, verb: &str, pod: &str) -> io::Result<(Command
         .args([verb, pod])
         .env_clear()
         .current_dir("/")
-        .stdin(OwnedFd::from(its))
-        .process_group(0);
+        .stdin(OwnedFd::from(its));
     Ok((command, own))
 }
 

@@ -6,8 +6,8 @@
 use std::{
     io::{self, Read, Write},
     net::{IpAddr, SocketAddr, TcpStream},
-    os::unix::process::CommandExt,
-    process::{Child, Command, Stdio},
+    os::fd::OwnedFd,
+    process::Child,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -37,8 +37,8 @@ const SHOWN: usize = 200;
 /// Polling interval for the process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts a command as a part of the instance.
-pub(super) type Start = Box<dyn FnOnce(&mut Command) -> io::Result<Child> + Send>;
+/// Starts a command with these standard streams as a part of the instance, in a process group of its own.
+pub(super) type Start = Box<dyn FnOnce(&[String], [OwnedFd; 3]) -> Result<Child, String> + Send>;
 
 /// A probe that is under way.
 #[derive(Debug)]
@@ -197,22 +197,17 @@ fn execute(
     deadline: Instant,
     is_wanted: &AtomicBool,
 ) -> Result<(), String> {
-    let Some((program, arguments)) = command.split_first() else {
+    let Some(program) = command.first() else {
         return Err("the probe has no command".to_owned());
     };
     let failed = |error: io::Error| not_run(program, &error);
-    let (mut output, input) = io::pipe().map_err(failed)?;
+    let (mut output, its_output) = io::pipe().map_err(failed)?;
     let flags = FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
     fcntl(&output, flags).map_err(|error| failed(error.into()))?;
-    let mut prepared = Command::new(program);
-    prepared
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(input.try_clone().map_err(failed)?)
-        .stderr(input)
-        .process_group(0);
-    let mut child = start(&mut prepared).map_err(failed)?;
-    drop(prepared); // And with it this end of the pipe.
+    let (no_input, _) = io::pipe().map_err(failed)?;
+    let its_errors = its_output.try_clone().map_err(failed)?;
+    let streams = [no_input.into(), its_output.into(), its_errors.into()];
+    let mut child = start(command, streams)?;
     let mut said = Vec::new();
     loop {
         let ended = child.try_wait().map_err(failed)?;
@@ -261,6 +256,8 @@ mod tests {
     use std::{
         io::{BufRead, BufReader},
         net::{Ipv4Addr, Ipv6Addr, TcpListener},
+        os::unix::process::CommandExt,
+        process::Command,
     };
 
     use super::*;
@@ -279,7 +276,12 @@ mod tests {
             failure_threshold: 1,
             success_threshold: 1,
         };
-        let start: Start = Box::new(Command::spawn);
+        let start: Start = Box::new(|words, [input, output, errors]| {
+            let mut command = Command::new(&words[0]);
+            command.args(&words[1..]).process_group(0);
+            let child = command.stdin(input).stdout(output).stderr(errors).spawn();
+            child.map_err(|error| not_run(&words[0], &error))
+        });
         RunningProbe::begin(&probe, &HERE, start).unwrap().result()
     }
 

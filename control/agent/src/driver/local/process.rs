@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, OpenOptions},
     io,
-    os::unix::process::ExitStatusExt,
+    os::unix::process::{CommandExt, ExitStatusExt},
     path::Path,
     process::{Child, ExitStatus},
 };
@@ -99,7 +99,7 @@ pub(super) fn start(
     let verb = if is_fenced { "fence" } else { "launch" };
     let waiting = waiting(&shared.weft, verb, pod.name());
     let (mut command, line) = waiting.map_err(not_now("make its process"))?;
-    command.stdout(output).stderr(errors);
+    command.stdout(output).stderr(errors).process_group(0);
     let spawned = on_a_thread(|| {
         pod.enter()?;
         if is_fenced {

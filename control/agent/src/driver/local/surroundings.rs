@@ -40,11 +40,7 @@ impl InstanceSandbox {
     /// Moves the calling process, which must be single-threaded, into the sandbox. `words` are its command and
     /// environment.
     pub(super) fn enter<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
-        // Do not inherit the agent's OOM protection. Lowering a positive score, as in a small container, may be denied.
-        match fs::write("/proc/self/oom_score_adj", "0") {
-            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
-            _ => {}
-        }
+        reset_oom_score()?;
         own_mounts(&self.pods)?;
         unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
         nix::unistd::sethostname(&self.host)?;
@@ -91,6 +87,15 @@ impl InstanceSandbox {
         }
         about.bind_new(&self.pods)?;
         mounts::read_only(&self.pods)
+    }
+}
+
+/// Drops the OOM protection that the calling process inherited from the agent.
+pub(super) fn reset_oom_score() -> io::Result<()> {
+    match fs::write("/proc/self/oom_score_adj", "0") {
+        // Lowering a positive score, as in a small container, may be denied.
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -1,9 +1,6 @@
 //! A keeper's health checks: listening ports and the goal file's probes.
 
-use std::{
-    io,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use control_core::goal::Protocol;
 
@@ -13,9 +10,8 @@ use crate::driver::{
     health::Check,
     life::Event,
     local::{
-        account::Account,
+        enter,
         listening::{self, PortCheckError},
-        pod::on_a_thread,
         probe::{self, RunningProbe, Start},
         process,
     },
@@ -109,22 +105,7 @@ impl Keeper {
 
     /// Starts a command as a part of the instance.
     fn start_inside(&self) -> Start {
-        let (shared, pod, kept) = (self.shared.clone(), self.pod.clone(), self.kept.clone());
-        Box::new(move |command| {
-            let process = kept.process.ok_or(io::ErrorKind::NotFound)?;
-            // This thread stays outside: the instance's mount namespace hides the cgroup hierarchies.
-            let child = on_a_thread(|| {
-                pod.join(process, &kept.run)?;
-                let env = process::environment(&shared.pods, &kept);
-                let user = kept.run.runtime.user.as_deref();
-                let account = user.map(Account::find).transpose();
-                if let Some(account) = account.map_err(io::Error::other)? {
-                    account.lend(command);
-                }
-                command.env_clear().envs(env).spawn()
-            })?;
-            shared.cgroups.join(pod.name(), child.id().cast_signed());
-            Ok(child)
-        })
+        let (shared, kept) = (self.shared.clone(), self.kept.clone());
+        Box::new(move |command, streams| enter::spawn(&shared, &kept, command, streams))
     }
 }
