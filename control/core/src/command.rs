@@ -345,7 +345,7 @@ pub const BASE_LEVEL: u32 = 9;
 /// |---|---|
 /// | 0 | `InitMesh` to `Tick`, `RaiseLevel` |
 /// | 9 | all commands not named below; refusals by clusters expire; a migration waits at most a minute for connected nodes; a revocation never ends before the previous one; an ended instance that runs again is stopped |
-/// | 10 | goals with surroundings of their instances ([`Runtime`](crate::goal::Runtime)), `pinned`, and links from a service to itself; `PlanMoves`, `DropMoves`, `Restart`, `Scale`, `SetSecret`, `DeleteSecret`; latency limits count only between clusters that are there; a slot that gets or had one writer stops before it starts again; an instance keeps the links of its template while it runs |
+/// | 10 | goals with surroundings of their instances ([`Runtime`](crate::goal::Runtime)), `pinned`, and links from a service to itself; `PlanMoves`, `DropMoves`, `Restart`, `Scale`, `SetSecret`, `DeleteSecret`; latency limits count only between clusters that are there; a slot that gets or had one writer stops before it starts again; an instance keeps the links of its template while it runs; an unready instance keeps its connections |
 /// | 11 | `Declare` |
 pub const LEVEL: u32 = 11;
 

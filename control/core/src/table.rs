@@ -1,7 +1,7 @@
 //! Table projection: derives one node's table from the Knowledge Base.
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
-//! probing. A node's table holds the services that its instances link to, or that are granted to it, and no
+//! probing. An unready one counts as draining. A node's table holds the services that its instances link to, or that are granted to it, and no
 //! other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not
 //! for its neighbour.
 
@@ -16,8 +16,8 @@ use netmanager_table::{Callers, Mesh, Peer, Service, Vip};
 
 pub(crate) use self::ports::unnamed_ports;
 use crate::{
-    base::{self, BindingState, Cluster, KnowledgeBase, Node},
-    goal::Grantee,
+    base::{self, Binding, BindingState, Cluster, KEEPS_CONNECTIONS, KnowledgeBase, Node},
+    goal::{Grantee, Protocol},
     index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
     peers,
@@ -177,19 +177,13 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
         .range(name.slots())
         .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, b)| (slot, *epoch, b)))
         .filter_map(|(slot, epoch, binding)| {
-            let state = match binding.state {
-                BindingState::Active => BackendState::Ready,
-                BindingState::Probing => BackendState::Probing,
-                BindingState::Draining { .. } => BackendState::Draining,
-                BindingState::Stopping => return None,
-            };
             let node = kb
                 .clusters
                 .get(&binding.cluster)?
                 .nodes
                 .get(&binding.node)?;
-            let ready = binding.phase == Phase::Ready;
-            let endpoint = binding.endpoint.as_ref().filter(|_| ready)?;
+            let state = backend_state(kb, binding, node)?;
+            let endpoint = binding.endpoint.as_ref()?;
             let ports = &binding.template.ports;
             Some(Backend {
                 instance: slot.instance,
@@ -203,6 +197,28 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
         })
         .chain(kb.exported_backends(name))
         .collect()
+}
+
+/// `None` ends the instance's flows.
+fn backend_state(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> Option<BackendState> {
+    match (binding.phase, binding.state) {
+        (Phase::Ready, BindingState::Active) => Some(BackendState::Ready),
+        (Phase::Ready, BindingState::Probing) => Some(BackendState::Probing),
+        (Phase::Ready, BindingState::Draining { .. }) => Some(BackendState::Draining),
+        (Phase::NotReady, BindingState::Active | BindingState::Draining { .. }) => {
+            keeps_connections(kb, binding, node).then_some(BackendState::Draining)
+        }
+        _ => None,
+    }
+}
+
+/// An unready instance may only be busy, and if its process has died, its kernel closes the connections. That fails on
+/// a lost node. A UDP flow has no such end, so unless it follows, it would stay with a dead process.
+fn keeps_connections(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> bool {
+    let mut ports = binding.template.ports.iter();
+    kb.level >= KEEPS_CONNECTIONS
+        && node.not_ready_since_ms.is_none()
+        && ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
 }
 
 fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {

@@ -5,6 +5,7 @@
 //! stateless ones must answer every request through all that their owner asks for; the databases have one writer, so
 //! they are away for a moment, but must end cleanly and keep every write that they acknowledged.
 
+mod busy;
 mod catalog;
 mod changes;
 mod journal;
@@ -49,6 +50,7 @@ pub(crate) fn run(args: &DemoArgs) -> Result<()> {
 fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     let mut goals = start(mesh, report).context("the start")?;
     reaching::show(mesh, report).context("reaching")?;
+    busy::show(mesh, report).context("the client limit")?;
     let users = Users::start(mesh).context("the load")?;
     changes::update(mesh, report, &users, &mut goals).context("the update")?;
     changes::move_all(mesh, report, &users).context("the move")?;

@@ -253,6 +253,7 @@ impl KnowledgeBase {
         }
         self.touch_landmark(name);
         self.touch_exports(name);
+        self.touch_unready(name);
         self.lookup.touch_standing(self.index);
         self.mark(ObjectKey::Cluster(name.clone()));
         self.settle();

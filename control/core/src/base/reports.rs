@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    Binding, BindingState, DOUBLED, KnowledgeBase, LAST, Node, REFUSED_MS, REST_MS, RefusedBy,
-    numbers::Quarantine,
+    Binding, BindingState, DOUBLED, KEEPS_CONNECTIONS, KnowledgeBase, LAST, Node, REFUSED_MS,
+    REST_MS, RefusedBy, numbers::Quarantine,
 };
 use crate::{
     command::{Applied, BASE_LEVEL, Outcome, Refusal},
@@ -217,6 +217,18 @@ impl KnowledgeBase {
         let is_ready = |node: &Node| node.not_ready_since_ms.is_none();
         if is_other || nodes().any(|(a, b)| is_ready(a) != is_ready(b)) {
             self.lookup.touch_standing(self.index);
+            self.touch_unready(cluster);
+        }
+    }
+
+    /// Marks the services of a cluster's unready instances dirty. Tables list those only while their node is ready.
+    pub(super) fn touch_unready(&mut self, cluster: &Name) {
+        if self.level < KEEPS_CONNECTIONS {
+            return;
+        }
+        self.settle();
+        for (slot, _) in self.bindings_in(cluster, |_, _, it| it.phase == Phase::NotReady) {
+            self.touch_service(&slot.service, Touch::Backends);
         }
     }
 

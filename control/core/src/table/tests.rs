@@ -252,3 +252,56 @@ fn an_instance_keeps_the_links_of_its_template_while_it_runs() {
     world.settle();
     assert_eq!(called(&world), [""; 0]);
 }
+
+/// The shop, whose `front` has just failed its readiness check, and the cluster of that instance.
+fn with_unready_front(goal: &str) -> (World, Name) {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 10 }).unwrap();
+    world.apply(goal).unwrap();
+    world.settle();
+    assert_eq!(front_states(&world), [BackendState::Ready]);
+    let (cluster, _) = node_of(&world, "default/shop/front");
+    let mute = &mut world.agent(cluster.as_str()).mute;
+    mute.insert("default/shop/front".to_owned());
+    world.run(1);
+    (world, cluster)
+}
+
+/// The backends of `front` in its caller's table.
+fn front_states(world: &World) -> Vec<BackendState> {
+    let (cluster, node) = node_of(world, "default/shop/client");
+    let table = project(&world.kb, &cluster, &node).unwrap();
+    let backends = table.services[0].backends.iter();
+    backends.map(|backend| backend.state).collect()
+}
+
+#[test]
+fn an_unready_instance_keeps_its_connections_and_gets_no_new_ones() {
+    let (mut world, cluster) = with_unready_front(SHOP);
+    assert_eq!(front_states(&world), [BackendState::Draining]);
+    world.agent(cluster.as_str()).mute.clear();
+    world.run(1);
+    assert_eq!(front_states(&world), [BackendState::Ready]);
+}
+
+#[test]
+fn an_unready_instance_loses_its_connections_with_its_node_or_cluster() {
+    let (mut world, cluster) = with_unready_front(SHOP);
+    let (_, node) = node_of(&world, "default/shop/front");
+    for (is_alive, states) in [(false, &[][..]), (true, &[BackendState::Draining])] {
+        world.agent(cluster.as_str()).cluster.node(&node).alive = is_alive;
+        world.run(1);
+        assert_eq!(front_states(&world), states);
+    }
+    world.lose(cluster.as_str());
+    assert_eq!(front_states(&world), []);
+}
+
+#[test]
+fn udp_flows_do_not_stay_with_an_unready_instance() {
+    for (follow, states) in [(false, &[][..]), (true, &[BackendState::Draining])] {
+        let ports = format!("8080 }}, {{ name: dns, port: 53, protocol: UDP, follow: {follow} }}");
+        let (world, _) = with_unready_front(&SHOP.replace("8080 }", &ports));
+        assert_eq!(front_states(&world), states, "follow: {follow}");
+    }
+}
