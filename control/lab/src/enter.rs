@@ -4,26 +4,37 @@ use std::{fs::File, os::unix::process::CommandExt, path::PathBuf, process::Comma
 
 use nix::sched::{CloneFlags, setns};
 
-use crate::{error::LabError, folder::Lab, mesh, process};
+use crate::{
+    error::LabError,
+    folder::Lab,
+    mesh,
+    process::{self, Instance},
+};
 
 /// Executes the command inside; returns only on failure. In an instance's pod it gets the instance's environment.
 pub(crate) fn exec(lab: &Lab, name: &str, command: &[String]) -> Result<(), LabError> {
     let manifest = lab.manifest()?;
     let places = process::places(lab);
     let (place, path) = find(&places, name).ok_or_else(|| unknown(lab, name))?;
-    let instance = process::of_lab(lab)
+    let recorded = Instance::at(path)
         .into_iter()
-        .find(|found| found.machine.as_ref() == Some(place) && found.node.is_some());
+        .flat_map(Instance::environment);
+    // An intact environment also has the instance's secrets and its user's variables.
+    let intact = process::of_lab(lab)
+        .into_iter()
+        .filter(|found| found.machine.as_ref() == Some(place) && found.node.is_some())
+        .map(|found| process::environment(found.id.pid))
+        .find(|all| all.iter().any(|(name, _)| name == "WEFT_NODE"));
     let file = File::open(path).map_err(LabError::file(path))?;
     setns(file, CloneFlags::CLONE_NEWNET).map_err(LabError::system(format!("enter {name}")))?;
     let (program, arguments) = match command.split_first() {
         Some((program, arguments)) => (program.as_str(), arguments),
         None => ("/bin/sh", &[][..]),
     };
-    let environment = instance.map(|found| process::environment(found.id.pid));
     let source = Command::new(program)
         .args(arguments)
-        .envs(environment.unwrap_or_default())
+        .envs(recorded)
+        .envs(intact.unwrap_or_default())
         .envs(mesh::environment(lab, &manifest))
         .exec();
     Err(LabError::Start {

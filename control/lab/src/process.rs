@@ -20,8 +20,6 @@ use crate::{error::LabError, folder::Lab};
 
 /// The environment variable that every process of a lab carries.
 pub(crate) const MARK: &str = "WEFT_LAB";
-/// The environment variable by which an instance knows its node.
-const NODE: &str = "WEFT_NODE";
 /// The directory of iproute2's named namespaces.
 pub(crate) const NAMES: &str = "/run/netns";
 
@@ -40,7 +38,7 @@ pub(crate) struct LabProcess {
     pub(crate) command: Vec<String>,
     /// The machine or pod whose network namespace it is in; none outside the lab's.
     pub(crate) machine: Option<String>,
-    /// The node of the pod that it is in, where it says so.
+    /// The node of the instance that it belongs to.
     pub(crate) node: Option<String>,
 }
 
@@ -62,6 +60,33 @@ impl LabProcess {
             .into_iter()
             .flatten()
             .any(|name| machines.contains(name))
+    }
+}
+
+/// The lab's part of the local driver's record of an instance. A process's own environment cannot replace it: nginx,
+/// redis and PostgreSQL overwrite theirs with their title.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Instance {
+    node: String,
+    run: Run,
+}
+
+#[derive(Debug, Deserialize)]
+struct Run {
+    #[serde(default)]
+    env: BTreeMap<String, String>,
+}
+
+impl Instance {
+    /// The instance whose network namespace is this file; `None` for machines and attached pods.
+    pub(crate) fn at(netns: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(netns.with_file_name("state.json")).ok()?).ok()
+    }
+
+    /// The variables of its goal and links, and its node.
+    pub(crate) fn environment(self) -> impl Iterator<Item = (String, String)> {
+        let node = ("WEFT_NODE".to_owned(), self.node);
+        self.run.env.into_iter().chain([node])
     }
 }
 
@@ -92,8 +117,9 @@ pub(crate) fn of_lab(lab: &Lab) -> Vec<LabProcess> {
     pids()
         .filter(|pid| *pid != own)
         .filter_map(|pid| {
-            let machine = netns_of(Path::new(&format!("/proc/{pid}/ns/net")))
-                .and_then(|netns| machines.get(&netns).cloned());
+            let (machine, node) = netns_of(Path::new(&format!("/proc/{pid}/ns/net")))
+                .and_then(|netns| machines.get(&netns).cloned())
+                .unzip();
             if machine.is_none() && !carries(pid, &mark) {
                 return None;
             }
@@ -101,7 +127,7 @@ pub(crate) fn of_lab(lab: &Lab) -> Vec<LabProcess> {
                 id: of(pid)?,
                 command: words(pid, "cmdline"),
                 machine,
-                node: variable(pid, NODE),
+                node: node.flatten(),
             })
         })
         .collect()
@@ -119,13 +145,7 @@ fn carries(pid: i32, mark: &str) -> bool {
     words(pid, "environ").iter().any(|word| word == mark)
 }
 
-fn variable(pid: i32, name: &str) -> Option<String> {
-    let environment = environment(pid);
-    let (_, value) = environment.into_iter().find(|(own, _)| own == name)?;
-    Some(value)
-}
-
-/// The environment that a process was started with.
+/// The environment that a process was started with, unless it has overwritten it.
 pub(crate) fn environment(pid: i32) -> Vec<(String, String)> {
     words(pid, "environ")
         .iter()
@@ -143,11 +163,12 @@ fn words(pid: i32, file: &str) -> Vec<String> {
         .collect()
 }
 
-/// The lab's namespaces by identity, each with the machine's or pod's name.
-fn namespaces(lab: &Lab) -> BTreeMap<NetnsId, String> {
+/// The lab's namespaces by identity, each with the machine's or pod's name and an instance's node.
+fn namespaces(lab: &Lab) -> BTreeMap<NetnsId, (String, Option<String>)> {
+    let node = |path: &Path| Instance::at(path).map(|instance| instance.node);
     places(lab)
         .into_iter()
-        .filter_map(|(name, path)| Some((netns_of(&path)?, name)))
+        .filter_map(|(name, path)| Some((netns_of(&path)?, (name, node(&path)))))
         .collect()
 }
 

@@ -24,18 +24,23 @@ use crate::demo::{
 
 /// Recovery deadline.
 const HEALED: Duration = Duration::from_secs(180);
+/// Deadline for a killed process to be reaped; less than the 30 s after which an agent evicts a living instance.
+const DEAD: Duration = Duration::from_secs(20);
 
 /// Kills the main process of each service.
 pub(super) fn processes(mesh: &Mesh, report: &Report, users: &Users) -> Result<()> {
     report.step("the main process of each is killed");
-    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
-    let all = status["processes"].as_array().context("no processes")?;
-    for of in ALL {
-        let pid = main_process(all, of)?;
+    for pid in main_processes(mesh)? {
         kill(Pid::from_raw(pid), Signal::SIGKILL)
-            .with_context(|| format!("failed to kill {}", of.name))?;
+            .with_context(|| format!("failed to kill process {pid}"))?;
     }
     healed(mesh, report, users)
+}
+
+fn main_processes(mesh: &Mesh) -> Result<Vec<i32>> {
+    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
+    let all = status["processes"].as_array().context("no processes")?;
+    ALL.iter().map(|of| main_process(all, of)).collect()
 }
 
 /// The root process of a service's instance, not counting a fence that supervises it.
@@ -77,7 +82,17 @@ pub(super) fn nodes(mesh: &Mesh, report: &Report, users: &Users) -> Result<()> {
         "all processes of {} are killed",
         victims.join(", ")
     ));
+    let mut left = main_processes(mesh)?;
     report.say(mesh.lab("kill", &victims)?.trim());
+    let died = wait("their processes end", DEAD, || {
+        left.retain(|pid| parent(*pid).is_some());
+        ensure!(left.is_empty(), "processes {left:?} still run");
+        Ok(())
+    });
+    report.claim(
+        "each dies with its node",
+        died.map(|_| "").map_err(|error| format!("{error:#}")),
+    );
     let withdrawn = wait("the services are bound elsewhere", HEALED, || {
         let bindings = mesh.get("bindings")?;
         let left = bindings
