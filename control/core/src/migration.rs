@@ -34,6 +34,9 @@ pub const AWAY_MS: u64 = 30_000;
 /// services.
 pub const ACKNOWLEDGE_MS: u64 = 60_000;
 
+/// The start of [`Migration::failure`] when the target was ready but a latency-joined slot failed to move with it.
+pub(crate) const PARTNER_FAILED: &str = "what must be near it did not come";
+
 /// The last move of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {

@@ -226,7 +226,7 @@ impl KnowledgeBase {
             _ if self.is_lost(to) => return format!("cluster {to} was lost"),
             Phase::Refused => format!("{to} refused it"),
             Phase::Stopped => format!("it stopped in {to}"),
-            Phase::Ready => return format!("what must be near it did not come to {to}"),
+            Phase::Ready => return format!("{} to {to}", migration::PARTNER_FAILED),
             Phase::Starting | Phase::NotReady => {
                 format!("it was not ready in {to} after {seconds} s")
             }

@@ -7,7 +7,7 @@ use crate::{
     base::{AppState, Binding, KnowledgeBase},
     command::Reason,
     goal::{Application, Writers},
-    migration::State,
+    migration::{Migration, PARTNER_FAILED, State},
     name::{AppName, Name, ServiceName, Slot},
     placement::{self, Task},
     report::Phase,
@@ -303,16 +303,17 @@ fn just_rolled_back(kb: &KnowledgeBase, slot: &Slot, state: &AppState, now_ms: u
     let here = kb.live(slot).map(|(_, binding)| &binding.cluster);
     let drained_ms = here.and_then(|here| drained_since(kb, here));
     let refused_by = kb.services.get(&slot.service).map(|it| &it.refused_by);
-    // A slot that must leave tries the next cluster after a refusal.
-    let goes_on = |to: &Name| {
-        let refused = refused_by.and_then(|all| all.get(to));
-        drained_ms.is_some() && refused.is_some_and(|it| it.counts(now_ms))
+    // A slot that must leave tries again after a refusal, or after a failure that was only its partner's.
+    let goes_on = |migration: &Migration| {
+        let refused = refused_by.and_then(|all| all.get(&migration.to));
+        let was_refused = refused.is_some_and(|it| it.counts(now_ms));
+        drained_ms.is_some() && (was_refused || migration.failure.starts_with(PARTNER_FAILED))
     };
     let drained_ms = drained_ms.unwrap_or(0);
     kb.migrations.get(slot).is_some_and(|migration| {
         migration.state == State::RolledBack
             && !kb.is_lost(&migration.to)
-            && !goes_on(&migration.to)
+            && !goes_on(migration)
             && migration.state_since_ms >= state.changed_ms.max(drained_ms)
             && now_ms.saturating_sub(migration.state_since_ms) < COOL_DOWN_MS
     })

@@ -511,6 +511,18 @@ fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
     }
 }
 
+/// Two services of `a006` leave together, and their target refuses one of them.
+#[test]
+fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
+    let mut mesh = Mesh::new(5, 70);
+    mesh.run(2 * MINUTE_MS, 2_000);
+    mesh.drain(16);
+    let moves = mesh.run(5 * MINUTE_MS, 2_000);
+    mesh.check_nothing_waits("the drain");
+    let tries = moves.iter().filter(|it| it.contains("a006/s1#0"));
+    assert!(tries.count() > 1, "its first move must fail: {moves:?}");
+}
+
 #[test]
 fn constant_input_comes_to_rest_within_ten_minutes() {
     // With seeds of its own: both loads, and long enough that what has moved may move again.
