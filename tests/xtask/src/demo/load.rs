@@ -108,25 +108,39 @@ impl Load {
 
     /// Statistics since `mark`, including every request sent before `sent`.
     pub(crate) fn until(&self, mark: Mark, sent: Mark) -> Result<LoadStats> {
+        self.sum(mark.0, sent.0 + self.tail)
+    }
+
+    /// Statistics of the seconds that began after `mark`; waits for at least `count` of them.
+    pub(crate) fn after(&self, mark: Mark, count: usize) -> Result<LoadStats> {
+        // The second under way at the mark began before it.
+        let first = mark.0 + 1;
+        self.sum(first, first + count)
+    }
+
+    /// Waits for three seconds in a row, all after `mark`, in which pages were served and none failed.
+    pub(crate) fn recovered(&self, mark: Mark, within: Duration) -> Result<Duration> {
+        wait("three seconds without a failure", within, || {
+            let seconds = self.seconds();
+            let after = seconds.get(mark.0 + 1..).unwrap_or_default();
+            let last = after.last_chunk::<3>().context("too few are counted")?;
+            let last = last.iter().fold(LoadStats::default(), LoadStats::plus);
+            last.flawless().map(drop).map_err(anyhow::Error::msg)
+        })
+    }
+
+    /// Waits until `counted` seconds are recorded, and sums all from `first` on.
+    fn sum(&self, first: usize, counted: usize) -> Result<LoadStats> {
         wait("the load counts on", Duration::from_secs(30), || {
             ensure!(
-                self.seconds().len() >= sent.0 + self.tail,
+                self.seconds().len() >= counted,
                 "the load does not count any more"
             );
             Ok(())
         })?;
-        Ok(self.seconds()[mark.0..]
+        Ok(self.seconds()[first..]
             .iter()
             .fold(LoadStats::default(), LoadStats::plus))
-    }
-
-    /// Statistics of the last `count` seconds.
-    pub(crate) fn last(&self, count: usize) -> LoadStats {
-        let seconds = self.seconds();
-        let first = seconds.len().saturating_sub(count);
-        seconds[first..]
-            .iter()
-            .fold(LoadStats::default(), LoadStats::plus)
     }
 
     /// Stops the load and returns its totals.

@@ -46,14 +46,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
         withdrawn.map(seconds).map_err(|error| format!("{error:#}")),
     );
     let ready = mesh.settled(HEALED);
-    let whole = ready.and_then(|first| {
-        let then = wait("three seconds without a failed page", HEALED, || {
-            let last = load.last(3);
-            ensure!(last.failed == 0 && last.ok > 0, "{last}");
-            Ok(())
-        })?;
-        Ok(first + then)
-    });
+    let whole = ready.and_then(|first| Ok(first + load.recovered(load.mark(), HEALED)?));
     report.claim(
         "every page is answered again",
         whole.map(seconds).map_err(|error| format!("{error:#}")),

@@ -44,15 +44,16 @@ pub(super) fn update(
         }
         Ok(())
     });
-    for of in [&NGINX, &TOMCAT] {
-        let answers = users.last_answers(of)?;
+    let updated = users.now(mesh)?;
+    users.judge(mesh, report, "the update", &moment)?;
+    for (of, answers) in users.answers_after(&updated)? {
         let new = of.update[1];
         let all = !answers.is_empty() && answers.iter().all(|line| line.ends_with(new));
         let claim = format!("{}: users see {new}", of.name);
         let seen = answers.join(", ");
         report.claim(&claim, if all { Ok(seen) } else { Err(seen) });
     }
-    users.judge(mesh, report, "the update", &moment)
+    Ok(())
 }
 
 /// Moves each to another cluster.

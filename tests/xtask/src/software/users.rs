@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use super::{
     catalog::{ALL, NGINX, POSTGRES, REDIS, Software, TOMCAT},
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::demo::{
     load::{Load, Mark},
-    mesh::{Mesh, socket, vip, wait},
+    mesh::{Mesh, socket, vip},
     moves,
     report::{Report, seconds},
 };
@@ -92,27 +92,27 @@ impl Users {
     ) -> Result<()> {
         // Taken together, so that the last answers to all are waited for at once.
         let sent = self.marks();
-        let spans = moment.pages.iter().zip(sent);
+        let spans = moment.pages.iter().zip(&sent);
         for ((of, load), (mark, sent)) in self.pages.iter().zip(spans) {
             let claim = format!("{}: no request failed during {what}", of.name);
-            report.claim(&claim, load.until(*mark, sent)?.flawless());
+            report.claim(&claim, load.until(*mark, *sent)?.flawless());
         }
         for (writes, place) in self.writes.iter().zip(&moment.logs) {
             let claim = format!("{}: a clean shutdown for {what}", writes.of.name);
             report.claim(&claim, journal::clean_since(writes.of, mesh, *place));
         }
-        self.go_on(report);
+        self.go_on_after(report, &sent);
         Ok(())
     }
 
-    /// Claims that everything answers again.
+    /// Claims that everything answers from now on.
     pub(super) fn go_on(&self, report: &Report) {
-        for (of, load) in &self.pages {
-            let again = wait("three seconds without a failure", AGAIN, || {
-                let last = load.last(3);
-                ensure!(last.failed == 0 && last.ok > 0, "{last}");
-                Ok(())
-            });
+        self.go_on_after(report, &self.marks());
+    }
+
+    fn go_on_after(&self, report: &Report, marks: &[Mark]) {
+        for ((of, load), mark) in self.pages.iter().zip(marks) {
+            let again = load.recovered(*mark, AGAIN);
             report.claim(
                 &format!("{}: every request is answered again", of.name),
                 again.map(seconds).map_err(|error| format!("{error:#}")),
@@ -127,11 +127,13 @@ impl Users {
         }
     }
 
-    /// The instances that answered the latest requests to a stateless service.
-    pub(super) fn last_answers(&self, of: &Software) -> Result<Vec<String>> {
-        let found = self.pages.iter().find(|(other, _)| *other == of);
-        let (_, load) = found.with_context(|| format!("{} serves no pages", of.name))?;
-        Ok(load.last(2).served.into_keys().collect())
+    /// The different answers of each stateless service after `moment`.
+    pub(super) fn answers_after(&self, moment: &Moment) -> Result<Vec<(&Software, Vec<String>)>> {
+        let mut answers = Vec::new();
+        for ((of, load), mark) in self.pages.iter().zip(&moment.pages) {
+            answers.push((*of, load.after(*mark, 2)?.served.into_keys().collect()));
+        }
+        Ok(answers)
     }
 
     /// Ends the load and claims that no acknowledged write is missing.
