@@ -26,7 +26,7 @@ pub fn report(view: &View<'_>) -> Report {
     for (id, order) in view.orders.into_iter().flatten() {
         let status = view.statuses.get(id);
         instances.push(match &order.want {
-            Want::Stop => stopping(id, status),
+            Want::Stop => stopping(view, id, status),
             Want::Run(_) => running(view, id, status),
         });
     }
@@ -84,13 +84,17 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
     }
 }
 
-fn stopping(id: &InstanceId, status: Option<&Status>) -> InstanceReport {
+fn stopping(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> InstanceReport {
     let node = status.map(|status| status.node.clone()).unwrap_or_default();
     let done = status.is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
     if done {
         told(id, node, Phase::Stopped, "")
     } else {
-        told(id, node, Phase::NotReady, "it is being stopped")
+        // With its endpoint it keeps its connections through the grace period.
+        InstanceReport {
+            endpoint: status.and_then(|status| endpoint(view, id, status)),
+            ..told(id, node, Phase::NotReady, "it is being stopped")
+        }
     }
 }
 

@@ -61,7 +61,7 @@ const DOUBLED: u32 = 10;
 /// The feature level at which slots move in groups, and `writers: one` on either the old or the new copy applies to
 /// both.
 pub(crate) const TOGETHER: u32 = 10;
-/// The feature level at which an unready instance stays in the tables, as draining.
+/// The feature level at which an unready or stopping instance stays in the tables, as draining.
 pub(crate) const KEEPS_CONNECTIONS: u32 = 10;
 /// Quarantine of released IPv4 numbers and blocks.
 pub const REST_MS: u64 = 600_000;

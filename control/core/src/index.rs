@@ -530,7 +530,9 @@ impl BindingSummary {
                 *load = load.plus(Load::of(&binding.template.requests));
             }
             bound.is_draining |= matches!(binding.state, BindingState::Draining { .. });
-            if let Some(endpoint) = &binding.endpoint {
+            if let Some(endpoint) = &binding.endpoint
+                && binding.state != BindingState::Stopping
+            {
                 let is_only6 = endpoint.addr4.is_none() && bound.families != Some(Families::Both);
                 bound.families = Some(if is_only6 {
                     Families::Only6

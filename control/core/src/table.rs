@@ -1,9 +1,9 @@
 //! Table projection: derives one node's table from the Knowledge Base.
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
-//! probing. An unready one counts as draining. A node's table holds the services that its instances link to, or that are granted to it, and no
-//! other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not
-//! for its neighbour.
+//! probing. An unready or stopping one counts as draining. A node's table holds the services that its instances link
+//! to, or that are granted to it, and no other; and for each of them its callers, because a link, a grant and a
+//! namespace hold for one endpoint of a node and not for its neighbour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -205,15 +205,17 @@ fn backend_state(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> Option<B
         (Phase::Ready, BindingState::Active) => Some(BackendState::Ready),
         (Phase::Ready, BindingState::Probing) => Some(BackendState::Probing),
         (Phase::Ready, BindingState::Draining { .. }) => Some(BackendState::Draining),
-        (Phase::NotReady, BindingState::Active | BindingState::Draining { .. }) => {
+        (Phase::NotReady, BindingState::Active | BindingState::Draining { .. })
+        | (Phase::Ready | Phase::NotReady, BindingState::Stopping) => {
             keeps_connections(kb, binding, node).then_some(BackendState::Draining)
         }
         _ => None,
     }
 }
 
-/// An unready instance may only be busy, and if its process has died, its kernel closes the connections. That fails on
-/// a lost node. A UDP flow has no such end, so unless it follows, it would stay with a dead process.
+/// An unready instance may only be busy, and a stopping one needs its connections to finish its work. Once the process
+/// has died, its kernel closes them. That fails on a lost node. A UDP flow has no such end, so unless it follows, it
+/// would stay with a dead process.
 fn keeps_connections(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> bool {
     let mut ports = binding.template.ports.iter();
     kb.level >= KEEPS_CONNECTIONS

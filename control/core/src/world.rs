@@ -114,6 +114,8 @@ pub(crate) struct Agent {
     pub(crate) refuses: BTreeSet<String>,
     /// Services whose instances start and never answer.
     pub(crate) mute: BTreeSet<String>,
+    /// Services whose instances do not end when they are stopped.
+    pub(crate) lingers: BTreeSet<String>,
     /// Services whose instances run and do not answer yet.
     pub(crate) loads: BTreeSet<String>,
     /// Services whose instances listen on IPv4, too.
@@ -309,6 +311,7 @@ impl World {
             cluster: Cluster::new(cluster, nodes, &Node::default()),
             refuses: BTreeSet::new(),
             mute: BTreeSet::new(),
+            lingers: BTreeSet::new(),
             loads: BTreeSet::new(),
             by4: BTreeSet::new(),
             loaded: BTreeSet::new(),
@@ -513,13 +516,14 @@ impl World {
 
     /// Carries the assignments out: stops first, at once.
     fn act(&mut self, cluster: &Name) {
-        let assignments = assignment::project(&self.kb, cluster);
+        let mut assignments = assignment::project(&self.kb, cluster);
         let agent = self.agents.get_mut(cluster).unwrap();
         if !agent.connected {
             return;
         }
         let runs = assignments.iter().map(|it| it.want != Want::Stop);
         assert!(runs.is_sorted(), "stops come first");
+        assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
         agent.cluster.follow(&assignments, |cluster, id, _| {
             if agent.refuses.contains(&id.service) {
                 return Schedule::Refuse;

@@ -8,6 +8,7 @@
 mod busy;
 mod catalog;
 mod changes;
+mod ending;
 mod journal;
 mod kills;
 mod reaching;
@@ -51,6 +52,7 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     let mut goals = start(mesh, report).context("the start")?;
     reaching::show(mesh, report).context("reaching")?;
     busy::show(mesh, report).context("the client limit")?;
+    ending::show(mesh, report).context("the slow request")?;
     let users = Users::start(mesh).context("the load")?;
     changes::update(mesh, report, &users, &mut goals).context("the update")?;
     changes::move_all(mesh, report, &users).context("the move")?;

@@ -70,6 +70,16 @@ fn an_order_to_stop_is_answered_with_stopped_only_when_nothing_is_left() {
 }
 
 #[test]
+fn an_instance_that_is_being_stopped_keeps_its_endpoint() {
+    for (state, has_endpoint) in [(State::Stopping, true), (State::Gone, false)] {
+        let mut scene = attached(with(state));
+        scene.order(&id("s", 1), Want::Stop);
+        let endpoint = told_of(&scene).endpoint;
+        assert_eq!(endpoint.is_some(), has_endpoint, "{state:?}");
+    }
+}
+
+#[test]
 fn a_verdict_is_told_when_nothing_of_the_instance_is_left() {
     let refused = Verdict::Refused("no room".to_owned());
     for (verdict, phase) in [(Verdict::Fenced, Phase::Stopped), (refused, Phase::Refused)] {

@@ -221,13 +221,17 @@ impl KnowledgeBase {
         }
     }
 
-    /// Marks the services of a cluster's unready instances dirty. Tables list those only while their node is ready.
+    /// Marks the services of a cluster's unready and stopping instances dirty. Tables list those only while their node
+    /// is ready.
     pub(super) fn touch_unready(&mut self, cluster: &Name) {
         if self.level < KEEPS_CONNECTIONS {
             return;
         }
         self.settle();
-        for (slot, _) in self.bindings_in(cluster, |_, _, it| it.phase == Phase::NotReady) {
+        let is_unready = |_: &Slot, _, it: &Binding| {
+            it.phase == Phase::NotReady || it.state == BindingState::Stopping
+        };
+        for (slot, _) in self.bindings_in(cluster, is_unready) {
             self.touch_service(&slot.service, Touch::Backends);
         }
     }

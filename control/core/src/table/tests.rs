@@ -2,7 +2,7 @@ use super::*;
 use crate::{
     assignment,
     command::Command,
-    world::{SHOP, World, name, service},
+    world::{SHOP, World, name, service, slot},
 };
 
 fn names(table: &Table) -> Vec<String> {
@@ -303,5 +303,46 @@ fn udp_flows_do_not_stay_with_an_unready_instance() {
         let ports = format!("8080 }}, {{ name: dns, port: 53, protocol: UDP, follow: {follow} }}");
         let (world, _) = with_unready_front(&SHOP.replace("8080 }", &ports));
         assert_eq!(front_states(&world), states, "follow: {follow}");
+    }
+}
+
+/// The shop, whose `front` is being stopped and has not ended, and the cluster of that instance.
+fn with_stopping_front() -> (World, Name) {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 10 }).unwrap();
+    world.apply(SHOP).unwrap();
+    world.settle();
+    let (cluster, _) = node_of(&world, "default/shop/front");
+    let lingers = &mut world.agent(cluster.as_str()).lingers;
+    lingers.insert("default/shop/front".to_owned());
+    let none = SHOP.replace("command: [front]", "command: [front]\n      replicas: 0");
+    world.apply(&none).unwrap();
+    world.run(5);
+    let mut bindings = world.kb.slots[&slot("default/shop/front#0")].values();
+    assert_eq!(bindings.next().unwrap().state, BindingState::Stopping);
+    (world, cluster)
+}
+
+#[test]
+fn a_stopping_instance_keeps_its_connections_until_it_has_ended() {
+    let (mut world, cluster) = with_stopping_front();
+    assert_eq!(front_states(&world), [BackendState::Draining]);
+    let mute = &mut world.agent(cluster.as_str()).mute;
+    mute.insert("default/shop/front".to_owned());
+    world.run(1);
+    assert_eq!(front_states(&world), [BackendState::Draining]);
+    world.agent(cluster.as_str()).lingers.clear();
+    world.run(1);
+    assert_eq!(front_states(&world), []);
+}
+
+#[test]
+fn a_stopping_instance_loses_its_connections_with_its_node() {
+    let (mut world, cluster) = with_stopping_front();
+    for (managed, states) in [(false, &[][..]), (true, &[BackendState::Draining])] {
+        let nodes = world.agent(cluster.as_str()).cluster.nodes.values_mut();
+        nodes.for_each(|node| node.managed = managed);
+        world.run(1);
+        assert_eq!(front_states(&world), states);
     }
 }
