@@ -59,12 +59,24 @@ const BETWEEN_BURSTS: Duration = Duration::from_millis(10);
 pub struct DeadBackends {
     /// Counts deaths; an increment starts the rounds.
     pub count: u64,
+    /// The time of this snapshot, on the monotonic clock.
+    pub taken: Duration,
     /// The kernel's array of backends.
     pub backends: BTreeMap<u32, Backend>,
     /// The endpoints, by number.
     pub endpoints: BTreeMap<u32, Endpoint>,
     /// The UDP ports of VIPs (network byte order) whose flows follow.
     pub following: BTreeSet<(Addr, u16)>,
+}
+
+impl DeadBackends {
+    /// False also for a flow that may lead to a backend added after the snapshot.
+    fn include(&self, flow: &Flow) -> bool {
+        let backend = self.backends.get(&flow.backend);
+        let is_known = backend.is_some_and(|backend| backend.generation == flow.generation);
+        let is_older = u64::from(flow.born_s) < self.taken.as_secs();
+        (is_known || is_older) && !has_live_backend(flow, &self.backends)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -97,15 +109,18 @@ pub async fn follow(
             Err(error) => tracing::warn!(error = chain(&error), "failed to tell clients"),
         }
         for _ in 0..ROUNDS {
-            let now = deaths.borrow_and_update().clone();
             match round(&mut connections, &now).await {
                 Ok(0) => break,
                 Ok(sent) => tracing::info!(sent, "asked clients of dead backends to speak"),
                 Err(error) => tracing::warn!(error = chain(&error), "failed to end connections"),
             }
             sleep(BETWEEN_ROUNDS).await;
+            // Another death starts over, with the datagrams.
+            if deaths.borrow().count > now.count {
+                break;
+            }
         }
-        ended.send_replace(deaths.borrow().count);
+        ended.send_replace(now.count);
     }
 }
 
@@ -194,7 +209,7 @@ fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&
         && key.direction == FLOW_FORWARD
         && flow.flags & FLOW_HAIRPIN == 0
         && !deaths.following.contains(&(key.dst, key.dport_be));
-    if !is_flow || has_live_backend(flow, &deaths.backends) {
+    if !is_flow || !deaths.include(flow) {
         return None;
     }
     deaths.endpoints.get(&key.endpoint)
@@ -208,7 +223,7 @@ fn to_tickle<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option
         // Its own end is the backend's end.
         && flow.flags & FLOW_HAIRPIN == 0
         && !is_over(flow);
-    if !is_connection || has_live_backend(flow, &deaths.backends) {
+    if !is_connection || !deaths.include(flow) {
         return None;
     }
     deaths.endpoints.get(&key.endpoint)
@@ -261,6 +276,7 @@ mod tests {
         let deaths = |flags, generation| DeadBackends {
             following: BTreeSet::new(),
             count: 1,
+            taken: Duration::from_secs(9),
             backends: BTreeMap::from([(
                 1,
                 Backend {
@@ -326,11 +342,18 @@ mod tests {
         };
         let deaths = DeadBackends {
             count: 1,
+            taken: Duration::from_secs(9),
             backends: BTreeMap::from([(1, backend(0, 4)), (2, backend(BACKEND_LIVE, 4))]),
             endpoints: BTreeMap::from([(7, Endpoint::default())]),
             following: BTreeSet::from([(Addr::default(), 54_u16.to_be())]),
         };
         let with = |backend| Flow { backend, ..flow };
+        let young = |backend, generation| Flow {
+            backend,
+            generation,
+            born_s: 9,
+            ..flow
+        };
         let hairpin = Flow {
             flags: FLOW_HAIRPIN,
             ..flow
@@ -339,6 +362,9 @@ mod tests {
             ("dead", key, flow, true),
             ("forgotten", key, with(3), true),
             ("live", key, with(2), false),
+            ("young and dead", key, young(1, 4), true),
+            ("a newer backend", key, young(3, 1), false),
+            ("a newer backend at a dead index", key, young(1, 5), false),
             ("itself", key, hairpin, false),
             (
                 "it follows",

@@ -152,6 +152,29 @@ fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
     }
 }
 
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_datagram_client_is_told_of_a_death_right_after_another() {
+    let node = Node::start("second", &[]);
+    let (client, a, b) = (node.attach("c"), node.attach("a"), node.attach("b"));
+    a.serve("a");
+    b.serve("b");
+    node.follow(&table(2, vec![a.backend(0, Ready)]));
+    let (mut stream, _) = call(&client.netns, VIP4).unwrap();
+    node.follow(&table(3, vec![a.backend(0, Draining), b.backend(1, Ready)]));
+    let to = SocketAddr::new(VIP4.into(), DNS);
+    let socket = datagram_socket(&client.netns, any_of(&to)).unwrap();
+    socket.connect(to).unwrap();
+    assert_eq!(datagram_over(&socket, to).unwrap(), "b");
+    node.follow(&table(4, vec![b.backend(1, Ready)]));
+    let error = stream.read(&mut [0]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+    // The daemon is now between two rounds for the first death.
+    node.follow(&table(5, Vec::new()));
+    let (_, error) = failure(|| socket.recv(&mut [0; 64]));
+    assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
+}
+
 /// The table with every UDP port's flows following.
 fn following(mut table: Table) -> Table {
     for port in table

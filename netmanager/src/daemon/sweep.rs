@@ -93,6 +93,7 @@ impl Node {
         };
         self.deaths.send_replace(Arc::new(DeadBackends {
             count: before + 1,
+            taken: monotonic(),
             following: have
                 .vips
                 .iter()
