@@ -306,13 +306,22 @@ fn udp_flows_do_not_stay_with_an_unready_instance() {
     }
 }
 
-/// The shop, whose `front` is being stopped and has not ended, and the cluster of that instance.
-fn with_stopping_front() -> (World, Name) {
+/// The shop, whose `front` is being stopped and has not ended, and the cluster and node of that instance.
+fn with_stopping_front() -> (World, Name, Atom) {
     let mut world = World::new();
     world.one(Command::RaiseLevel { level: 10 }).unwrap();
+    // Keep it off the landmarks: a change of those marks the tables dirty in any case.
+    let set_landmarks = |world: &mut World, alive| {
+        for agent in world.agents.values_mut() {
+            agent.cluster.nodes.values_mut().next().unwrap().alive = alive;
+        }
+    };
+    set_landmarks(&mut world, false);
     world.apply(SHOP).unwrap();
     world.settle();
-    let (cluster, _) = node_of(&world, "default/shop/front");
+    set_landmarks(&mut world, true);
+    world.run(1);
+    let (cluster, node) = node_of(&world, "default/shop/front");
     let lingers = &mut world.agent(cluster.as_str()).lingers;
     lingers.insert("default/shop/front".to_owned());
     let none = SHOP.replace("command: [front]", "command: [front]\n      replicas: 0");
@@ -320,12 +329,12 @@ fn with_stopping_front() -> (World, Name) {
     world.run(5);
     let mut bindings = world.kb.slots[&slot("default/shop/front#0")].values();
     assert_eq!(bindings.next().unwrap().state, BindingState::Stopping);
-    (world, cluster)
+    (world, cluster, node)
 }
 
 #[test]
 fn a_stopping_instance_keeps_its_connections_until_it_has_ended() {
-    let (mut world, cluster) = with_stopping_front();
+    let (mut world, cluster, _) = with_stopping_front();
     assert_eq!(front_states(&world), [BackendState::Draining]);
     let mute = &mut world.agent(cluster.as_str()).mute;
     mute.insert("default/shop/front".to_owned());
@@ -338,10 +347,9 @@ fn a_stopping_instance_keeps_its_connections_until_it_has_ended() {
 
 #[test]
 fn a_stopping_instance_loses_its_connections_with_its_node() {
-    let (mut world, cluster) = with_stopping_front();
+    let (mut world, cluster, node) = with_stopping_front();
     for (managed, states) in [(false, &[][..]), (true, &[BackendState::Draining])] {
-        let nodes = world.agent(cluster.as_str()).cluster.nodes.values_mut();
-        nodes.for_each(|node| node.managed = managed);
+        world.agent(cluster.as_str()).cluster.node(&node).managed = managed;
         world.run(1);
         assert_eq!(front_states(&world), states);
     }
