@@ -177,6 +177,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         phase,
         endpoint: None,
         reason: reason.to_owned(),
+        exit_code: None,
     }
 }
 

@@ -84,6 +84,7 @@ mod tests {
             phase: *phase,
             endpoint: None,
             reason: String::new(),
+            exit_code: None,
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

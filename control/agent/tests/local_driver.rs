@@ -235,6 +235,7 @@ fn shell(script: &str) -> Run {
         writers: Writers::default(),
         runtime: Default::default(),
         secrets: Default::default(),
+        existing_volumes: Vec::new(),
     }
 }
 

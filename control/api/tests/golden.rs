@@ -128,6 +128,7 @@ fn a_report_has_a_golden_file() {
             addr4: Some("10.16.0.2".parse().expect("an address")),
         }),
         reason: String::new(),
+        exit_code: None,
     };
     let refused = InstanceReport {
         id: id(5),
@@ -135,6 +136,7 @@ fn a_report_has_a_golden_file() {
         phase: Phase::Refused,
         endpoint: None,
         reason: "no node has that".to_owned(),
+        exit_code: None,
     };
     let changes = Changes {
         nodes: BTreeMap::new(),
@@ -214,6 +216,7 @@ fn what_a_lead_says_has_a_golden_file() {
         writers: Writers::One,
         runtime: Default::default(),
         secrets: Default::default(),
+        existing_volumes: Vec::new(),
     };
     let order = |epoch, want| Assignment {
         id: id(epoch),

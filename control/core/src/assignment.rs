@@ -56,6 +56,9 @@ pub struct Run {
     /// The values of the secrets that `runtime` names, as far as they are set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, Value>,
+    /// The slot's own volumes that exist in this cluster. The instance is refused if one is missing, not started empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub existing_volumes: Vec<Name>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -126,5 +129,6 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         writers: template.writers,
         secrets: kb.secrets.of(&slot.service, &template.runtime),
         runtime: template.runtime.clone(),
+        existing_volumes: kb.existing_volumes(slot, binding),
     }
 }

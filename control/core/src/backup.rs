@@ -14,7 +14,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::{Deserialize, Serialize};
 
-use crate::{base::KnowledgeBase, command::LEVEL, once::digest};
+use crate::{base::KnowledgeBase, feature::LEVEL, once::digest};
 
 const FORMAT: &str = "weft-backup";
 /// The format version that this build writes.

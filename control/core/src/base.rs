@@ -17,11 +17,12 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-pub use self::{moves::PlannedMove, numbers::Numbers, restarts::LEVEL as RESTARTS};
+pub use self::{moves::PlannedMove, numbers::Numbers};
 use crate::{
     backup,
-    command::{Applied, BASE_LEVEL, Batch, Command, Outcome, Refusal},
+    command::{Applied, Batch, Command, Outcome, Refusal},
     declared::Declared,
+    feature::Feature,
     goal::{Application, PolicyName, Port, Requests, Runtime, Writers},
     index::{Index, Touch},
     migration::Migration,
@@ -33,6 +34,7 @@ use crate::{
     secret::Secrets,
     security::Security,
     table::Revision,
+    volume::VolumeRecord,
 };
 
 mod cluster;
@@ -45,6 +47,7 @@ mod services;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 /// The longest time that a draining binding keeps its flows.
 pub const DRAIN_MS: u64 = 10_000;
@@ -58,11 +61,6 @@ const BARRED_MS: u64 = 600_000;
 /// doubles it, at most [`DOUBLED`] times (17 hours).
 const REFUSED_MS: u64 = 60_000;
 const DOUBLED: u32 = 10;
-/// The feature level at which slots move in groups, and `writers: one` on either the old or the new copy applies to
-/// both.
-pub(crate) const TOGETHER: u32 = 10;
-/// The feature level at which an unready or stopping instance stays in the tables, as draining.
-pub(crate) const KEEPS_CONNECTIONS: u32 = 10;
 /// Quarantine of released IPv4 numbers and blocks.
 pub const REST_MS: u64 = 600_000;
 
@@ -116,6 +114,9 @@ pub struct KnowledgeBase {
     /// Exported Services, attached pods, and the clusters that keep goals.
     #[serde(default, skip_serializing_if = "Declared::is_empty")]
     pub declared: Declared,
+    /// The copies of each slot's volumes; without empty entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
     /// Secondary indexes, derived from the other fields.
     #[serde(skip)]
     pub lookup: Index,
@@ -153,7 +154,7 @@ pub struct Cluster {
     pub without_ipv4: Option<String>,
     /// Log time of the last report in this session; 0 before the first.
     pub reported_ms: u64,
-    /// The entry of that report; 0 before [`BASE_LEVEL`].
+    /// The entry of that report; 0 before [`Feature::Base`].
     #[serde(default)]
     pub reported_index: u64,
     /// Log time at which draining began. The cluster gets no new instances, and its own move away.
@@ -166,7 +167,7 @@ pub struct Cluster {
     #[serde(default)]
     pub certificate_ends_ms: Option<u64>,
     /// Epochs from this one on were all issued by this state, after the cluster had reported its instances. 0 while
-    /// that is unknown, and before [`BASE_LEVEL`].
+    /// that is unknown, and before [`Feature::Base`].
     #[serde(default)]
     pub first_epoch: u64,
     /// The longest fencing grace among the stops that the cluster owes; 0 if [`STOP_GRACE_MS`] is enough.
@@ -393,6 +394,14 @@ impl KnowledgeBase {
                 self.session(cluster, *session)?;
                 self.declare(cluster, declaration)
             }
+            Command::ReportVolumes {
+                cluster,
+                session,
+                volumes,
+            } => {
+                self.session(cluster, *session)?;
+                self.report_volumes(cluster, volumes)
+            }
             Command::Bind(bind) => self.bind(bind),
             Command::StartMigration(start) => self.start_migration(start),
             Command::AdvanceMigration {
@@ -404,7 +413,7 @@ impl KnowledgeBase {
             Command::RaiseLevel { level } if *level > self.level => {
                 let before = std::mem::replace(&mut self.level, *level);
                 self.end_refusals(before);
-                if before < BASE_LEVEL {
+                if before < Feature::Base.level() {
                     self.count_epochs();
                 }
                 // The level decides whether refused bindings use capacity.
@@ -501,6 +510,7 @@ impl KnowledgeBase {
             quotas: self.quotas.clone(),
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
+            volumes: self.volumes.clone(),
             lookup: Index::default(),
         }
     }
@@ -544,6 +554,10 @@ impl KnowledgeBase {
             let migrations = migrations.take_while(|(slot, _)| slot.service.is_of(app));
             let migrations = migrations.map(|(slot, it)| (slot.clone(), it.clone()));
             excerpt.migrations.extend(migrations);
+            let volumes = self.volumes.range(first.slot(0)..);
+            let volumes = volumes.take_while(|(slot, _)| slot.service.is_of(app));
+            let volumes = volumes.map(|(slot, it)| (slot.clone(), it.clone()));
+            excerpt.volumes.extend(volumes);
             let moves = self.planned(app);
             let moves = moves.map(|(slot, it)| (slot.clone(), it.clone()));
             excerpt.moves.extend(moves);
@@ -590,7 +604,7 @@ impl KnowledgeBase {
 
     /// Records that a cluster has a new landmark.
     fn touch_landmark(&mut self, cluster: &Name) {
-        if self.level >= BASE_LEVEL {
+        if self.supports(Feature::Base) {
             self.touch_tables();
         }
         self.lookup.touch_landmark(cluster);
@@ -621,7 +635,7 @@ impl KnowledgeBase {
 
     /// Whether a binding uses capacity. Refused and stopped ones do not.
     pub(crate) fn takes_room(&self, binding: &Binding) -> bool {
-        self.level < BASE_LEVEL || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
+        !self.supports(Feature::Base) || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
     }
 
     /// The cluster of each binding of an application, also of one that was deleted.

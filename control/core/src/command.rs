@@ -21,6 +21,7 @@ use crate::{
     report::{Changes, ClusterFacts, Report},
     secret::Value,
     security::Signed,
+    volume::VolumeReport,
 };
 
 /// One log entry. Each of its commands has its own outcome.
@@ -204,6 +205,13 @@ pub enum Command {
         session: u64,
         declaration: Box<Declaration>,
     },
+    /// An agent lists all volumes in its data directory.
+    ReportVolumes {
+        cluster: Name,
+        /// The agent's session; another session's report is refused.
+        session: u64,
+        volumes: Vec<VolumeReport>,
+    },
 }
 
 impl Command {
@@ -213,6 +221,7 @@ impl Command {
             Self::Apply(_)
             | Self::Delete { .. }
             | Self::Declare { .. }
+            | Self::ReportVolumes { .. }
             | Self::Tick
             | Self::RaiseLevel { .. }
             // The wrapped command is checked separately.
@@ -332,22 +341,6 @@ impl Command {
         }
     }
 }
-
-/// The feature level of the first release. Levels 1 to 8 do not exist.
-///
-/// A new mesh stays at level 0 until all its leads have answered, so every log begins with entries of level 0. They must
-/// replay by the rules of that level.
-pub const BASE_LEVEL: u32 = 9;
-
-/// The highest feature level that this version supports.
-///
-/// | level | adds |
-/// |---|---|
-/// | 0 | `InitMesh` to `Tick`, `RaiseLevel` |
-/// | 9 | all commands not named below; refusals by clusters expire; a migration waits at most a minute for connected nodes; a revocation never ends before the previous one; an ended instance that runs again is stopped |
-/// | 10 | goals with surroundings of their instances ([`Runtime`](crate::goal::Runtime)), `pinned`, and links from a service to itself; `PlanMoves`, `DropMoves`, `Restart`, `Scale`, `SetSecret`, `DeleteSecret`; latency limits count only between clusters that are there; a slot that gets or had one writer stops before it starts again; an instance keeps the links of its template while it runs; an unready instance keeps its connections |
-/// | 11 | `Declare` |
-pub const LEVEL: u32 = 11;
 
 /// The decision that a slot runs in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,8 +34,6 @@ use crate::{
 #[cfg(test)]
 mod tests;
 
-/// The feature level that knows declarations.
-pub const LEVEL: u32 = 11;
 /// The most ports of one export.
 pub const MAX_PORTS: usize = 256;
 /// The name of the generated application in each namespace.
@@ -275,6 +273,8 @@ fn without_slots() -> Service {
         splice: false,
         pinned: false,
         runtime: Runtime::default(),
+        update: crate::goal::UpdatePolicy::default(),
+        spread: None,
     }
 }
 

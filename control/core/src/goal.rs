@@ -19,11 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use self::{check::Check, document::Document};
 pub use self::{
-    runtime::Runtime,
+    runtime::{Restart, Runtime},
     unit::{Bandwidth, Bytes, Cpu, Latency},
+    update::{Portion, UpdatePolicy},
 };
 use crate::{
     command::Refusal,
+    feature::Feature,
     name::{AppName, Name, ServiceName},
     report::Tier,
 };
@@ -35,6 +37,7 @@ pub mod runtime;
 #[cfg(test)]
 mod tests;
 pub mod unit;
+mod update;
 
 /// The only version there is.
 pub const API_VERSION: &str = "weft.dev/v1alpha1";
@@ -96,11 +99,16 @@ impl Application {
     /// The feature level that every lead must have to understand it.
     #[must_use]
     pub fn level(&self) -> u32 {
-        let mut services = self.services.values();
-        let mut links = self.links.iter();
-        let is_new = services.any(|service| service.pinned || !service.runtime.is_default())
-            || links.any(|link| self.name.service(&link.from) == link.to);
-        if is_new { runtime::LEVEL } else { 0 }
+        let links = self.links.iter().flat_map(|link| {
+            let is_to_itself = self.name.service(&link.from) == link.to;
+            [
+                is_to_itself.then_some(Feature::RuntimeFields),
+                link.policy.map(|_| Feature::LinkPolicies),
+            ]
+        });
+        let services = self.services.values().flat_map(Service::features);
+        let features = services.chain(links.flatten());
+        features.map(Feature::level).max().unwrap_or(0)
     }
 }
 
@@ -131,6 +139,38 @@ pub struct Service {
     pub pinned: bool,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
+    #[serde(default, skip_serializing_if = "UpdatePolicy::is_default")]
+    pub update: UpdatePolicy,
+    /// Without it, replicas are spread as far as the goals allow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<Spread>,
+}
+
+impl Service {
+    /// The features that its fields need.
+    fn features(&self) -> impl Iterator<Item = Feature> {
+        let mut volumes = self.runtime.volumes.iter();
+        let used = [
+            (self.pinned, Feature::RuntimeFields),
+            (!self.runtime.is_default(), Feature::RuntimeFields),
+            (volumes.any(|it| it.shared.is_some()), Feature::Volumes),
+            (!self.update.is_default(), Feature::Rollouts),
+            (!self.runtime.restart.is_always(), Feature::Jobs),
+            (self.spread.is_some(), Feature::Spread),
+        ];
+        let used = used.into_iter().filter(|(is_used, _)| *is_used);
+        used.map(|(_, feature)| feature)
+    }
+}
+
+/// The failure domain that no two replicas may share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Spread {
+    /// Each replica runs in a cluster of its own.
+    Cluster,
+    /// Each replica runs on a node of its own.
+    Node,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -236,6 +276,9 @@ pub struct Link {
     pub bandwidth: Option<Bandwidth>,
     /// Calls per second.
     pub rate: u32,
+    /// The policy of the VIP that the callee's plain name leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<PolicyName>,
 }
 
 /// Weights of the objective's terms, in thousandths; not all are zero.

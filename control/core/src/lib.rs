@@ -15,6 +15,7 @@ pub mod backup;
 pub mod base;
 pub mod command;
 pub mod declared;
+pub mod feature;
 pub mod goal;
 pub mod index;
 pub mod invitation;
@@ -32,5 +33,6 @@ pub mod report;
 pub mod secret;
 pub mod security;
 pub mod table;
+pub mod volume;
 #[cfg(test)]
 mod world;

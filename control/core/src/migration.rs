@@ -16,8 +16,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{Binding, BindingState, DRAIN_MS, KnowledgeBase, Node, TOGETHER},
-    command::{BASE_LEVEL, Reason},
+    base::{Binding, BindingState, DRAIN_MS, KnowledgeBase, Node},
+    command::Reason,
+    feature::Feature,
     name::{Name, Slot},
     report::{InstanceId, Phase},
     table::{self, Revision},
@@ -175,7 +176,7 @@ pub fn observe(
     let source = binding(migration.source);
     if migration.state == State::Stopping {
         // A target that runs already waits for no copy but the source.
-        let is_bound = kb.level >= TOGETHER && binding(migration.target).is_some();
+        let is_bound = kb.supports(Feature::JointMoves) && binding(migration.target).is_some();
         let gone = source.is_none() && (is_bound || kb.fence_wait(slot, now_ms) == 0);
         return gone.then_some(Event::SourceGone);
     }
@@ -201,7 +202,7 @@ pub fn observe(
         }
         State::Repointing { revision } => {
             let waited_ms = now_ms.saturating_sub(migration.state_since_ms);
-            let had_time = kb.level >= BASE_LEVEL && waited_ms >= ACKNOWLEDGE_MS;
+            let had_time = kb.supports(Feature::Base) && waited_ms >= ACKNOWLEDGE_MS;
             had_time || concerned.acknowledged(revision)
         }
         State::Draining { deadline_ms } => {

@@ -184,6 +184,7 @@ impl Cluster {
             phase,
             endpoint: addr6.map(|addr6| EndpointFact { addr6, addr4: None }),
             reason: String::new(),
+            exit_code: None,
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

@@ -134,6 +134,9 @@ pub struct InstanceReport {
     pub endpoint: Option<EndpointFact>,
     /// A human-readable reason while it is not running.
     pub reason: String,
+    /// With [`Phase::Completed`]: its exit code, or 128 plus the signal that ended it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -149,6 +152,8 @@ pub enum Phase {
     Refused,
     /// It has exited; final for this epoch.
     Stopped,
+    /// A job has run to its end and is not started again. Its logs stay until it is stopped.
+    Completed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,8 +21,6 @@ use crate::{
     name::{Name, ServiceName},
 };
 
-/// The feature level that knows secrets.
-pub const LEVEL: u32 = 10;
 /// The longest value, bytes: a chain of certificates and its key take some ten thousand.
 pub const LONGEST: usize = 64 << 10;
 /// The limit per namespace.

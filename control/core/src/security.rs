@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::KnowledgeBase,
-    command::{Applied, BASE_LEVEL, Command, Outcome, Refusal},
+    command::{Applied, Command, Outcome, Refusal},
+    feature::Feature,
     invitation::Invitations,
     name::Name,
 };
@@ -293,7 +294,7 @@ impl KnowledgeBase {
         } else {
             let until_ms = match known {
                 // The certificate was signed by a clock that ran ahead; revoking again covers it too.
-                Some(known) if self.level >= BASE_LEVEL && known >= self.log_time_ms => {
+                Some(known) if self.level >= Feature::Base.level() && known >= self.log_time_ms => {
                     known.saturating_add(1)
                 }
                 _ => self.log_time_ms,
@@ -312,7 +313,7 @@ impl KnowledgeBase {
 mod tests {
     use super::*;
     use crate::{
-        command::LEVEL,
+        feature::LEVEL,
         invitation::Join,
         world::{apply, founded},
     };

@@ -16,7 +16,8 @@ use netmanager_table::{Callers, Mesh, Peer, Service, Vip};
 
 pub(crate) use self::ports::unnamed_ports;
 use crate::{
-    base::{self, Binding, BindingState, Cluster, KEEPS_CONNECTIONS, KnowledgeBase, Node},
+    base::{self, Binding, BindingState, Cluster, KnowledgeBase, Node},
+    feature::Feature,
     goal::{Grantee, Protocol},
     index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
@@ -218,7 +219,7 @@ fn backend_state(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> Option<B
 /// would stay with a dead process.
 fn keeps_connections(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> bool {
     let mut ports = binding.template.ports.iter();
-    kb.level >= KEEPS_CONNECTIONS
+    kb.supports(Feature::KeptConnections)
         && node.not_ready_since_ms.is_none()
         && ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
 }

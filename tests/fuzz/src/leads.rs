@@ -9,7 +9,8 @@ use control_api::{
 };
 use control_core::{
     base::{KnowledgeBase, Mesh},
-    command::{Batch, Command, LEVEL},
+    command::{Batch, Command},
+    feature::LEVEL,
     goal,
     name::{AppName, ServiceName, Slot},
     plan::{Inputs, plan},

@@ -4,7 +4,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use control_api::join::{Certificate, JoinRequest, Joined, RenewRequest};
 use control_core::{
     backup::{self, BackupError, Header},
-    command::LEVEL,
+    feature::LEVEL,
 };
 use weft_lead::fuzzed;
 

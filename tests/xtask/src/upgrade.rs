@@ -143,13 +143,11 @@ fn steps(mesh: &Mesh, report: &Report, (newer, folder): (&PathBuf, &PathBuf)) ->
 
 /// The feature level of this source.
 fn newest() -> Result<u64> {
-    let file = build::root().join("control/core/src/command.rs");
+    let file = build::root().join("control/core/src/feature.rs");
     let text = fs::read_to_string(file).context("failed to read the feature level")?;
-    let line = text
-        .lines()
-        .find(|line| line.starts_with("pub const LEVEL: u32"));
-    let number = line.and_then(|line| line.trim_end_matches(';').rsplit(' ').next()?.parse().ok());
-    number.context("the source names no feature level")
+    let rows = text.lines().skip_while(|line| *line != "features! {");
+    let levels = rows.filter_map(|row| row.split_whitespace().next()?.parse().ok());
+    levels.max().context("the source names no feature level")
 }
 
 /// The processes of the shop's instances, by slot and epoch.

@@ -19,6 +19,7 @@ fn instance(phase: Phase) -> InstanceReport {
         phase,
         endpoint: None,
         reason: String::new(),
+        exit_code: None,
     }
 }
 

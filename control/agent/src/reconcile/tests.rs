@@ -149,6 +149,7 @@ pub(crate) fn run(cpu: u64, writers: Writers) -> Want {
         writers,
         runtime: Default::default(),
         secrets: Default::default(),
+        existing_volumes: Vec::new(),
     }))
 }
 

@@ -166,6 +166,7 @@ fn run(writers: Writers) -> Want {
         writers,
         runtime: Default::default(),
         secrets: Default::default(),
+        existing_volumes: Vec::new(),
     }))
 }
 

@@ -8,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net};
 use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, Mesh, Node, REST_MS};
 use crate::{
     command::{Applied, Outcome, Refusal},
+    feature::Feature,
     index::ObjectKey,
     name::{Name, ServiceName, Slot},
     report::ClusterFacts,
@@ -15,10 +16,6 @@ use crate::{
 
 /// Valid leases: long enough for a busy network, short enough for a user to wait out.
 const LEASE_MS: std::ops::RangeInclusive<u64> = 500..=3_600_000;
-
-/// The feature level at which a cluster's last report stays valid when its facts change. Below it, the cluster gets no
-/// new instances until its next report.
-const FACTS_IN_A_SESSION: u32 = 10;
 
 impl Mesh {
     /// The IPv6 space; `None` for prefixes that [`KnowledgeBase::apply`] does not accept.
@@ -129,7 +126,7 @@ impl KnowledgeBase {
         let owed_grace_ms = known.map_or(0, |known| known.owed_grace_ms);
         // Its instances and capacity are unchanged.
         let goes_on = |known: &&Cluster| {
-            self.level >= FACTS_IN_A_SESSION
+            self.supports(Feature::LiveFacts)
                 && known.session == session
                 && known.state == ClusterState::Ready
         };

@@ -6,11 +6,12 @@ use std::{
 };
 
 use super::{
-    Binding, BindingState, DOUBLED, KEEPS_CONNECTIONS, KnowledgeBase, LAST, Node, REFUSED_MS,
-    REST_MS, RefusedBy, numbers::Quarantine,
+    Binding, BindingState, DOUBLED, KnowledgeBase, LAST, Node, REFUSED_MS, REST_MS, RefusedBy,
+    numbers::Quarantine,
 };
 use crate::{
-    command::{Applied, BASE_LEVEL, Outcome, Refusal},
+    command::{Applied, Outcome, Refusal},
+    feature::Feature,
     index::{ObjectKey, Touch},
     name::{Atom, Name, ServiceName, Slot},
     peers,
@@ -59,6 +60,7 @@ impl KnowledgeBase {
                 phase: binding.phase,
                 endpoint: binding.endpoint.clone(),
                 reason: binding.reason.to_string(),
+                exit_code: None,
             })
         };
         let report = Report {
@@ -80,8 +82,8 @@ impl KnowledgeBase {
     ) -> BTreeSet<InstanceId> {
         let is_settled = |it: &InstanceReport| {
             let is_heard_once = match it.phase {
-                Phase::Starting | Phase::Ready | Phase::NotReady => true,
-                Phase::Refused => self.level >= BASE_LEVEL,
+                Phase::Starting | Phase::Ready | Phase::NotReady | Phase::Completed => true,
+                Phase::Refused => self.supports(Feature::Base),
                 Phase::Stopped => false,
             };
             let slot = Slot::of(&it.id).ok().filter(|_| is_heard_once);
@@ -144,8 +146,9 @@ impl KnowledgeBase {
                 self.balance_blocks(node);
             }
         }
+        let has_deltas = self.supports(Feature::Base);
         if let Some(cluster) = self.clusters.get_mut(name) {
-            if self.level >= BASE_LEVEL {
+            if has_deltas {
                 let is_second = match cluster.reported_index {
                     0 => cluster.reported_ms == self.log_time_ms,
                     last => last == self.index,
@@ -224,7 +227,7 @@ impl KnowledgeBase {
     /// Marks the services of a cluster's unready and stopping instances dirty. Tables list those only while their node
     /// is ready.
     pub(super) fn touch_unready(&mut self, cluster: &Name) {
-        if self.level < KEEPS_CONNECTIONS {
+        if !self.supports(Feature::KeptConnections) {
             return;
         }
         self.settle();
@@ -310,7 +313,7 @@ impl KnowledgeBase {
             self.report_instance(cluster, instance);
         }
         let next = self.next_epoch;
-        if self.level >= BASE_LEVEL
+        if self.supports(Feature::Base)
             && let Some(cluster) = self.clusters.get_mut(cluster)
             && cluster.first_epoch == 0
         {
@@ -320,7 +323,7 @@ impl KnowledgeBase {
 
     /// Restarts epoch tracking: it is unknown who ended the bindings of all epochs so far.
     pub(super) fn count_epochs(&mut self) {
-        if self.level < BASE_LEVEL {
+        if !self.supports(Feature::Base) {
             return;
         }
         for cluster in self.clusters.values_mut() {
@@ -383,7 +386,7 @@ impl KnowledgeBase {
             binding.endpoint.clone_from(&report.endpoint);
             binding.reason = (&*report.reason).into();
         }
-        if is_refused && (is_news || self.level < BASE_LEVEL) {
+        if is_refused && (is_news || !self.supports(Feature::Base)) {
             self.refused(cluster, &slot.service, &report.reason);
         }
         if changed {
@@ -404,7 +407,7 @@ impl KnowledgeBase {
         let times = known.map_or(0, |known| known.times);
         let reason = reason.to_owned();
         let refused = match known {
-            _ if level < BASE_LEVEL => RefusedBy {
+            _ if level < Feature::Base.level() => RefusedBy {
                 reason,
                 until_ms: None,
                 times,
@@ -425,7 +428,7 @@ impl KnowledgeBase {
 
     /// Gives the permanent refusals of level `before` an expiry, if the new level retries clusters.
     pub(super) fn end_refusals(&mut self, before: u32) {
-        if before >= BASE_LEVEL || self.level < BASE_LEVEL {
+        if before >= Feature::Base.level() || !self.supports(Feature::Base) {
             return;
         }
         let end = self.log_time_ms + REFUSED_MS;

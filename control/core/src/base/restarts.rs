@@ -13,9 +13,6 @@ use crate::{
     name::ServiceName,
 };
 
-/// The feature level that adds restart and scale.
-pub const LEVEL: u32 = 10;
-
 impl Service {
     pub(super) fn restarted(&mut self, restarts: u64) {
         self.restarts = restarts;

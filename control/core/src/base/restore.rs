@@ -16,7 +16,8 @@ use std::sync::Arc;
 use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, LAST, REST_MS};
 use crate::{
     command::{Applied, Outcome, Refusal},
-    declared::{self, Declared},
+    declared::Declared,
+    feature::Feature,
     index::Touch,
     name::{Name, Slot},
     report::{InstanceReport, Phase},
@@ -66,7 +67,7 @@ impl KnowledgeBase {
         // A backup has none.
         new.secrets = std::mem::take(&mut self.secrets);
         // A lead of an older version reads none.
-        if self.level < declared::LEVEL {
+        if !self.supports(Feature::Declarations) {
             new.declared = Declared::default();
         }
         new.security = std::mem::take(&mut self.security).after(&backup.security);

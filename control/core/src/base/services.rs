@@ -15,13 +15,11 @@ use super::{
 };
 use crate::{
     command::{Applied, Outcome, Refusal},
+    feature::Feature,
     goal::{self, Application, PolicyName},
     index::{ObjectKey, Touch},
     name::{AppName, ServiceName, Slot},
 };
-
-/// The feature level that gives a service its numbers back while they rest.
-pub(super) const GIVES_BACK: u32 = 10;
 
 type Services = BTreeMap<ServiceName, Arc<Service>>;
 
@@ -202,7 +200,7 @@ impl KnowledgeBase {
         size: u32,
         what: &str,
     ) -> Result<u32, Refusal> {
-        let before = (self.level >= GIVES_BACK).then(|| pool.take_back(&owner));
+        let before = (self.supports(Feature::KeptAddresses)).then(|| pool.take_back(&owner));
         match before.flatten() {
             Some(number) => Ok(number),
             None => pool.take(size, what),
@@ -218,7 +216,7 @@ impl KnowledgeBase {
         vip: WantedVip,
     ) -> Result<u32, Refusal> {
         let owner = (service.clone(), None);
-        if self.level >= GIVES_BACK && pool.was_of(number, &owner) {
+        if self.supports(Feature::KeptAddresses) && pool.was_of(number, &owner) {
             pool.wake_one(number);
         }
         vip.take(pool, number)
@@ -234,7 +232,7 @@ impl KnowledgeBase {
 
     fn rest_of_slot(&self, service: &ServiceName, slot: u32) -> Quarantine {
         Quarantine {
-            slot: (self.level >= GIVES_BACK).then_some(slot),
+            slot: (self.supports(Feature::KeptAddresses)).then_some(slot),
             ..self.rest_of(service)
         }
     }

@@ -7,10 +7,11 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
     BARRED_MS, Binding, BindingState, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Node,
-    RefusedBy, STOP_GRACE_MS, Service, SlotBindings, TOGETHER,
+    RefusedBy, STOP_GRACE_MS, Service, SlotBindings,
 };
 use crate::{
-    command::{Applied, BASE_LEVEL, Bind, Outcome, Reason, Refusal, StartMigration},
+    command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
+    feature::Feature,
     goal::Writers,
     index::{ObjectKey, Touch},
     migration::{self, Action, Event, EventTime, Migration, State},
@@ -80,7 +81,7 @@ impl KnowledgeBase {
             && let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut)
         {
             let known = service.refused_by.get(&cluster);
-            if known.is_some_and(|known| level < BASE_LEVEL || known.counts(now)) {
+            if known.is_some_and(|known| level < Feature::Base.level() || known.counts(now)) {
                 return;
             }
             let refused = RefusedBy {
@@ -182,7 +183,9 @@ impl KnowledgeBase {
             ));
         }
         let failure = match state {
-            State::RolledBack if self.level >= TOGETHER => self.failure(slot, migration, event),
+            State::RolledBack if self.supports(Feature::JointMoves) => {
+                self.failure(slot, migration, event)
+            }
             _ => String::new(),
         };
         let mut migration = migration.clone();
@@ -202,8 +205,10 @@ impl KnowledgeBase {
 
     /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.
     fn note_hand(&mut self, slot: &Slot, migration: &Migration) {
-        let service = self.services.get_mut(&slot.service).map(Arc::make_mut);
-        let Some(service) = service.filter(|_| self.level >= TOGETHER) else {
+        if !self.supports(Feature::JointMoves) {
+            return;
+        }
+        let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) else {
             return;
         };
         if migration.reason == Reason::User {
@@ -225,7 +230,7 @@ impl KnowledgeBase {
         let what = match target.phase {
             _ if self.is_lost(to) => return format!("cluster {to} was lost"),
             Phase::Refused => format!("{to} refused it"),
-            Phase::Stopped => format!("it stopped in {to}"),
+            Phase::Stopped | Phase::Completed => format!("it stopped in {to}"),
             Phase::Ready => return format!("{} to {to}", migration::PARTNER_FAILED),
             Phase::Starting | Phase::NotReady => {
                 format!("it was not ready in {to} after {seconds} s")
@@ -435,7 +440,7 @@ impl KnowledgeBase {
     fn writers(&self, slot: &Slot) -> Writers {
         let live = self.live(slot).map(|(_, binding)| &binding.template);
         let next = self.services.get(&slot.service).map(|it| &it.template);
-        let next = next.filter(|_| self.level >= TOGETHER);
+        let next = next.filter(|_| self.supports(Feature::JointMoves));
         let mut templates = live.into_iter().chain(next);
         match templates.any(|template| template.writers == Writers::One) {
             true => Writers::One,
@@ -449,7 +454,7 @@ impl KnowledgeBase {
         let (Some((_, live)), Some(next)) = (self.live(slot), next) else {
             return Reservation::New;
         };
-        let stops_first = self.level >= TOGETHER && self.writers(slot) == Writers::One;
+        let stops_first = self.supports(Feature::JointMoves) && self.writers(slot) == Writers::One;
         let [has, needs] =
             [&live.template, &next.template].map(|template| Load::of(&template.requests));
         match stops_first && live.cluster == *to && has.covers(needs) {

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    command::{Bind, LEVEL, Reason, StartMigration},
+    command::{Bind, Reason, StartMigration},
+    feature::LEVEL,
     goal,
     invitation::Join,
     migration::Event,
@@ -556,6 +557,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         phase: Phase::Ready,
         endpoint: None,
         reason: String::new(),
+        exit_code: None,
     };
     let report = Report {
         nodes: BTreeMap::new(),
@@ -605,6 +607,7 @@ fn command() -> impl Strategy<Value = Command> {
             phase,
             endpoint: None,
             reason: String::new(),
+            exit_code: None,
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

@@ -15,7 +15,11 @@ const WEB: &str = "shop/kubernetes/web";
 
 fn world() -> World {
     let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    world
+        .one(Command::RaiseLevel {
+            level: crate::feature::LEVEL,
+        })
+        .unwrap();
     world
 }
 

@@ -11,7 +11,7 @@ use ebpf_common::addr::Policy;
 
 use super::{
     API_VERSION, Application, Constraints, GoalError, Grant, Grantee, Ingress, KIND, Link,
-    MAX_REPLICAS, PolicyName, Port, Protocol, Requests, Service, Weights, Writers,
+    MAX_REPLICAS, PolicyName, Port, Protocol, Requests, Service, Spread, Weights, Writers,
     document::{
         ConstraintsDoc, Document, GrantDoc, LinkDoc, PortDoc, ServiceDoc, SpecDoc, Text,
         WeightsDoc, Whole,
@@ -23,6 +23,7 @@ use crate::{
 };
 
 mod runtime;
+mod update;
 
 /// Collects errors; a value that is wrong is left out and the check goes on.
 #[derive(Default)]
@@ -186,6 +187,10 @@ impl Check {
         let constraints = self.constraints(&format!("{path}.constraints"), &document.constraints);
         let ingress = self.ingress(path, document);
         let runtime = self.runtime(path, document, (&ports, requests));
+        let update = self.update(path, document, (writers, &runtime));
+        let domains = [("cluster", Spread::Cluster), ("node", Spread::Node)];
+        let spread = document.spread.as_ref();
+        let spread = spread.and_then(|text| self.word(&format!("{path}.spread"), text, &domains));
         Some(Service {
             image: document.image.as_ref().map(|text| text.value.clone()),
             command: document.command.iter().map(|t| t.value.clone()).collect(),
@@ -201,6 +206,8 @@ impl Check {
             splice: document.splice,
             pinned: document.pinned,
             runtime,
+            update,
+            spread,
         })
     }
 
@@ -435,7 +442,10 @@ impl Check {
             Some(number) => self.whole(&format!("{path}.rate"), number, 0..=1_000_000_000),
             None => Some(1),
         };
+        let policy = document.policy.as_ref();
+        let policy = policy.and_then(|text| self.policy(&format!("{path}.policy"), text));
         Some(Link {
+            policy,
             from: from?,
             to: to?,
             max_latency: max_latency.flatten(),

@@ -161,6 +161,26 @@ pub(super) struct ServiceDoc {
     /// The most that one instance gets.
     #[serde(default)]
     pub(super) limits: LimitsDoc,
+    /// `onFailure` or `never` makes it a job that completes; `always` when it is left out.
+    #[serde(default, alias = "restartPolicy")]
+    #[schemars(with = "Option<super::Restart>")]
+    pub(super) restart: Option<Text>,
+    /// The time that each new instance of an update must stay ready. When it is left out: 10 for the first, 0 for the others.
+    #[serde(default)]
+    #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = 86400))]
+    pub(super) min_ready_seconds: Option<Whole>,
+    /// Replicas that updates and moves may stop before their replacements are ready: `1`, `25%`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) max_unavailable: Option<Text>,
+    /// Instances that updates and moves may start beyond `replicas`: `1`, `25%`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) max_surge: Option<Text>,
+    /// No two replicas share a `cluster`, or a `node`.
+    #[serde(default)]
+    #[schemars(with = "Option<super::Spread>")]
+    pub(super) spread: Option<Text>,
 }
 
 /// A declared port.
@@ -272,6 +292,10 @@ pub(super) struct LinkDoc {
     #[serde(default)]
     #[schemars(with = "Option<u32>")]
     pub(super) rate: Option<Whole>,
+    /// The policy of the VIP that the plain name of `to` leads to; `balanced` when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) policy: Option<Text>,
 }
 
 /// Relative weights of the placement goals; a goal that is left out has none.

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::{Bytes, Cpu};
 use crate::{base::STOP_GRACE_MS, name::Name};
 
-/// The feature level of goals that use any of this.
-pub const LEVEL: u32 = 10;
 /// Bytes of `files` that one service may have, as much as a ConfigMap.
 pub const MAX_FILES: usize = 1 << 20;
 /// The default termination grace, as in Kubernetes.
@@ -52,6 +50,28 @@ pub struct Runtime {
     /// Ceilings beside the requests.
     #[serde(skip_serializing_if = "Limits::is_default")]
     pub limits: Limits,
+    #[serde(skip_serializing_if = "Restart::is_always")]
+    pub restart: Restart,
+}
+
+/// The exits after which a process is started again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Restart {
+    /// After every exit: a server.
+    #[default]
+    Always,
+    /// Until it exits with 0.
+    OnFailure,
+    /// It runs once.
+    Never,
+}
+
+impl Restart {
+    #[must_use]
+    pub fn is_always(&self) -> bool {
+        *self == Self::Always
+    }
 }
 
 impl Runtime {
@@ -59,6 +79,17 @@ impl Runtime {
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The volumes whose data is in one cluster only.
+    pub fn local_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().filter(|volume| volume.is_local())
+    }
+
+    /// Whether two copies of a slot would write to the same local directory.
+    #[must_use]
+    pub fn has_exclusive_volume(&self) -> bool {
+        self.local_volumes().any(|volume| !volume.read_only)
     }
 
     /// From the stop signal to SIGKILL, milliseconds, where nothing waits for the instance's end.
@@ -173,6 +204,17 @@ pub struct Volume {
     pub host_path: Option<String>,
     #[serde(default)]
     pub read_only: bool,
+    /// Whether every host sees the same `host_path`; taken to be so where the goal file does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<bool>,
+}
+
+impl Volume {
+    /// Whether its data is in one cluster only.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.host_path.is_none() || self.shared == Some(false)
+    }
 }
 
 /// A file that Weft writes before the instance starts.

@@ -8,6 +8,7 @@ use std::{
 use super::{Index, NodeKey};
 use crate::{
     base::KnowledgeBase,
+    feature::Feature,
     goal::{Grant, Grantee},
     name::{AppName, Atom, Name, ServiceName},
     peers,
@@ -21,12 +22,9 @@ pub enum DirtyTables {
     Nodes(Vec<Atom>),
 }
 
-/// The feature level from which on an instance keeps the links of its template while it runs.
-const KEEPS_LINKS: u32 = 10;
-
 /// Whether a link of a template allows a call. One into another namespace never does: that takes a grant.
 fn links_earlier(kb: &KnowledgeBase, from: &ServiceName, to: &ServiceName) -> bool {
-    kb.level >= KEEPS_LINKS && from.namespace == to.namespace
+    kb.supports(Feature::KeptLinks) && from.namespace == to.namespace
 }
 
 impl Index {

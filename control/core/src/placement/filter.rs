@@ -2,7 +2,7 @@
 
 use super::{ReportAge, View};
 use crate::{
-    base::TOGETHER,
+    feature::Feature,
     goal::{self, Bytes, Cpu, Latency, Link},
     name::{Name, ServiceName, Slot},
     report::Tier,
@@ -272,7 +272,7 @@ impl View<'_> {
 
     /// Whether distances to a cluster count: nothing in a lost one is called, or calls.
     pub(super) fn is_there(&self, cluster: &Name) -> bool {
-        self.kb.level < TOGETHER || !self.kb.is_lost(cluster)
+        !self.kb.supports(Feature::JointMoves) || !self.kb.is_lost(cluster)
     }
 
     /// The clusters of the service's other slots.

@@ -7,8 +7,9 @@ use super::{
     wants::{PlacementNeeds, are_joined},
 };
 use crate::{
-    base::{AppState, KnowledgeBase, PlannedMove, TOGETHER},
+    base::{AppState, KnowledgeBase, PlannedMove},
     command::{Bind, Command, PlanMoves, Reason, StartMigration},
+    feature::Feature,
     migration::State,
     name::{AppName, Name, Slot},
     placement::{self, Answer, Decision, Reservation, Task, Verdict, View},
@@ -234,7 +235,7 @@ impl CommandBuilder<'_, '_> {
 
     fn find(&self, app: &AppName, task: &Task) -> FeasiblePlan {
         let mut answer = placement::place(self.view, app, task);
-        let is_group = self.kb.level >= TOGETHER && !self.begins_alone(&answer);
+        let is_group = self.kb.supports(Feature::JointMoves) && !self.begins_alone(&answer);
         let count = |answer: &Answer| answer.binds.len() + answer.moves.len();
         let decided = count(&answer);
         if is_group {

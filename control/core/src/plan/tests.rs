@@ -1,6 +1,7 @@
 use super::*;
 use crate::{
-    command::{Applied, BASE_LEVEL},
+    command::Applied,
+    feature::Feature,
     migration::{ACKNOWLEDGE_MS, AWAY_MS},
     placement::{self, Grounds, Verdict},
     report::{Phase, Tier},
@@ -404,7 +405,7 @@ fn what_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() {
 #[test]
 fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_less_often() {
     let mut world = World::new();
-    let level = BASE_LEVEL;
+    let level = Feature::Base.level();
     world.one(Command::RaiseLevel { level }).unwrap();
     let client = "default/shop/client".to_owned();
     world.agent("edge").refuses.insert(client.clone());
@@ -454,7 +455,7 @@ fn what_was_refused_for_good_is_tried_again_once_every_lead_knows_that() {
         binds.count()
     };
     assert_eq!(tries(&mut world), 0);
-    let level = BASE_LEVEL;
+    let level = Feature::Base.level();
     world.one(Command::RaiseLevel { level }).unwrap();
     assert_eq!(tries(&mut world), 1);
 }
@@ -636,7 +637,7 @@ fn a_target_that_fails_rolls_the_migration_back() {
 #[test]
 fn who_never_acknowledges_a_move_does_not_stop_it() {
     let mut world = shop();
-    let level = crate::command::LEVEL;
+    let level = crate::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.acknowledge = false;
     let front = slot("default/shop/front#0");

@@ -186,7 +186,7 @@ fn broken(
     }
     let since_ms = now_ms.saturating_sub(binding.phase_since_ms);
     match binding.phase {
-        Phase::Ready => None,
+        Phase::Ready | Phase::Completed => None,
         Phase::Stopped => Some(RebindScope::Anywhere),
         Phase::Refused => {
             let service = kb.services.get(&slot.service);
@@ -252,6 +252,7 @@ fn calm_until(
         return now_ms;
     }
     let end_ms = match binding.phase {
+        Phase::Completed => u64::MAX,
         Phase::Ready if binding.template.writers == Writers::One => u64::MAX,
         Phase::Ready => rests_until_ms((kb, inputs), slot, binding),
         // Until its cluster is back, or failover goes on.

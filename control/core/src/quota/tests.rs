@@ -143,7 +143,7 @@ fn a_quota_is_in_a_backup_and_comes_back_with_it() {
     let namespace = name("default");
     world.one(Command::RemoveQuota { namespace }).unwrap();
     assert!(world.kb.quotas.is_empty());
-    let level = crate::command::LEVEL;
+    let level = crate::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.one(Command::Restore(backup)).unwrap();
     assert_eq!(world.kb.quotas[&name("default")], FITS);

@@ -113,6 +113,7 @@ mod tests {
                     phase,
                     endpoint: None,
                     reason: String::new(),
+                    exit_code: None,
                 })
                 .collect(),
         })

@@ -25,7 +25,8 @@ use control_api::stream::{
 };
 use control_core::{
     base::{ClusterState, KnowledgeBase},
-    command::{BASE_LEVEL, Command, Outcome, Refusal},
+    command::{Command, Outcome, Refusal},
+    feature::Feature,
     index::DirtyTables,
     name::Name,
     report::{Changes, ClusterFacts, Report},
@@ -282,7 +283,7 @@ fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
 async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
     let is_new = lead.replica.read(|base| {
         let known = base.clusters.get(cluster);
-        base.level >= BASE_LEVEL
+        base.supports(Feature::Base)
             && known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
     });
     if !is_new {

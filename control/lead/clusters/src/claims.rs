@@ -185,6 +185,7 @@ mod tests {
                 addr4: None,
             }),
             reason: String::new(),
+            exit_code: None,
         }
     }
 

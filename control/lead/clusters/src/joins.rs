@@ -19,7 +19,8 @@ use control_api::join::{
     renew_door_server::RenewDoor,
 };
 use control_core::{
-    command::{BASE_LEVEL, Command, Outcome, Refusal},
+    command::{Command, Outcome, Refusal},
+    feature::Feature,
     invitation::{Join, Renewal},
     name::Name,
 };
@@ -205,11 +206,12 @@ async fn renew(
 
 fn check_level(lead: &Lead) -> Result<(), Status> {
     let level = lead.replica.read(|base| base.level);
-    if level >= BASE_LEVEL {
+    if level >= Feature::Base.level() {
         return Ok(());
     }
     Err(Status::unavailable(format!(
-        "joining waits for feature level {BASE_LEVEL}: the mesh is at {level}, every lead must answer and be upgraded"
+        "joining waits for feature level {}: the mesh is at {level}, every lead must answer and be upgraded",
+        Feature::Base.level()
     )))
 }
 

@@ -59,7 +59,7 @@ fn wait(base: &KnowledgeBase, app: &AppState, slot: &Slot) -> Option<WaitingSlot
     };
     if let Some(live) = live.filter(|live| is_current(live)) {
         return match live.phase {
-            Phase::Ready => None,
+            Phase::Ready | Phase::Completed => None,
             Phase::Starting => Some(say(SlotState::Starting, Some(live))),
             Phase::NotReady => Some(say(SlotState::NotReady, Some(live))),
             Phase::Refused => Some(say(SlotState::Refused, Some(live))),

@@ -330,6 +330,7 @@ spec:
                     addr4: None,
                 }),
                 reason: String::new(),
+                exit_code: None,
             }
         };
         let report = Report {
@@ -506,6 +507,7 @@ spec:
             phase: Phase::Ready,
             endpoint: None,
             reason: String::new(),
+            exit_code: None,
         };
         let command = Command::Report {
             cluster: edge(),

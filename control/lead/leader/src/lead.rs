@@ -5,10 +5,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
 };
 
-use control_core::{
-    command::{BASE_LEVEL, Command},
-    security::Signed,
-};
+use control_core::{command::Command, feature::Feature, security::Signed};
 use control_raft::{
     CheckpointLog, Clock, Election, Group, Member, Network, Pace, Proposer, Replica, Server,
     WorkerPool,
@@ -122,7 +119,7 @@ impl Lead {
     /// Attributes `command` to `by` in the audit log, if the mesh's feature level allows.
     pub fn sign(&self, by: &str, command: Command) -> Command {
         let what = command.what();
-        if self.replica.read(|base| base.level) < BASE_LEVEL {
+        if !self.replica.read(|base| base.supports(Feature::Base)) {
             tracing::info!(by, what, "a change is asked for");
             return command;
         }

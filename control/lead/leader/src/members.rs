@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use control_core::command::{Command, LEVEL};
+use control_core::{command::Command, feature::LEVEL};
 use control_raft::{
     About, Change, Member, MemberError, ProposeError, Roster, Seat, Step, Unchanged, agreed_level,
 };

@@ -271,6 +271,7 @@ impl Census {
                 Phase::Ready => "ready",
                 Phase::NotReady => "not_ready",
                 Phase::Refused => "refused",
+                Phase::Completed => "completed",
                 Phase::Stopped => "stopped",
             };
             *census.instances.entry(phase).or_default() += 1;

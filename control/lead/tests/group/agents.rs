@@ -17,6 +17,7 @@ use control_api::{
 };
 use control_core::{
     assignment::Want,
+    feature::Feature,
     report::{
         Changes, ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report,
         Tier,
@@ -92,6 +93,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
             addr4: None,
         }),
         reason: String::new(),
+        exit_code: None,
     }
 }
 
@@ -295,7 +297,7 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         let watch = Stopwatch::start();
-        while status(&mesh, &leader).await.level < control_core::command::BASE_LEVEL {
+        while status(&mesh, &leader).await.level < Feature::Base.level() {
             ensure(watch.had() < LIMIT, "the level is not raised")?;
             sleep(Duration::from_millis(20)).await;
         }

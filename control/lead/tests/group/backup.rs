@@ -4,7 +4,7 @@ use control_api::http::List;
 use control_api::http::{Problem, Restored, Service, Status, Vip};
 use control_core::{
     assignment::{Assignment, Want},
-    command::LEVEL,
+    feature::LEVEL,
 };
 use http::StatusCode;
 

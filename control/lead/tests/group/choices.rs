@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use control_api::http::Explained;
 use control_core::{
-    command::LEVEL,
+    feature::LEVEL,
     placement::{Grounds, Verdict},
     report::{InstanceReport, Phase},
 };
@@ -65,6 +65,7 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
             phase: Phase::Refused,
             endpoint: None,
             reason: REASON.to_owned(),
+            exit_code: None,
         };
         edge.say(say("edge", vec![refused])).await?;
         fog.hear("a run", |it| it.to_run().len() == 1).await?;

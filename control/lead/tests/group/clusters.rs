@@ -8,7 +8,7 @@ use control_api::{
 };
 use control_core::{
     assignment::Want,
-    command::LEVEL,
+    feature::LEVEL,
     report::{InstanceReport, Phase},
 };
 use http::StatusCode;

@@ -31,7 +31,8 @@ use control_api::http::{
 };
 use control_core::{
     base::KnowledgeBase,
-    command::{Applied, BASE_LEVEL, Batch, Command, Outcome},
+    command::{Applied, Batch, Command, Outcome},
+    feature::Feature,
     goal::{self, Application as Goal},
     name::{AppName, Name, ServiceName, Slot},
     placement,
@@ -488,7 +489,7 @@ fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
     match goals {
         [goal] => lead
             .replica
-            .read(|base| base.level >= BASE_LEVEL && base.check_application(goal).is_ok()),
+            .read(|base| base.supports(Feature::Base) && base.check_application(goal).is_ok()),
         _ => false,
     }
 }

@@ -10,7 +10,8 @@ use std::sync::{
 use axum::{extract::FromRequestParts, http::request::Parts};
 use control_api::http::{KEY, LENIENT};
 use control_core::{
-    command::{BASE_LEVEL, Command, Outcome},
+    command::{Command, Outcome},
+    feature::Feature,
     once::{Digest, KEY_LIMIT, Once, digest},
     security::Signed,
 };
@@ -29,7 +30,7 @@ const LONGEST: usize = 64;
 /// When it cannot be noted; nothing is done then.
 pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refusal> {
     tracing::info!(by, what, "a change of the leads is asked for");
-    if lead.replica.read(|base| base.level) < BASE_LEVEL {
+    if !lead.replica.read(|base| base.supports(Feature::Base)) {
         return Ok(());
     }
     let signed = Signed {
@@ -167,9 +168,13 @@ impl Request {
         commands: Vec<Command>,
     ) -> Result<Vec<Command>, Refusal> {
         let level = lead.replica.read(|base| base.level);
-        if level < BASE_LEVEL {
+        if level < Feature::Base.level() {
             return if self.must_be_kept {
-                Err(Refusal::level("idempotency keys", BASE_LEVEL, level))
+                Err(Refusal::level(
+                    "idempotency keys",
+                    Feature::Base.level(),
+                    level,
+                ))
             } else {
                 Ok(commands)
             };

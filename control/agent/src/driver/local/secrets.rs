@@ -74,6 +74,7 @@ mod tests {
                 .map(|value| (name(), Value::new(value)))
                 .into_iter()
                 .collect(),
+            existing_volumes: Vec::new(),
         }
     }
 

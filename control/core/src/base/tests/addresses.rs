@@ -1,4 +1,5 @@
 use super::*;
+use crate::feature::Feature;
 
 fn addresses(world: &World, of: &str) -> Vec<(Ipv6Addr, Option<Ipv4Addr>)> {
     let vips = world.kb.vips(&service(of));
@@ -12,7 +13,7 @@ fn delete(world: &mut World, application: &str) {
 
 #[test]
 fn a_service_that_is_back_while_its_numbers_rest_has_the_addresses_that_its_callers_know() {
-    let level = services::GIVES_BACK;
+    let level = Feature::KeptAddresses.level();
     for level in [level - 1, level] {
         let mut world = World::new();
         world.one(Command::RaiseLevel { level }).unwrap();
@@ -32,7 +33,11 @@ fn a_service_that_is_back_while_its_numbers_rest_has_the_addresses_that_its_call
         world.apply(SHOP).unwrap();
         world.apply(&shop).unwrap();
         let is_same = of(&world) == before;
-        assert_eq!(is_same, level == services::GIVES_BACK, "level {level}");
+        assert_eq!(
+            is_same,
+            level == Feature::KeptAddresses.level(),
+            "level {level}"
+        );
     }
 }
 
@@ -41,7 +46,7 @@ fn a_slot_that_is_back_has_its_address_again_and_so_has_a_service_that_asks_for_
     let mut world = World::new();
     world
         .one(Command::RaiseLevel {
-            level: services::GIVES_BACK,
+            level: Feature::KeptAddresses.level(),
         })
         .unwrap();
     let replicas = |count: u32| {

@@ -1,6 +1,7 @@
 //! Commands that are carried out once, and the feature level that they wait for.
 
 use super::*;
+use crate::feature::Feature;
 
 fn once(key: &str, body: &str, command: Command) -> Command {
     Command::Once(Box::new(Once {
@@ -67,6 +68,9 @@ fn the_feature_level_only_rises() {
     let mut world = World::new();
     let raise = |level| Command::RaiseLevel { level };
     assert_eq!(world.one(raise(LEVEL)), Ok(Applied::Changed));
-    assert_eq!(world.one(raise(BASE_LEVEL)), Ok(Applied::Unchanged));
+    assert_eq!(
+        world.one(raise(Feature::Base.level())),
+        Ok(Applied::Unchanged)
+    );
     assert_eq!(world.kb.level, LEVEL);
 }

@@ -1,11 +1,12 @@
 //! Reports of changes, and in which order they count.
 
 use super::*;
+use crate::feature::Feature;
 
 #[test]
 fn changes_count_only_on_top_of_the_report_that_they_follow() {
     let mut world = World::new();
-    let level = BASE_LEVEL;
+    let level = Feature::Base.level();
     world.one(Command::RaiseLevel { level }).unwrap();
     world.step();
     let edge = name("edge");
@@ -27,7 +28,7 @@ fn changes_count_only_on_top_of_the_report_that_they_follow() {
 #[test]
 fn of_two_reports_in_one_entry_neither_is_gone_on_from() {
     let mut world = World::new();
-    let level = BASE_LEVEL;
+    let level = Feature::Base.level();
     world.one(Command::RaiseLevel { level }).unwrap();
     let edge = name("edge");
     let session = world.agents[&edge].session;

@@ -121,6 +121,7 @@ impl RestoredMesh {
             phase: Phase::Ready,
             endpoint: None,
             reason: String::new(),
+            exit_code: None,
         };
         Self {
             to: to.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{
     goal::{
-        Port, Requests, Runtime,
+        Port, Requests, Restart, Runtime,
         document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, VolumeDoc, Whole},
         runtime::{
             ConfigFile, Limits, MAX_FILES, Probe, ProbeCheck, SecretUse, StopSignal, Volume,
@@ -20,6 +20,17 @@ const LONGEST: i64 = 86_400;
 const LONGEST_GRACE: i64 = 3_600;
 /// Forbidden mount points.
 const RESERVED: [&str; 4] = ["/", "/proc", "/sys", "/dev"];
+/// Ours, then the spellings of Kubernetes and Compose.
+const RESTARTS: [(&str, Restart); 8] = [
+    ("always", Restart::Always),
+    ("onFailure", Restart::OnFailure),
+    ("never", Restart::Never),
+    ("Always", Restart::Always),
+    ("OnFailure", Restart::OnFailure),
+    ("Never", Restart::Never),
+    ("on-failure", Restart::OnFailure),
+    ("no", Restart::Never),
+];
 
 impl Check {
     pub(super) fn runtime(
@@ -67,6 +78,11 @@ impl Check {
             files: self.files(path, &document.files, &mut taken),
             secrets: self.secrets(path, document, &mut taken),
             limits: self.limits(&format!("{path}.limits"), &document.limits, requests),
+            restart: document
+                .restart
+                .as_ref()
+                .and_then(|text| self.word(&format!("{path}.restart"), text, &RESTARTS))
+                .unwrap_or_default(),
         }
     }
 
@@ -236,7 +252,15 @@ impl Check {
                 let line = document.name.referenced.line();
                 self.error(&format!("{path}.name"), line, message);
             }
+            if let (None, Some(shared)) = (&host_path, &document.shared)
+                && shared.value
+            {
+                let message = "a volume without hostPath is its slot's own: name the shared directory in hostPath, or leave shared out";
+                self.error(&format!("{path}.shared"), shared.referenced.line(), message);
+            }
+            let shared = document.shared.as_ref().filter(|_| host_path.is_some());
             volumes.push(Volume {
+                shared: shared.map(|it| it.value),
                 name,
                 mount_path,
                 host_path: host_path.flatten(),

@@ -88,6 +88,10 @@ pub(in crate::goal) struct VolumeDoc {
     /// Instances may not write to it.
     #[serde(default)]
     pub(in crate::goal) read_only: bool,
+    /// With `hostPath`: whether every host sees the same directory there. `false` keeps each slot where it first ran.
+    #[serde(default)]
+    #[schemars(with = "Option<bool>")]
+    pub(in crate::goal) shared: Option<serde_saphyr::Spanned<bool>>,
 }
 
 /// A file that is written before an instance starts.

@@ -1,9 +1,7 @@
 //! Valid and invalid runtime settings.
 
-use super::super::{
-    Application, parse,
-    runtime::{LEVEL, ProbeCheck},
-};
+use super::super::{Application, parse, runtime::ProbeCheck};
+use crate::feature::Feature;
 
 fn service(fields: &str) -> String {
     format!(
@@ -55,10 +53,17 @@ fn kubernetes_names_of_probes_are_known_too() {
 fn leads_of_the_first_release_are_told_of_nothing_that_they_would_forget() {
     assert_eq!(parsed("replicas: 2").level(), 0);
     for field in ["pinned: true", "startupSeconds: 60", "limits: { cpu: 1 }"] {
-        assert_eq!(parsed(field).level(), LEVEL, "{field}");
+        assert_eq!(
+            parsed(field).level(),
+            Feature::RuntimeFields.level(),
+            "{field}"
+        );
     }
     let gossip = service("replicas: 3") + "  links: [{ from: db, to: db }]\n";
-    assert_eq!(parse(&gossip).unwrap().remove(0).level(), LEVEL);
+    assert_eq!(
+        parse(&gossip).unwrap().remove(0).level(),
+        Feature::RuntimeFields.level()
+    );
     let text = serde_json::to_string(&parsed("replicas: 2")).unwrap();
     assert!(
         !text.contains("runtime") && !text.contains("pinned"),

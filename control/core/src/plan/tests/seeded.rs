@@ -94,7 +94,7 @@ impl Mesh {
             sites: Vec::new(),
             tried: PlanCache::default(),
         };
-        let level = crate::command::LEVEL;
+        let level = crate::feature::LEVEL;
         mesh.entry(vec![Command::RaiseLevel { level }]);
         let mut capacity = 0;
         let mut node = Node::default();

@@ -7,7 +7,7 @@ const FRONT: &str = "default/shop/front";
 
 fn shop(goal: &str) -> World {
     let mut world = World::new();
-    let level = crate::command::LEVEL;
+    let level = crate::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.apply(goal).unwrap();
     world.settle();

@@ -18,7 +18,7 @@ spec:
 
 fn world() -> World {
     let mut world = World::new();
-    let level = crate::command::LEVEL;
+    let level = crate::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world
 }

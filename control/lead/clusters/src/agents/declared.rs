@@ -10,10 +10,7 @@ use control_api::{
     stream::ToAgent,
 };
 use control_core::{
-    base::KnowledgeBase,
-    command::Command,
-    declared::{Declaration, LEVEL},
-    name::Name,
+    base::KnowledgeBase, command::Command, declared::Declaration, feature::Feature, name::Name,
 };
 use tokio::{
     sync::watch,
@@ -67,7 +64,7 @@ struct Round<'a> {
 
 impl Round<'_> {
     fn admit(&self, namespace: &Name) -> Result<(), String> {
-        if self.base.level < LEVEL {
+        if !self.base.supports(Feature::Declarations) {
             return Err("some leads run an older version: upgrade all of them".to_owned());
         }
         if !self.shared.contains(namespace) {

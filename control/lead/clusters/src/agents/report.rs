@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control_core::{
     base::KnowledgeBase,
-    command::{BASE_LEVEL, Command},
+    command::Command,
+    feature::Feature,
     name::Name,
     report::{InstanceId, Report},
 };
@@ -48,7 +49,7 @@ impl LoggedReport {
 
     /// Whether a delta against this report may be committed.
     fn stands(&self, base: &KnowledgeBase) -> bool {
-        base.level >= BASE_LEVEL && base.revision().incarnation == self.incarnation
+        base.supports(Feature::Base) && base.revision().incarnation == self.incarnation
     }
 }
 

@@ -10,7 +10,8 @@ use control_api::http::{Problem, Restored};
 use control_core::{
     backup,
     base::KnowledgeBase,
-    command::{BASE_LEVEL, Command, Outcome},
+    command::{Command, Outcome},
+    feature::Feature,
 };
 use control_raft::ProposeError;
 use weft_lead_access::problem::Refusal;
@@ -52,7 +53,7 @@ pub(super) async fn restore(
     let (header, _) = read.map_err(|error| Refusal::field("backup", "", error))?;
     lead.catch_up().await?;
     // An older lead would drop the fields that it does not know, and diverge.
-    let needed = BASE_LEVEL.max(header.level);
+    let needed = Feature::Base.level().max(header.level);
     check_level(&lead, "a restore of this backup", needed)?;
     tracing::warn!(index = header.index, "restoring a backup");
     let command = Command::RestoreText(body);

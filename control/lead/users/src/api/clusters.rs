@@ -12,7 +12,8 @@ use control_api::http::{
 };
 use control_core::{
     base::KnowledgeBase,
-    command::{self, BASE_LEVEL, Command},
+    command::{self, Command},
+    feature::Feature,
     name::Name,
     plan::is_given_up,
     security::check_hash,
@@ -124,7 +125,7 @@ async fn ask(
     what: &str,
     command: impl FnOnce(Name) -> Command,
 ) -> Answer<Changed> {
-    check_level(lead, what, BASE_LEVEL)?;
+    check_level(lead, what, Feature::Base.level())?;
     let cluster = cluster
         .parse()
         .map_err(|error| Refusal::name("cluster", cluster, &error))?;

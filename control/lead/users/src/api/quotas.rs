@@ -5,12 +5,7 @@ use axum::{
     extract::{Path, State, rejection::JsonRejection},
 };
 use control_api::http::{Amounts, Changed, List, Problem, Quota, ReadQuery};
-use control_core::{
-    base::KnowledgeBase,
-    command::{BASE_LEVEL, Command},
-    name::Name,
-    quota,
-};
+use control_core::{base::KnowledgeBase, command::Command, feature::Feature, name::Name, quota};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, change, check_level, list};
@@ -76,7 +71,7 @@ pub(super) async fn set(
     wish: Result<Json<Amounts>, JsonRejection>,
 ) -> Answer<Changed> {
     let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    check_level(&lead, WHAT, BASE_LEVEL)?;
+    check_level(&lead, WHAT, Feature::Base.level())?;
     let quota = quota::Quota {
         applications: wish.applications,
         instances: wish.instances,
@@ -100,7 +95,7 @@ pub(super) async fn remove(
     key: Key,
     Path(name): Path<String>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, BASE_LEVEL)?;
+    check_level(&lead, WHAT, Feature::Base.level())?;
     let command = Command::RemoveQuota {
         namespace: namespace(&name)?,
     };

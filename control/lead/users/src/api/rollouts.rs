@@ -9,8 +9,9 @@ use control_api::{
     rollout::{Rollout, ScaleRequest},
 };
 use control_core::{
-    base::{KnowledgeBase, RESTARTS},
+    base::KnowledgeBase,
     command::Command,
+    feature::Feature,
     name::{AppName, ServiceName},
 };
 use weft_lead_access::problem::Refusal;
@@ -53,7 +54,7 @@ pub(super) async fn restart(
     key: Key,
     Path(path): Path<(String, String, String)>,
 ) -> Answer<Changed> {
-    check_level(&lead, "restarts", RESTARTS)?;
+    check_level(&lead, "restarts", Feature::Restarts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(b"");
     change(&lead, &request, Command::Restart { service }).await
@@ -73,7 +74,11 @@ pub(super) async fn scale(
 ) -> Answer<Changed> {
     let Json(ScaleRequest { replicas }) =
         wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    check_level(&lead, "other numbers of replicas", RESTARTS)?;
+    check_level(
+        &lead,
+        "other numbers of replicas",
+        Feature::Restarts.level(),
+    )?;
     let service = known(&lead, path).await?;
     let request = key.request(replicas.to_string().as_bytes());
     change(&lead, &request, Command::Scale { service, replicas }).await

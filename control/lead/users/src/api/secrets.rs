@@ -6,10 +6,7 @@ use axum::{
 };
 use control_api::http::{Changed, List, Problem, ReadQuery, Secret};
 use control_core::{
-    base::KnowledgeBase,
-    command::Command,
-    name::Name,
-    secret::{LEVEL, Value},
+    base::KnowledgeBase, command::Command, feature::Feature, name::Name, secret::Value,
 };
 use weft_lead_access::problem::Refusal;
 
@@ -60,7 +57,7 @@ pub(super) async fn set(
     Path(path): Path<(String, String)>,
     value: Bytes,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, LEVEL)?;
+    check_level(&lead, WHAT, Feature::Secrets.level())?;
     let (namespace, name) = names(&path)?;
     if value.is_empty() {
         return Err(Refusal::field("body", "", "the value is empty"));
@@ -83,7 +80,7 @@ pub(super) async fn remove(
     key: Key,
     Path(path): Path<(String, String)>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, LEVEL)?;
+    check_level(&lead, WHAT, Feature::Secrets.level())?;
     let (namespace, name) = names(&path)?;
     let request = key.request(b"");
     change(&lead, &request, Command::DeleteSecret { namespace, name }).await

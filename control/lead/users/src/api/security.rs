@@ -12,10 +12,7 @@ use control_api::http::{
     Token, TokenRequest,
 };
 use control_core::{
-    base::KnowledgeBase,
-    command::{BASE_LEVEL, Command},
-    name::Name,
-    security::check_hash,
+    base::KnowledgeBase, command::Command, feature::Feature, name::Name, security::check_hash,
 };
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
@@ -72,7 +69,7 @@ pub(super) async fn create_token(
         return Err(Refusal::field("days", &wish.days.to_string(), rule));
     }
     check_hash("hash", &wish.hash)?;
-    check_level(&lead, WHAT, BASE_LEVEL)?;
+    check_level(&lead, WHAT, Feature::Base.level())?;
     let command = Command::CreateToken {
         name: name(&wish.name)?,
         hash: wish.hash.clone(),
@@ -91,7 +88,7 @@ pub(super) async fn revoke_token(
     key: Key,
     Path(token): Path<String>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, BASE_LEVEL)?;
+    check_level(&lead, WHAT, Feature::Base.level())?;
     let command = Command::RevokeToken {
         name: name(&token)?,
     };
@@ -141,7 +138,7 @@ pub(super) async fn revoke(
     if let Some(certificate) = &wish.certificate {
         check_hash("certificate", certificate)?;
     }
-    check_level(&lead, WHAT, BASE_LEVEL)?;
+    check_level(&lead, WHAT, Feature::Base.level())?;
     let mesh = lead
         .replica
         .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));

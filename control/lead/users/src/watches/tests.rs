@@ -208,6 +208,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
                 addr4: None,
             }),
             reason: String::new(),
+            exit_code: None,
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

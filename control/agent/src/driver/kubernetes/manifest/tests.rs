@@ -38,6 +38,7 @@ pub(in super::super) fn run() -> Run {
         writers: Writers::Many,
         runtime: Runtime::default(),
         secrets: BTreeMap::new(),
+        existing_volumes: Vec::new(),
     }
 }
 
@@ -108,6 +109,7 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
                 mount_path: "/data".to_owned(),
                 host_path: Some("/".to_owned()),
                 read_only: false,
+                shared: None,
             }];
         }),
     ];
