@@ -108,9 +108,9 @@ pub enum Stay {
         "pinned: true: it stays until its cluster is drained or lost, or weft migrate moves it"
     )]
     Pinned,
-    /// Its volume is there.
+    /// Its data is there.
     #[error(
-        "its volumes are there: it stays until its cluster is drained or lost, or weft migrate moves it"
+        "its volumes are there: it stays, even if its cluster is drained or lost, unless a user says --abandon-data"
     )]
     Volume,
     /// A user moved it there.
@@ -150,11 +150,10 @@ pub fn outlook(
 pub(crate) fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     let goal = kb.goal(&slot.service)?;
     let service = kb.services.get(&slot.service)?;
-    let mut volumes = goal.runtime.volumes.iter();
-    if goal.pinned {
-        Some(Stay::Pinned)
-    } else if volumes.any(|volume| volume.host_path.is_none()) {
+    if goal.runtime.local_volumes().next().is_some() {
         Some(Stay::Volume)
+    } else if goal.pinned {
+        Some(Stay::Pinned)
     } else if service.by_hand.contains(&slot.instance) {
         Some(Stay::ByHand)
     } else {

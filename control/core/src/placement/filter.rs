@@ -6,6 +6,7 @@ use crate::{
     goal::{self, Bytes, Cpu, Latency, Link},
     name::{Name, ServiceName, Slot},
     report::Tier,
+    volume::Objection,
 };
 
 /// A cluster whose last report is older gets nothing new; agents report every 10 s at least, milliseconds.
@@ -41,6 +42,8 @@ pub enum Unfit {
     /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
     Secret { namespace: Name, name: Name },
+    #[error("data: {0}")]
+    Volume(Objection),
     #[error("tier: needs {need}, is {is}")]
     Tier { need: String, is: &'static str },
     #[error("label: needs {key}={need}, has {}", has.as_deref().map_or_else(|| "none".to_owned(), |v| format!("{key}={v}")))]
@@ -109,6 +112,7 @@ impl View<'_> {
         if matches!(reasons[..], [Unfit::Unknown | Unfit::Lost]) {
             return reasons;
         }
+        reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
         self.constraints(goal, name, &mut reasons);
         if held == Reservation::New {
             self.capacity(goal, name, &mut reasons);

@@ -90,7 +90,9 @@ impl<'p> Layout<'p> {
             Reservation::New => fit >= Fit::Takes && self.has_room(slot.service, cluster),
             Reservation::Already => fit >= Fit::Keeps,
         };
-        fits && self.is_near(slot, cluster)
+        let homes = self.problem.homes(slot);
+        fits && homes.is_none_or(|homes| homes.binary_search(&cluster).is_ok())
+            && self.is_near(slot, cluster)
     }
 
     fn has_room(&self, service: usize, cluster: usize) -> bool {

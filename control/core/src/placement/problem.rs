@@ -54,6 +54,8 @@ pub(super) struct Service<'v> {
     pub(super) links: Vec<usize>,
     /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
+    /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
+    homes: BTreeMap<u32, Vec<usize>>,
     /// An instance's own cost per cluster, without crowding.
     pub(super) alone: Vec<Parts>,
 }
@@ -167,7 +169,7 @@ impl<'v> Problem<'v> {
 
     /// A service of the application's.
     fn own(&self, name: ServiceName, goal: &'v goal::Service) -> Service<'v> {
-        let slot = name.slot(0);
+        let (kb, slot) = (self.view.kb, name.slot(0));
         let fit = |cluster: &&Name| {
             let mut reasons = Vec::new();
             self.view.constraints(goal, cluster, &mut reasons);
@@ -183,8 +185,14 @@ impl<'v> Problem<'v> {
             let rtt_us = |from: &Name| self.view.rtt_us(from, cluster);
             alone(goal, site, &self.rates, rtt_us)
         };
+        let homes = |(slot, _): (&Slot, _)| {
+            let is_home = |at: &usize| kb.volume_objection(slot, self.names[*at]).is_none();
+            let homes = (0..self.sites.len()).filter(is_home);
+            (slot.instance, homes.collect())
+        };
         Service {
             goal: Some(goal),
+            homes: kb.volumes.range(name.slots()).map(homes).collect(),
             needs: Load::of(&goal.requests),
             links: Vec::new(),
             fits: self.names.iter().map(fit).collect(),
@@ -203,6 +211,7 @@ impl<'v> Problem<'v> {
                 needs: Load::default(),
                 links: Vec::new(),
                 fits: Vec::new(),
+                homes: BTreeMap::new(),
                 alone: Vec::new(),
             });
             self.services.len() - 1
@@ -241,6 +250,12 @@ impl<'v> Problem<'v> {
     pub(super) fn fit(&self, service: usize, cluster: usize) -> Fit {
         let fits = &self.services[service].fits;
         fits.get(cluster).copied().unwrap_or(Fit::Wrong)
+    }
+
+    /// The clusters that a slot's volumes allow, sorted; `None` if they do not restrict it.
+    pub(super) fn homes(&self, slot: SlotNumber) -> Option<&[usize]> {
+        let homes = self.services[slot.service].homes.get(&slot.instance)?;
+        (homes.len() < self.sites.len()).then_some(homes)
     }
 
     pub(super) fn is_there(&self, cluster: usize) -> bool {

@@ -62,17 +62,18 @@ struct NumberedTask {
 }
 
 impl NumberedTask {
-    /// Ignores slots that the application does not have.
+    /// Ignores slots that the application does not have. A bound slot that its volumes allow nowhere else is not
+    /// movable, even if it should leave, so the others are placed around it.
     fn of(task: &Task, problem: &Problem<'_>) -> Self {
         let view = problem.view;
         let evicted = task.settled.iter();
         let evicted = evicted.filter(|slot| !view.fits_where_it_is(slot));
         let movable = task.movable.iter().chain(evicted).filter_map(|slot| {
-            let bound = problem.view.bound(slot);
-            Some((
-                problem.number(slot)?,
-                bound.and_then(|name| problem.cluster(name)),
-            ))
+            let number = problem.number(slot)?;
+            let bound = view.bound(slot).and_then(|name| problem.cluster(name));
+            let has_other = |homes: &[usize]| homes.iter().any(|home| Some(*home) != bound);
+            let may_move = problem.homes(number).is_none_or(has_other);
+            may_move.then_some((number, bound))
         });
         let avoid = task.avoid.iter();
         let pending = task.pending.iter();
@@ -204,8 +205,12 @@ fn misplaced(layout: &Layout<'_>, task: &NumberedTask) -> usize {
 
 fn search<'p>(start: &Layout<'p>, task: &NumberedTask) -> TrialLayout<'p> {
     let problem = start.problem;
-    let down = task.order(problem);
-    let up: Vec<SlotNumber> = down.iter().rev().copied().collect();
+    let mut down = task.order(problem);
+    let mut up: Vec<SlotNumber> = down.iter().rev().copied().collect();
+    // Slots that their volumes restrict go first, before others take their room or settle too far away.
+    for order in [&mut down, &mut up] {
+        order.sort_by_key(|slot| problem.homes(*slot).is_none());
+    }
     let clusters = gathering(problem, &down).into_iter();
     let mut starts: Vec<(&[SlotNumber], Option<usize>)> = vec![(&down, None), (&up, None)];
     starts.extend(clusters.map(|cluster| (down.as_slice(), Some(cluster))));

@@ -8,11 +8,28 @@ use crate::{
     world::{SHOP, World, facts, name, service, slot},
 };
 
+mod data;
 mod footprint;
 mod lost;
 mod seeded;
 mod stays;
 mod together;
+
+/// Three clusters at the highest feature level.
+fn newest() -> World {
+    let mut world = World::new();
+    let level = crate::feature::LEVEL;
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world
+}
+
+/// The reasons of a verdict, as users see them; empty if the cluster is eligible.
+fn refused(verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Refused(reasons) => reasons.join(", "),
+        Verdict::Eligible(_) => String::new(),
+    }
+}
 
 fn shop() -> World {
     let mut world = World::new();
