@@ -1,26 +1,6 @@
 //! The control API: JSON over HTTPS, served by any lead.
 //!
-//! ```text
-//!  POST   /v1/applications[?dry_run=true]            a goal file (YAML) -> ApplyResponse
-//!  DELETE /v1/applications/{namespace}/{name}        -> Changed
-//!  POST   /v1/migrations                             MigrationRequest -> Changed
-//!  GET    /v1/{applications|services|bindings|clusters|nodes|migrations}[?consistent=false] -> List<...>
-//!  GET    /v1/watch/{the same}[?from=0.41] -> WatchEvent<...>, one a line: see [`watch`](crate::watch)
-//!  GET    /v1/explain/{namespace}/{application}/{service} -> Explained
-//!  GET    /v1/rollouts/{namespace}/{application} -> Rollout, and what an owner does to a service: see [`rollout`](crate::rollout)
-//!  GET    /v1/status -> Status
-//!  GET    /v1/backup -> a file of two lines of JSON
-//!  POST   /v1/restore                                such a file -> Restored
-//!  GET    /v1/leads[?consistent=false] -> List<Lead>
-//!  POST   /v1/leads                                  LeadRequest -> LeadAdded
-//!  DELETE /v1/leads/{name}                           -> Changed
-//!  POST   /v1/leads/{name}/drain                     -> Drained; also /v1/leads/drain, whoever leads
-//!  GET    /v1/tokens -> List<Token>                  POST TokenRequest, DELETE /v1/tokens/{name} -> Changed
-//!  GET    /v1/quotas -> List<Quota>                  POST Amounts, DELETE /v1/quotas/{namespace} -> Changed
-//!  GET    /v1/secrets -> List<Secret>                POST a value, DELETE /v1/secrets/{namespace}/{name} -> Changed
-//!  GET    /v1/revocations -> List<Revocation>        POST RevocationRequest -> Changed
-//!  GET    /v1/audit[?limit=100] -> List<AuditEntry>
-//! ```
+//! `GET /openapi.json` describes the routes; this module holds their types.
 //!
 //! A change may carry the header `Idempotency-Key`: asked again with the same key and body it answers the same, and is
 //! carried out once; the last 100,000 keys are kept. An answer other than 2xx carries a [`Problem`]. Times are milliseconds since the Unix epoch, in log time.
@@ -167,7 +147,7 @@ pub struct PlacedSlot {
     /// The cluster that it is bound to; `None` while it is pending.
     pub cluster: Option<String>,
     /// The placement decision, with the reason why each other cluster lost.
-    #[schema(value_type = Object)]
+    #[schema(value_type = Option<Object>)]
     pub decision: Option<Decision>,
     /// There and now, without weights: `cost_ueur_h`, `carbon_mg_h`, and the mean round trip of its calls, `rtt_us`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -340,6 +320,7 @@ pub struct Node {
     /// The revision that its kernel matches: incarnation and log index.
     pub applied: [u64; 2],
     /// Round-trip time to other nodes by number, microseconds.
+    #[schema(value_type = BTreeMap<String, u32>)]
     pub rtt_us: BTreeMap<u32, u32>,
 }
 

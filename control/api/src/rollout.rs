@@ -1,10 +1,4 @@
 //! Rollouts: an application's progress towards its desired state.
-//!
-//! ```text
-//!  GET /v1/rollouts/{namespace}/{application} -> Rollout
-//!  POST /v1/services/{namespace}/{application}/{service}/restart                 -> Changed
-//!  POST /v1/services/{namespace}/{application}/{service}/scale     ScaleRequest  -> Changed
-//! ```
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

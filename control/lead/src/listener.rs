@@ -3,7 +3,7 @@
 //! ```text
 //!  TCP --> TLS (certificate of this mesh required, not revoked) --> HTTP/2 or HTTP/1.1
 //!      --> roles::admit(who, where) --> /v1/...  LeadDoor  RenewDoor  /raft/v1/...
-//!                                         '--> roles::authorise(access, method, route, namespace)
+//!                                         '--> roles::authorise(access, permission, namespace)
 //! ```
 //!
 //! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].

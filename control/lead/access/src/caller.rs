@@ -11,7 +11,11 @@ use axum::{
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_leader::Lead;
 
-use crate::{limits, problem::Refusal, roles};
+use crate::{
+    limits,
+    problem::Refusal,
+    roles::{self, Permission},
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -55,18 +59,13 @@ impl TokenCheck {
     }
 }
 
-/// A route of the control API.
-#[derive(Clone, Debug)]
-pub struct Route {
-    pub method: Method,
-    pub path: &'static str,
-}
-
 /// Caller and route, for handlers that authorise the namespaces in a body.
 #[derive(Clone, Debug)]
 pub struct Authorisation {
     pub caller: Caller,
-    route: Route,
+    permission: Permission,
+    method: Method,
+    path: String,
 }
 
 impl Authorisation {
@@ -76,9 +75,9 @@ impl Authorisation {
     }
 
     fn check(&self, namespace: Option<&str>) -> Result<(), Refusal> {
-        let Route { method, path } = &self.route;
+        let (method, path) = (&self.method, &self.path);
         let access = &self.caller.access;
-        roles::authorise(access, method, path, namespace).map_err(|takes| {
+        roles::authorise(access, self.permission, namespace).map_err(|takes| {
             let caller = &self.caller;
             tracing::warn!(%caller, %method, path, namespace, takes, "refused");
             Refusal::access(caller, namespace, &takes)
@@ -95,9 +94,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Authorisation {
     }
 }
 
-/// Authorises a request by its route and path, and applies the request timeout.
+/// Authorises a request by its route's permission and its path, and applies the request timeout.
 pub async fn guard(
-    State(route): State<Route>,
+    State(permission): State<Permission>,
     params: RawPathParams,
     mut request: Request,
     next: Next,
@@ -107,7 +106,9 @@ pub async fn guard(
     };
     let asking = Authorisation {
         caller: caller.clone(),
-        route,
+        permission,
+        method: request.method().clone(),
+        path: request.uri().path().to_owned(),
     };
     let namespace = params.iter().find(|(name, _)| *name == "namespace");
     if let Err(refusal) = asking.check(namespace.map(|(_, value)| value)) {
@@ -141,17 +142,14 @@ mod tests {
     async fn a_request_that_never_ends_is_ended() {
         let never = async || std::future::pending::<()>().await;
         let at_once = async || ();
-        let guarded = |path| {
-            let method = Method::GET;
-            from_fn_with_state(Route { method, path }, guard)
-        };
+        let guarded = || from_fn_with_state(Permission::Reading, guard);
         let caller = Caller {
             name: "ann".to_owned(),
             access: Access::Viewer,
         };
         let routes = Router::new()
-            .route("/v1/nodes", get(never).layer(guarded("/v1/nodes")))
-            .route("/v1/status", get(at_once).layer(guarded("/v1/status")))
+            .route("/v1/nodes", get(never).layer(guarded()))
+            .route("/v1/status", get(at_once).layer(guarded()))
             .layer(Extension(caller));
         for (path, want) in [
             ("/v1/nodes", StatusCode::REQUEST_TIMEOUT),

@@ -5,7 +5,10 @@ use std::time::Duration;
 use axum::{
     Json,
     extract::rejection::StringRejection,
-    http::{StatusCode, header::RETRY_AFTER},
+    http::{
+        StatusCode,
+        header::{CONTENT_TYPE, RETRY_AFTER},
+    },
     response::{IntoResponse, Response},
 };
 use control_api::{http::Problem, watch::Revision};
@@ -229,6 +232,22 @@ impl Refusal {
         answer
     }
 }
+
+/// Turns the plain-text rejections of axum's extractors into a [`Problem`].
+pub async fn as_problem(response: Response) -> Response {
+    let (status, kind) = (response.status(), response.headers().get(CONTENT_TYPE));
+    if !status.is_client_error() || kind.is_some_and(|it| it == "application/json") {
+        return response;
+    }
+    let text = axum::body::to_bytes(response.into_body(), MAX_REJECTION_BYTES).await;
+    let text = text.unwrap_or_else(|_| "the request is invalid".into());
+    Refusal::new(status, String::from_utf8_lossy(&text))
+        .hint("GET /openapi.json describes the route")
+        .answer()
+}
+
+/// A rejection may echo its input; a longer one is replaced.
+const MAX_REJECTION_BYTES: usize = 1_024;
 
 /// The hint for a watch that cannot resume.
 const ANEW: &str = "begin anew, without from: the watch tells first what there is";

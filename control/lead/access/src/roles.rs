@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  a certificate's role --admit--> one group of routes: leads, agents, or the control API
-//!  in the control API   --authorise--> (access, method, route, namespace) --> allowed, or what it takes
+//!  in the control API   --authorise--> (access, the route's permission, namespace) --> allowed, or what it takes
 //! ```
 //!
 //! | access | reads | changes in its namespaces | everything else |
@@ -11,9 +11,8 @@
 //! | deployer | yes | yes | no |
 //! | admin | yes | yes, in all | yes |
 //!
-//! A route that is not listed here is denied to everybody.
+//! Each route of the control API names its [`Permission`] where it is registered.
 
-use axum::http::Method;
 use netmanager_api::identity::{Access, Role};
 
 /// Checks that `role` may request `path`; the error names the required role.
@@ -37,8 +36,9 @@ pub fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
     }
 }
 
+/// What a route of the control API demands of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Permission {
+pub enum Permission {
     /// Any authenticated user.
     Reading,
     /// A deployer of the namespace in the path.
@@ -48,60 +48,14 @@ enum Permission {
     Administration,
 }
 
-fn takes(method: &Method, route: &str) -> Option<Permission> {
-    match (method.as_str(), route) {
-        (
-            "GET",
-            "/openapi.json"
-            | "/v1/applications"
-            | "/v1/services"
-            | "/v1/bindings"
-            | "/v1/clusters"
-            | "/v1/nodes"
-            | "/v1/migrations"
-            | "/v1/watch/{kind}"
-            | "/v1/explain/{namespace}/{application}/{service}"
-            | "/v1/rollouts/{namespace}/{application}"
-            | "/v1/services/{namespace}/{application}/{service}/instances"
-            | "/v1/logs/{namespace}/{application}/{service}/{instance}"
-            | "/v1/status"
-            | "/v1/leads"
-            | "/v1/quotas"
-            | "/v1/secrets",
-        ) => Some(Permission::Reading),
-        ("POST", "/v1/applications" | "/v1/migrations") => Some(Permission::DeployingByBody),
-        ("DELETE", "/v1/applications/{namespace}/{name}")
-        | ("POST" | "DELETE", "/v1/secrets/{namespace}/{name}")
-        | (
-            "POST",
-            "/v1/exec/{namespace}/{application}/{service}/{instance}"
-            | "/v1/services/{namespace}/{application}/{service}/restart"
-            | "/v1/services/{namespace}/{application}/{service}/scale",
-        ) => Some(Permission::Deploying),
-        ("GET", "/v1/backup" | "/v1/tokens" | "/v1/revocations" | "/v1/audit")
-        | (
-            "POST",
-            "/v1/restore"
-            | "/v1/leads"
-            | "/v1/leads/drain"
-            | "/v1/leads/{name}/drain"
-            | "/v1/clusters/{name}/drain"
-            | "/v1/clusters/{name}/invitation"
-            | "/v1/clusters/{name}/leave"
-            | "/v1/tokens"
-            | "/v1/quotas/{namespace}"
-            | "/v1/revocations",
-        )
-        | (
-            "DELETE",
-            "/v1/leads/{name}"
-            | "/v1/clusters/{name}"
-            | "/v1/clusters/{name}/drain"
-            | "/v1/clusters/{name}/invitation"
-            | "/v1/tokens/{name}"
-            | "/v1/quotas/{namespace}",
-        ) => Some(Permission::Administration),
-        _ => None,
+impl Permission {
+    /// The name of the least access that has it.
+    pub fn least_access(self) -> &'static str {
+        match self {
+            Self::Reading => "viewer",
+            Self::Deploying | Self::DeployingByBody => "deployer",
+            Self::Administration => "admin",
+        }
     }
 }
 
@@ -113,8 +67,7 @@ fn takes(method: &Method, route: &str) -> Option<Permission> {
 /// The required access, as text for the user.
 pub fn authorise(
     access: &Access,
-    method: &Method,
-    route: &str,
+    permission: Permission,
     namespace: Option<&str>,
 ) -> Result<(), String> {
     let admin = || Access::Admin.to_string();
@@ -122,14 +75,11 @@ pub fn authorise(
         let namespace = namespace.unwrap_or("NAMESPACE");
         format!("deployer/{namespace} or admin")
     };
-    match (takes(method, route), access) {
-        (None, _) => Err("nobody".to_owned()),
-        (Some(_), Access::Admin) | (Some(Permission::Reading), _) => Ok(()),
-        (Some(Permission::Administration), _) => Err(admin()),
-        (Some(Permission::Deploying | Permission::DeployingByBody), Access::Viewer) => {
-            Err(deployer())
-        }
-        (Some(by), Access::Deployer { namespaces }) => match namespace {
+    match (permission, access) {
+        (_, Access::Admin) | (Permission::Reading, _) => Ok(()),
+        (Permission::Administration, _) => Err(admin()),
+        (Permission::Deploying | Permission::DeployingByBody, Access::Viewer) => Err(deployer()),
+        (by, Access::Deployer { namespaces }) => match namespace {
             Some(namespace) if namespaces.contains(namespace) => Ok(()),
             None if by == Permission::DeployingByBody => Ok(()),
             _ => Err(deployer()),
@@ -194,23 +144,25 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_it_takes() {
-        let ask = |access: &str, method, route, namespace| {
-            authorise(&access.parse().unwrap(), &method, route, namespace).unwrap_err()
-        };
-        let apply = "/v1/applications";
-        let of_shop = ask("deployer/bank", Method::POST, apply, Some("shop"));
-        assert_eq!(of_shop, "deployer/shop or admin");
-        let unnamed = ask(
-            "deployer/shop",
-            Method::DELETE,
-            "/v1/applications/{namespace}/{name}",
-            None,
-        );
-        assert_eq!(unnamed, "deployer/NAMESPACE or admin");
-        let any = ask("viewer", Method::POST, apply, None);
-        assert_eq!(any, "deployer/NAMESPACE or admin");
-        let admin = ask("deployer/shop", Method::POST, "/v1/restore", None);
-        assert_eq!(admin, "admin");
+    fn each_permission_admits_its_accesses_and_a_refusal_says_what_it_takes() {
+        use Permission::{Administration, Deploying, DeployingByBody, Reading};
+        let who = ["viewer", "deployer/shop", "deployer/bank/mail", "admin"];
+        let (shop, any) = ("deployer/shop or admin", "deployer/NAMESPACE or admin");
+        for (permission, namespace, wanted) in [
+            (Reading, Some("shop"), [""; 4]),
+            (Deploying, Some("shop"), [shop, "", shop, ""]),
+            (Deploying, None, [any, any, any, ""]),
+            (DeployingByBody, Some("shop"), [shop, "", shop, ""]),
+            (DeployingByBody, None, [any, "", "", ""]),
+            (
+                Administration,
+                Some("shop"),
+                ["admin", "admin", "admin", ""],
+            ),
+        ] {
+            let ask = |access: &str| authorise(&access.parse().unwrap(), permission, namespace);
+            let takes = who.map(|access| ask(access).err().unwrap_or_default());
+            assert_eq!(takes, wanted, "{permission:?} in {namespace:?}");
+        }
     }
 }

@@ -20,7 +20,11 @@ const LOGS: &str = "/v1/logs/shop/one/web/0";
 const EXEC: &str = "/v1/exec/shop/one/web/0";
 
 /// An agent at `lead` that runs the one instance of `shop/one`.
-async fn serving(mesh: &TestMesh, lead: &str, cluster: &str) -> Result<TestAgent, String> {
+pub(crate) async fn serving(
+    mesh: &TestMesh,
+    lead: &str,
+    cluster: &str,
+) -> Result<TestAgent, String> {
     let follow = TestAgent::follow(mesh, lead, cluster, None).await;
     let (mut agent, _) = follow.unwrap();
     agent.stay_alive();
@@ -41,7 +45,7 @@ async fn serving(mesh: &TestMesh, lead: &str, cluster: &str) -> Result<TestAgent
 }
 
 /// Answers the next call with these frames; what was wished.
-async fn answer(
+pub(crate) async fn answer(
     mesh: &TestMesh,
     lead: &str,
     agent: &mut TestAgent,

@@ -7,6 +7,7 @@ mod calls;
 mod choices;
 mod clusters;
 mod declared;
+mod description;
 mod disk;
 mod issuer;
 mod joins;

@@ -14,15 +14,15 @@ use control_core::{
     feature::Feature,
 };
 use control_raft::ProposeError;
-use weft_lead_access::problem::Refusal;
+use weft_lead_access::{limits::BACKUP, problem::Refusal};
 use weft_lead_leader::ask::AskError;
 
-use super::{Answer, BACKUP, FOLLOW, Shared, check_level};
+use super::{Answer, FOLLOW, Shared, check_level};
 use crate::idempotency::Key;
 
 /// The Knowledge Base as it is now, as a file.
 #[utoipa::path(get, path = "/v1/backup",
-    responses((status = 200, body = String, content_type = "application/x-weft-backup"), (status = 503, body = Problem)))]
+    responses((status = 200, body = String, content_type = "application/x-weft-backup")))]
 pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
     lead.catch_up().await?;
     let base = lead.replica.read(KnowledgeBase::sketch);
@@ -37,8 +37,8 @@ pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
 /// Makes the mesh what a backup says, in another incarnation.
 #[utoipa::path(post, path = "/v1/restore",
     request_body(content = String, content_type = "application/x-weft-backup"),
-    responses((status = 200, body = Restored), (status = 400, body = Problem),
-        (status = 409, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Restored),
+        (status = 409, body = Problem)))]
 pub(super) async fn restore(
     State(lead): Shared,
     key: Key,

@@ -45,7 +45,7 @@ type Path4 = Path<(String, String, String, u32)>;
 /// All instances of a service, those among them that start, drain or stop.
 #[utoipa::path(get, path = "/v1/services/{namespace}/{application}/{service}/instances",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
-    responses((status = 200, body = List<Binding>), (status = 404, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = List<Binding>), (status = 404, body = Problem)))]
 pub(super) async fn instances(
     State(lead): Shared,
     Path((namespace, application, service)): Path3,
@@ -77,8 +77,7 @@ fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path), LogsQuery),
     responses((status = 200, body = String, content_type = "text/plain"), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 429, body = Problem), (status = 501, body = Problem),
-        (status = 503, body = Problem)))]
+        (status = 409, body = Problem), (status = 501, body = Problem)))]
 pub(super) async fn logs(
     State(Users { lead, clusters, .. }): State<Users>,
     asking: Authorisation,
@@ -113,9 +112,7 @@ pub(super) async fn logs(
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path)),
     request_body(content = ExecQuery, content_type = "application/octet-stream"),
-    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 400, body = Problem),
-        (status = 403, body = Problem), (status = 404, body = Problem), (status = 409, body = Problem),
-        (status = 429, body = Problem), (status = 501, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 404, body = Problem), (status = 409, body = Problem), (status = 501, body = Problem)))]
 pub(super) async fn exec(
     State(Users { lead, clusters, .. }): State<Users>,
     asking: Authorisation,

@@ -33,15 +33,16 @@ const MINUTES: u64 = 24 * 60;
 
 /// The clusters.
 #[utoipa::path(get, path = "/v1/clusters", params(ReadQuery),
-    responses((status = 200, body = List<Cluster>), (status = 503, body = Problem)))]
+    operation_id = "clusters",
+    responses((status = 200, body = List<Cluster>)))]
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cluster>> {
     list(&lead, query, show::clusters).await
 }
 
 /// Empties a cluster: it gets nothing new, and what runs there moves away.
 #[utoipa::path(post, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 503, body = Problem)))]
+    operation_id = "drain_cluster",
+    responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn drain(
     State(lead): Shared,
     key: Key,
@@ -53,8 +54,7 @@ pub(super) async fn drain(
 
 /// Uses a cluster again that was emptied.
 #[utoipa::path(delete, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn undrain(
     State(lead): Shared,
     key: Key,
@@ -67,8 +67,8 @@ pub(super) async fn undrain(
 /// Lets a cluster join, once, by who shows the secret of this hash.
 #[utoipa::path(post, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
     request_body = InvitationRequest,
-    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
-        (status = 409, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed),
+        (status = 409, body = Problem)))]
 pub(super) async fn invite(
     State(lead): Shared,
     key: Key,
@@ -92,7 +92,7 @@ pub(super) async fn invite(
 
 /// Takes an invitation back.
 #[utoipa::path(delete, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed)))]
 pub(super) async fn withdraw(
     State(lead): Shared,
     key: Key,
@@ -105,8 +105,7 @@ pub(super) async fn withdraw(
 
 /// Notes that a cluster is to leave the mesh, and empties it.
 #[utoipa::path(post, path = "/v1/clusters/{name}/leave", params(("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn leave(
     State(lead): Shared,
     key: Key,
@@ -155,8 +154,8 @@ fn check_given_up(base: &KnowledgeBase, cluster: &Name) -> Result<(), Refusal> {
 
 /// Takes a lost cluster, to which nothing is bound any more, out of the mesh.
 #[utoipa::path(delete, path = "/v1/clusters/{name}", params(("name" = String, Path), ForgetQuery),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed), (status = 404, body = Problem),
+        (status = 409, body = Problem)))]
 pub(super) async fn forget(
     State(lead): Shared,
     key: Key,

@@ -1,98 +1,200 @@
-//! Parts that all operations of the OpenAPI document share: security schemes, the idempotency key, and middleware
-//! errors.
+//! The OpenAPI document: what each handler declares, and what routes share: security schemes, required access, the
+//! idempotency key and common errors.
 
-use control_api::http::KEY;
-use serde_json::{Map, Value, json};
+use std::sync::LazyLock;
+
+use axum::Json;
+use control_api::http::{KEY, LENIENT};
+use serde_json::{Value, json};
+use utoipa::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use weft_lead_access::roles::Permission;
+
+use super::routes;
 
 /// Changes that take no idempotency key: membership changes and interactive streams.
 const WITHOUT_KEY: [&str; 2] = ["/v1/leads", "/v1/exec"];
+/// The operation's field that names the least access that it takes.
+const ACCESS: &str = "x-weft-access";
 
-pub(super) fn complete(mut api: Value) -> Value {
+#[derive(OpenApi)]
+#[openapi(info(
+    title = "Weft control API",
+    description = "Any lead answers; changes go through the leader."
+))]
+struct Head;
+
+/// This description.
+#[utoipa::path(get, path = "/openapi.json", responses((status = 200, body = Object)))]
+pub(super) async fn document() -> Json<&'static Value> {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(describe);
+    Json(&DOCUMENT)
+}
+
+fn describe() -> Value {
+    let mut router = OpenApiRouter::with_openapi(Head::openapi());
+    let mut paths = json!({});
+    for (permission, route) in routes::all() {
+        for (path, item) in &route.1.paths {
+            for (method, operation) in json!(item).as_object().into_iter().flatten() {
+                paths[path][method] = complete(operation.clone(), (method, path), permission);
+            }
+        }
+        router = router.routes(route);
+    }
+    let mut api = json!(router.into_openapi());
+    api["paths"] = paths;
     api["components"]["securitySchemes"] = json!({
-        "certificate": { "type": "mutualTLS", "description": "role user: weft cert, at the leads' own door" },
+        "certificate": {
+            "type": "mutualTLS",
+            "description": "A certificate of role user (weft cert), at the address of weft lead --listen."
+        },
         "token": {
             "type": "http",
             "scheme": "bearer",
-            "description": "weft token create, or an identity token, at the door for tokens (weft lead --tokens)"
+            "description": "A token (weft token create) or an identity token, at the address of weft lead --listen-tokens."
         }
     });
     api["security"] = json!([{ "certificate": [] }, { "token": [] }]);
-    let paths = api["paths"].as_object_mut().into_iter().flatten();
-    for (path, operations) in paths {
-        for (method, operation) in operations.as_object_mut().into_iter().flatten() {
-            if let Some(operation) = operation.as_object_mut() {
-                extend(path, method, operation);
-            }
-        }
-    }
     api
 }
 
-fn extend(path: &str, method: &str, operation: &mut Map<String, Value>) {
-    let has_body = operation.contains_key("requestBody");
-    let refusals = [
-        ("401", "no token, or one that does not count", true),
-        ("403", "who asks may not", true),
-        ("408", "the request did not come to its end in time", true),
-        ("413", "the body is too large", has_body),
-        (
-            "429",
-            "who asks does so too often: Retry-After says when again",
-            true,
-        ),
+fn complete(mut operation: Value, (method, path): (&str, &str), permission: Permission) -> Value {
+    operation[ACCESS] = json!(permission.least_access());
+    operation["tags"] = json!([path.split('/').nth(2).unwrap_or("description")]);
+    let has_key = method != "get" && !WITHOUT_KEY.iter().any(|it| path.starts_with(it));
+    if has_key {
+        let own = operation["parameters"].as_array().into_iter().flatten();
+        operation["parameters"] = own.cloned().chain(key_headers()).collect();
+    }
+    let has_body = operation.get("requestBody").is_some();
+    let shared = [
+        ("400", has_body || operation.get("parameters").is_some()),
+        ("401", true),
+        ("403", true),
+        ("408", true),
+        ("409", has_key),
+        ("413", has_body),
+        ("429", true),
+        ("503", true),
     ];
-    let responses = operation.entry("responses").or_insert_with(|| json!({}));
-    for (status, description, _) in refusals.into_iter().filter(|(.., applies)| *applies) {
-        if responses.get(status).is_none() {
-            responses[status] = json!({
-                "description": description,
-                "content": { "application/json": { "schema": { "$ref": "#/components/schemas/Problem" } } }
-            });
+    for (status, _) in shared.into_iter().filter(|(_, applies)| *applies) {
+        operation["responses"][status]["content"] =
+            json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Problem" } } });
+    }
+    for (status, response) in operation["responses"].as_object_mut().into_iter().flatten() {
+        if response["description"].as_str().is_none_or(str::is_empty) {
+            response["description"] = json!(meaning(status));
         }
+        mark_raw_bytes(response);
     }
-    if method == "get" || WITHOUT_KEY.iter().any(|it| path.starts_with(it)) {
-        return;
+    if has_body {
+        mark_raw_bytes(&mut operation["requestBody"]);
     }
-    let key = json!({
-        "name": KEY,
-        "in": "header",
-        "required": false,
-        "description": "1 to 64 visible ASCII characters: the same change with the same key is carried out once",
-        "schema": { "type": "string", "minLength": 1, "maxLength": 64 }
-    });
-    let parameters = operation.entry("parameters").or_insert_with(|| json!([]));
-    if let Some(parameters) = parameters.as_array_mut() {
-        parameters.push(key);
+    operation
+}
+
+fn key_headers() -> [Value; 2] {
+    let header = |name: &str, description: &str, schema: Value| json!({ "name": name, "in": "header", "required": false, "description": description, "schema": schema });
+    [
+        header(
+            KEY,
+            "1 to 64 visible ASCII characters: the same change with the same key is carried out once.",
+            json!({ "type": "string", "minLength": 1, "maxLength": 64 }),
+        ),
+        header(
+            "prefer",
+            &format!(
+                "`{LENIENT}` carries the change out even if some lead is too old to keep its key."
+            ),
+            json!({ "type": "string" }),
+        ),
+    ]
+}
+
+/// OpenAPI 3.1 describes raw bytes by the absence of a schema; utoipa would describe a JSON array of numbers.
+fn mark_raw_bytes(body: &mut Value) {
+    if let Some(media) = body.pointer_mut("/content/application~1octet-stream") {
+        *media = json!({});
     }
+}
+
+fn meaning(status: &str) -> Option<&'static str> {
+    Some(match status {
+        "200" => "Success.",
+        "400" => "The path, the query, a header or the body is invalid.",
+        "401" => "The token is missing, unknown, expired or revoked.",
+        "403" => "The caller lacks the access, or the change exceeds a quota.",
+        "404" => "The named object does not exist.",
+        "408" => "The request did not end in time.",
+        "409" => {
+            "The current state forbids it, or the idempotency key was used for another request."
+        }
+        "410" => "The revision is no longer known.",
+        "413" => "The body is too large.",
+        "429" => {
+            "The caller has too many requests, watches or calls; Retry-After, if present, says when to retry."
+        }
+        "501" => "An agent or a lead on the way is too old for it.",
+        "503" => {
+            "A majority of leads, a feature level, an agent or the token's issuer is unavailable."
+        }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
-    use crate::api::described;
+
+    /// Each with its method and path.
+    fn operations() -> Vec<(String, Value)> {
+        let api = describe();
+        let paths = api["paths"].as_object().unwrap().iter();
+        let all = paths.flat_map(|(path, item)| {
+            let methods = item.as_object().unwrap().iter();
+            methods.map(move |(method, it)| (format!("{method} {path}"), it.clone()))
+        });
+        all.collect()
+    }
 
     #[test]
-    fn every_operation_says_who_may_ask_and_how_it_refuses() {
-        let api = described();
-        let apply = &api["paths"]["/v1/applications"]["post"];
-        for status in ["200", "401", "403", "408", "413", "429"] {
-            assert!(apply["responses"][status].is_object(), "{status}");
+    fn the_description_is_the_golden_one() {
+        let mut api = describe();
+        api["info"]["version"] = json!("VERSION");
+        insta::assert_json_snapshot!(api);
+    }
+
+    #[test]
+    fn the_access_of_each_route_is_the_golden_one() {
+        let row =
+            |(route, it): (String, Value)| format!("{:8} {route}\n", it[ACCESS].as_str().unwrap());
+        insta::assert_snapshot!(operations().into_iter().map(row).collect::<String>());
+    }
+
+    #[test]
+    fn operations_have_unique_ids_and_described_responses_as_openapi_demands() {
+        let mut ids = BTreeSet::new();
+        for (route, operation) in operations() {
+            let id = operation["operationId"].to_string();
+            assert!(ids.insert(id), "{route}: give it an operation_id");
+            for (status, response) in operation["responses"].as_object().unwrap() {
+                assert!(response["description"].is_string(), "{route}: {status}");
+            }
         }
-        let has_key = |operation: &Value| {
-            let parameters = operation["parameters"].as_array().into_iter().flatten();
-            parameters.filter(|it| it["name"] == KEY).count() == 1
-        };
-        assert!(has_key(apply));
-        assert!(has_key(
-            &api["paths"]["/v1/clusters/{name}/drain"]["delete"]
-        ));
-        for (path, method) in [("/v1/applications", "get"), ("/v1/leads", "post")] {
-            assert!(!has_key(&api["paths"][path][method]), "{path}");
+    }
+
+    #[test]
+    fn viewers_change_nothing_and_a_deployer_s_path_names_its_namespace() {
+        for (permission, (_, paths, _)) in routes::all() {
+            let (path, item) = paths.paths.first_key_value().unwrap();
+            match permission {
+                Permission::Reading => assert!(item.get.is_some(), "{path}"),
+                Permission::Deploying => assert!(path.contains("{namespace}"), "{path}"),
+                Permission::DeployingByBody | Permission::Administration => {}
+            }
         }
-        assert!(api["components"]["schemas"]["Problem"].is_object());
-        assert_eq!(
-            api["components"]["securitySchemes"]["token"]["scheme"],
-            "bearer"
-        );
     }
 }

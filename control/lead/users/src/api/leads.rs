@@ -85,7 +85,7 @@ fn unexpected(_: ask::Answer) -> Refusal {
 
 /// The leads of the group.
 #[utoipa::path(get, path = "/v1/leads", params(control_api::http::ReadQuery),
-    responses((status = 200, body = List<Shown>), (status = 503, body = Problem)))]
+    responses((status = 200, body = List<Shown>)))]
 pub(super) async fn list(State(lead): Shared, query: Read) -> Answer<List<Shown>> {
     let query = query.map_err(|error| bad_query(&error))?;
     let seats = if query.consistent {
@@ -114,8 +114,8 @@ pub(super) async fn list(State(lead): Shared, query: Read) -> Answer<List<Shown>
 
 /// Adds a lead, which catches up and becomes a voter then; with `replaces`, that one leaves afterwards.
 #[utoipa::path(post, path = "/v1/leads", request_body = LeadRequest,
-    responses((status = 200, body = LeadAdded), (status = 400, body = Problem),
-        (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = LeadAdded),
+        (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn add(
     State(lead): Shared,
     asking: Authorisation,
@@ -167,8 +167,9 @@ fn join(lead: &Lead, leaving: u64, own: u64) -> Vec<String> {
 
 /// Removes a lead; a leader hands over first.
 #[utoipa::path(delete, path = "/v1/leads/{name}", params(("name" = String, Path)),
+    operation_id = "remove_lead",
     responses((status = 200, body = Changed), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 503, body = Problem)))]
+        (status = 409, body = Problem)))]
 pub(super) async fn remove(
     State(lead): Shared,
     asking: Authorisation,
@@ -192,8 +193,9 @@ pub(super) async fn remove(
 
 /// Lets another lead, if this one does.
 #[utoipa::path(post, path = "/v1/leads/{name}/drain", params(("name" = String, Path)),
+    operation_id = "drain_lead",
     responses((status = 200, body = Drained), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 503, body = Problem)))]
+        (status = 409, body = Problem)))]
 pub(super) async fn drain(
     State(lead): Shared,
     asking: Authorisation,
@@ -204,7 +206,7 @@ pub(super) async fn drain(
 
 /// Lets another lead than whoever does.
 #[utoipa::path(post, path = "/v1/leads/drain",
-    responses((status = 200, body = Drained), (status = 409, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Drained), (status = 409, body = Problem)))]
 pub(super) async fn drain_any(State(lead): Shared, asking: Authorisation) -> Answer<Drained> {
     hand_over(&lead, &asking, None).await
 }

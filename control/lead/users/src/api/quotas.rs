@@ -4,7 +4,7 @@ use axum::{
     Json,
     extract::{Path, State, rejection::JsonRejection},
 };
-use control_api::http::{Amounts, Changed, List, Problem, Quota, ReadQuery};
+use control_api::http::{Amounts, Changed, List, Quota, ReadQuery};
 use control_core::{base::KnowledgeBase, command::Command, feature::Feature, name::Name, quota};
 use weft_lead_access::problem::Refusal;
 
@@ -31,7 +31,8 @@ fn amount<T: std::str::FromStr<Err: ToString>>(
 
 /// The namespaces that have a quota.
 #[utoipa::path(get, path = "/v1/quotas", params(ReadQuery),
-    responses((status = 200, body = List<Quota>), (status = 503, body = Problem)))]
+    operation_id = "quotas",
+    responses((status = 200, body = List<Quota>)))]
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Quota>> {
     let show = |base: &KnowledgeBase| {
         let quotas = base.quotas.iter();
@@ -62,8 +63,8 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Qu
 
 /// Bounds what the goals of a namespace may ask for; what is not named is not bounded.
 #[utoipa::path(post, path = "/v1/quotas/{namespace}", params(("namespace" = String, Path)), request_body = Amounts,
-    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
-        (status = 503, body = Problem)))]
+    operation_id = "set_quota",
+    responses((status = 200, body = Changed)))]
 pub(super) async fn set(
     State(lead): Shared,
     key: Key,
@@ -89,7 +90,8 @@ pub(super) async fn set(
 
 /// Lets the goals of a namespace ask for anything.
 #[utoipa::path(delete, path = "/v1/quotas/{namespace}", params(("namespace" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    operation_id = "remove_quota",
+    responses((status = 200, body = Changed)))]
 pub(super) async fn remove(
     State(lead): Shared,
     key: Key,

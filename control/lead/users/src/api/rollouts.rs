@@ -27,7 +27,7 @@ const NAMES: usize = 10;
 /// How far an application is from what its owner wants, and what each slot that is not there waits for.
 #[utoipa::path(get, path = "/v1/rollouts/{namespace}/{application}",
     params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
-    responses((status = 200, body = Rollout), (status = 404, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Rollout), (status = 404, body = Problem)))]
 pub(super) async fn show(
     State(lead): Shared,
     Path((namespace, application)): Path<(String, String)>,
@@ -47,8 +47,7 @@ pub(super) async fn show(
 /// Has new instances take the place of all that run, one after another.
 #[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/restart",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 404, body = Problem),
-        (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn restart(
     State(lead): Shared,
     key: Key,
@@ -64,8 +63,8 @@ pub(super) async fn restart(
 #[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/scale",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
     request_body = ScaleRequest,
-    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
-        (status = 404, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed),
+        (status = 404, body = Problem)))]
 pub(super) async fn scale(
     State(lead): Shared,
     key: Key,

@@ -4,7 +4,7 @@ use axum::{
     body::Bytes,
     extract::{Path, State},
 };
-use control_api::http::{Changed, List, Problem, ReadQuery, Secret};
+use control_api::http::{Changed, List, ReadQuery, Secret};
 use control_core::{
     base::KnowledgeBase, command::Command, feature::Feature, name::Name, secret::Value,
 };
@@ -25,7 +25,8 @@ fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> 
 
 /// The names of all secrets, and the services whose goals name them.
 #[utoipa::path(get, path = "/v1/secrets", params(ReadQuery),
-    responses((status = 200, body = List<Secret>), (status = 503, body = Problem)))]
+    operation_id = "secrets",
+    responses((status = 200, body = List<Secret>)))]
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Secret>> {
     let show = |base: &KnowledgeBase| {
         let secrets = base.secrets.iter();
@@ -49,8 +50,8 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Se
 /// Gives a secret a value, which is the body: instances that start from now on are given it.
 #[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 200, body = Changed), (status = 400, body = Problem), (status = 403, body = Problem),
-        (status = 503, body = Problem)))]
+    operation_id = "set_secret",
+    responses((status = 200, body = Changed)))]
 pub(super) async fn set(
     State(lead): Shared,
     key: Key,
@@ -74,7 +75,8 @@ pub(super) async fn set(
 
 /// Deletes a secret: instances that run keep what they were given, and none that names it starts.
 #[utoipa::path(delete, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    operation_id = "remove_secret",
+    responses((status = 200, body = Changed)))]
 pub(super) async fn remove(
     State(lead): Shared,
     key: Key,

@@ -8,8 +8,8 @@ use axum::{
     },
 };
 use control_api::http::{
-    AuditEntry, AuditQuery, Changed, List, Problem, ReadQuery, Revocation, RevocationRequest,
-    Token, TokenRequest,
+    AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest, Token,
+    TokenRequest,
 };
 use control_core::{
     base::KnowledgeBase, command::Command, feature::Feature, name::Name, security::check_hash,
@@ -33,7 +33,7 @@ fn name(text: &str) -> Result<Name, Refusal> {
 
 /// The tokens that count.
 #[utoipa::path(get, path = "/v1/tokens", params(ReadQuery),
-    responses((status = 200, body = List<Token>), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = List<Token>)))]
 pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Token>> {
     let show = |base: &KnowledgeBase| {
         let tokens = base.security.tokens.iter();
@@ -52,8 +52,7 @@ pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Toke
 
 /// Makes a token; its secret stays with who asks, only its hash is sent.
 #[utoipa::path(post, path = "/v1/tokens", request_body = TokenRequest,
-    responses((status = 200, body = Changed), (status = 400, body = Problem),
-        (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed)))]
 pub(super) async fn create_token(
     State(lead): Shared,
     key: Key,
@@ -82,7 +81,7 @@ pub(super) async fn create_token(
 
 /// Takes a token back.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", params(("name" = String, Path)),
-    responses((status = 200, body = Changed), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed)))]
 pub(super) async fn revoke_token(
     State(lead): Shared,
     key: Key,
@@ -98,7 +97,7 @@ pub(super) async fn revoke_token(
 
 /// What is revoked.
 #[utoipa::path(get, path = "/v1/revocations", params(ReadQuery),
-    responses((status = 200, body = List<Revocation>), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = List<Revocation>)))]
 pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List<Revocation>> {
     let show = |base: &KnowledgeBase| {
         let holders = base
@@ -123,8 +122,7 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
 
 /// Revokes certificates: every one of a holder that was issued until now, or one.
 #[utoipa::path(post, path = "/v1/revocations", request_body = RevocationRequest,
-    responses((status = 200, body = Changed), (status = 400, body = Problem),
-        (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = Changed)))]
 pub(super) async fn revoke(
     State(lead): Shared,
     key: Key,
@@ -167,7 +165,7 @@ pub(super) async fn revoke(
 
 /// Who changed what: the last changes, newest first.
 #[utoipa::path(get, path = "/v1/audit", params(AuditQuery),
-    responses((status = 200, body = List<AuditEntry>), (status = 403, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = List<AuditEntry>)))]
 pub(super) async fn audit(
     State(lead): Shared,
     query: Result<Query<AuditQuery>, QueryRejection>,

@@ -41,9 +41,7 @@ const CHUNK: usize = 64 << 10;
 
 /// Tells what there is of a kind and how it changes, an event a line, until it is ended.
 #[utoipa::path(get, path = "/v1/watch/{kind}", params(("kind" = inline(Kind), Path), WatchQuery),
-    responses((status = 200, body = WatchEvent<Item>, content_type = "application/x-ndjson"),
-        (status = 400, body = Problem), (status = 410, body = Problem), (status = 429, body = Problem),
-        (status = 503, body = Problem)))]
+    responses((status = 200, body = WatchEvent<Item>, content_type = "application/x-ndjson"), (status = 410, body = Problem)))]
 pub(super) async fn watch(
     State(Users { lead, watches, .. }): State<Users>,
     asking: Authorisation,

@@ -1,0 +1,364 @@
+//! The OpenAPI document against real requests and responses.
+
+use std::{cell::RefCell, collections::BTreeSet};
+
+use boon::{Compiler, Schemas};
+use bytes::Bytes;
+use control_api::{call::Frame, stream::FromAgent};
+use control_core::feature::LEVEL;
+use http::Request;
+use serde_json::{Value, json};
+use weft_lead::dial::follow;
+
+use crate::{
+    agents::{TestAgent, report, running},
+    calls::{answer, serving},
+    goal,
+    mesh::{LIMIT, TestMesh, send, wait_for},
+    once::leveled,
+    stopwatch::undisturbed,
+};
+
+const URL: &str = "urn:weft:openapi";
+
+/// A client of lead `a` that checks each exchange against the lead's own description.
+struct Checker<'a> {
+    mesh: &'a TestMesh,
+    api: Value,
+    schemas: RefCell<(Compiler, Schemas)>,
+    /// Method and path of the operations that returned 200.
+    succeeded: RefCell<BTreeSet<(String, String)>>,
+    faults: RefCell<BTreeSet<String>>,
+}
+
+/// Forbids undescribed properties, which JSON Schema allows by default.
+fn close(schema: &mut Value) {
+    match schema {
+        Value::Object(fields) => {
+            fields.values_mut().for_each(close);
+            if fields.contains_key("properties") {
+                fields.entry("additionalProperties").or_insert(json!(false));
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(close),
+        _ => {}
+    }
+}
+
+impl<'a> Checker<'a> {
+    async fn of(mesh: &'a TestMesh) -> Self {
+        let (_, mut api): (_, Value) = mesh.get("a", "/openapi.json").await;
+        close(&mut api);
+        let mut compiler = Compiler::new();
+        compiler.add_resource(URL, api.clone()).unwrap();
+        Self {
+            mesh,
+            api,
+            schemas: RefCell::new((compiler, Schemas::new())),
+            succeeded: RefCell::default(),
+            faults: RefCell::default(),
+        }
+    }
+
+    /// Method and path of each operation.
+    fn operations(&self) -> Vec<(String, String)> {
+        let paths = self.api["paths"].as_object().unwrap().iter();
+        let all = paths.flat_map(|(path, item)| {
+            let methods = item.as_object().unwrap().keys();
+            methods.map(move |method| (method.to_uppercase(), path.clone()))
+        });
+        all.collect()
+    }
+
+    /// The JSON pointer to the operation that serves a request, and its path.
+    fn operation(&self, method: &str, uri: &str) -> (String, String) {
+        let asked: Vec<_> = uri.split('?').next().unwrap().split('/').collect();
+        let serves = |(its, path): &(String, String)| {
+            let mut parts = path.split('/').zip(&asked);
+            its == method
+                && path.split('/').count() == asked.len()
+                && parts.all(|(part, asked)| part.starts_with('{') || part == *asked)
+        };
+        let (_, path) = self.operations().into_iter().find(serves).unwrap();
+        let pointer = format!(
+            "/paths/{}/{}",
+            path.replace('/', "~1"),
+            method.to_lowercase()
+        );
+        (pointer, path)
+    }
+
+    fn fault(&self, fault: String) {
+        self.faults.borrow_mut().insert(fault);
+    }
+
+    /// Checks `text` against the request body or response at `pointer`.
+    fn validate(&self, pointer: &str, text: &str) {
+        let Some(Value::Object(content)) = self.api.pointer(&format!("{pointer}/content")) else {
+            return self.fault(format!("{pointer} is not documented: {text:.200}"));
+        };
+        let Some(kind) = content.keys().find(|kind| kind.ends_with("json")) else {
+            return;
+        };
+        let Ok(value) = serde_json::from_str(text) else {
+            return self.fault(format!("{pointer} is not JSON: {text:.200}"));
+        };
+        let (compiler, schemas) = &mut *self.schemas.borrow_mut();
+        let at = format!("{URL}#{pointer}/content/{}/schema", kind.replace('/', "~1"));
+        let at = at.replace('{', "%7B").replace('}', "%7D");
+        let schema = compiler.compile(&at, schemas).unwrap();
+        if let Err(error) = schemas.validate(&value, schema) {
+            self.fault(format!("{pointer}: {error:#}"));
+        }
+    }
+
+    fn check(&self, (method, uri): (&str, &str), status: u16, text: &str) {
+        let (operation, path) = self.operation(method, uri);
+        self.validate(&format!("{operation}/responses/{status}"), text);
+        if status == 200 {
+            self.succeeded
+                .borrow_mut()
+                .insert((method.to_owned(), path));
+        }
+    }
+
+    /// Sends `METHOD URI` as an admin, with an idempotency key if one follows, and expects a status.
+    async fn expect(&self, wanted: u16, request: &str, body: &str) -> String {
+        let words: Vec<_> = request.split(' ').collect();
+        let ask = (words[0], words[1]);
+        let (status, text) = match words.get(2) {
+            Some(key) => self.mesh.ask_once("a", ask, body, key).await,
+            None => self.mesh.ask_with("user", "a", ask, body).await,
+        };
+        self.check(ask, status.as_u16(), &text);
+        if status != wanted {
+            self.fault(format!(
+                "{request}: {status} in place of {wanted}: {text:.200}"
+            ));
+        } else if wanted == 200 && !body.is_empty() {
+            let (operation, _) = self.operation(ask.0, ask.1);
+            self.validate(&format!("{operation}/requestBody"), body);
+        }
+        text
+    }
+
+    async fn ok(&self, request: &str, body: &str) -> String {
+        self.expect(200, request, body).await
+    }
+
+    /// Checks a watch up to its first bookmark, before which there must be an object.
+    async fn watch(&self, kind: &str) {
+        let uri = format!("/v1/watch/{kind}");
+        let request = Request::get(&uri).body(Bytes::new()).unwrap();
+        let channel = self.mesh.channel("viewer", "a");
+        let (status, mut lines) = follow(channel, request).await.unwrap();
+        for count in 0.. {
+            let line = lines.next().await.unwrap().unwrap();
+            let line = str::from_utf8(&line).unwrap();
+            self.check(("GET", &uri), status.as_u16(), line);
+            if line.contains("bookmark") {
+                return assert!(count > 0, "no {kind}");
+            }
+        }
+    }
+
+    fn finish(self) {
+        let faults = Vec::from_iter(self.faults.into_inner());
+        assert!(faults.is_empty(), "{}", faults.join("\n"));
+    }
+}
+
+/// Exercises the routes for the one instance of `shop/one`, which `agent` runs.
+async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(), String> {
+    for (request, body) in [
+        ("GET /v1/logs/shop/one/web/0", ""),
+        ("POST /v1/exec/shop/one/web/0", "{\"command\":[\"id\"]}\n"),
+    ] {
+        let answered = answer(api.mesh, "a", agent, vec![Frame::Taken, Frame::Ended(0)]);
+        tokio::join!(api.ok(request, body), answered).1?;
+    }
+    let unplaceable = goal("two").replace("100m", "100");
+    api.ok("POST /v1/applications?dry_run=true", &goal("two"))
+        .await;
+    api.ok("POST /v1/applications key", &unplaceable).await;
+    api.expect(409, "POST /v1/applications key", &goal("two"))
+        .await;
+    api.expect(409, "DELETE /v1/quotas/shop key", "").await;
+    api.expect(409, "GET /v1/logs/shop/two/web/0", "").await;
+    let to_fog = r#"{"slot":"shop/one/web#0","to":"fog"}"#;
+    api.expect(404, "POST /v1/migrations", to_fog).await;
+
+    let (fog, _) = TestAgent::follow(api.mesh, "a", "fog", None).await.unwrap();
+    fog.stay_alive();
+    fog.say(report(Vec::new())).await?;
+    let FromAgent::Report(mut measured) = report(agent.to_run().iter().map(running).collect())
+    else {
+        unreachable!("it is a report");
+    };
+    for node in measured.nodes.values_mut() {
+        node.rtt_us.extend([(1, 31_000), (2, 31_000)]);
+    }
+    agent.say(FromAgent::Report(measured)).await?;
+    wait_for("both reports", LIMIT, async || {
+        let nodes = api.ok("GET /v1/nodes", "").await;
+        nodes.contains("31000") && nodes.contains("fog")
+    })
+    .await;
+    api.ok("POST /v1/migrations", to_fog).await;
+    api.expect(409, "POST /v1/migrations", to_fog).await;
+    for kind in [
+        "applications",
+        "services",
+        "bindings",
+        "clusters",
+        "nodes",
+        "migrations",
+    ] {
+        api.ok(&format!("GET /v1/{kind}"), "").await;
+        api.watch(kind).await;
+    }
+    for name in ["one", "two"] {
+        api.ok(&format!("GET /v1/explain/shop/{name}/web"), "")
+            .await;
+        api.ok(&format!("GET /v1/rollouts/shop/{name}"), "").await;
+    }
+    api.ok("GET /v1/services/shop/one/web/instances", "").await;
+    api.ok("POST /v1/services/shop/two/web/restart", "").await;
+    api.ok("POST /v1/services/shop/two/web/scale", r#"{"replicas":2}"#)
+        .await;
+    api.ok("DELETE /v1/applications/shop/two", "").await;
+    Ok(())
+}
+
+async fn administer(api: &Checker<'_>) {
+    let hash = "1".repeat(64);
+    let token = json!({ "name": "ci", "hash": hash, "access": "viewer", "days": 1 }).to_string();
+    let invitation = json!({ "hash": hash, "minutes": 1 }).to_string();
+    for (request, body) in [
+        ("GET /openapi.json", ""),
+        ("GET /v1/status", ""),
+        ("POST /v1/tokens", &token),
+        ("GET /v1/tokens", ""),
+        ("DELETE /v1/tokens/ci", ""),
+        ("POST /v1/quotas/shop", r#"{"cpu":"2"}"#),
+        ("GET /v1/quotas", ""),
+        ("DELETE /v1/quotas/shop", ""),
+        ("POST /v1/secrets/shop/password", "text"),
+        ("GET /v1/secrets", ""),
+        ("DELETE /v1/secrets/shop/password", ""),
+        (
+            "POST /v1/revocations",
+            r#"{"holder":"weft://demo/user/bob"}"#,
+        ),
+        ("GET /v1/revocations", ""),
+        ("GET /v1/audit", ""),
+        ("POST /v1/clusters/dune/invitation", &invitation),
+        ("DELETE /v1/clusters/dune/invitation", ""),
+        ("POST /v1/clusters/fog/drain", ""),
+        ("DELETE /v1/clusters/fog/drain", ""),
+        ("POST /v1/clusters/fog/leave", ""),
+        ("DELETE /v1/applications/shop/one", ""),
+    ] {
+        api.ok(request, body).await;
+    }
+    api.expect(409, "DELETE /v1/clusters/edge", "").await;
+    wait_for("fog to be lost and empty", LIMIT, async || {
+        let ask = ("DELETE", "/v1/clusters/fog?abandon=true");
+        let (status, text) = api.mesh.ask_with("user", "a", ask, "").await;
+        api.check(ask, status.as_u16(), &text);
+        status == 200
+    })
+    .await;
+    let backup = api.ok("GET /v1/backup", "").await;
+    api.ok("POST /v1/restore", &backup).await;
+    api.expect(410, "GET /v1/watch/nodes?from=0.1", "").await;
+}
+
+/// A route without a request here fails the test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_answers_as_described() {
+    undisturbed(async || {
+        let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+        mesh.leader().await;
+        leveled(&mesh, "a", LEVEL).await;
+        let address = mesh.join_lead("d").await;
+        let api = Checker::of(&mesh).await;
+        let mut agent = serving(&mesh, "a", "edge").await?;
+        use_application(&api, &mut agent).await?;
+        administer(&api).await;
+        api.ok("GET /v1/leads", "").await;
+        api.ok("POST /v1/leads/drain", "").await;
+        api.ok("POST /v1/leads/b/drain", "").await;
+        let lead = json!({ "name": "d", "address": address });
+        api.ok("POST /v1/leads", &lead.to_string()).await;
+        api.ok("DELETE /v1/leads/d", "").await;
+        for operation in api.operations() {
+            if !api.succeeded.borrow().contains(&operation) {
+                api.fault(format!("no request here succeeds with {operation:?}"));
+            }
+        }
+        api.finish();
+        // Lead d was removed, and may have stopped by itself.
+        for name in ["a", "b", "c"] {
+            mesh.stop(name).await;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+/// Fills a path's parameters with `value`, except the namespace.
+fn fill(path: &str, value: &str) -> String {
+    let parts = path.split('/').map(|part| match part {
+        "{namespace}" => "shop",
+        _ if part.starts_with('{') => value,
+        _ => part,
+    });
+    parts.collect::<Vec<_>>().join("/")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_refuses_as_described() {
+    let mesh = TestMesh::start(&["a"]).await;
+    mesh.leader().await;
+    leveled(&mesh, "a", LEVEL).await;
+    let api = Checker::of(&mesh).await;
+    let bad_query = "?consistent=x&dry_run=x&abandon=x&tail=x&from=x";
+    let bad_key = [("idempotency-key", "k".repeat(65))];
+    let large = "x".repeat((2 << 20) + 1);
+    for (method, path) in api.operations() {
+        let unknown = fill(&path, "7");
+        let operation = &api.api["paths"][&path][method.to_lowercase()];
+        let mut cases = vec![
+            (unknown.clone(), "", &[][..]),
+            (unknown.clone(), "", &bad_key),
+            (format!("{unknown}{bad_query}"), "", &[]),
+            (fill(&path, "No_Name"), "", &[]),
+            (fill(&path, "%FF"), "", &[]),
+        ];
+        if operation.get("requestBody").is_some() {
+            cases.extend(["{", "{}", &large].map(|body| (unknown.clone(), body, &[][..])));
+        }
+        for (uri, body, headers) in cases {
+            let ask = (method.as_str(), uri.as_str());
+            let sent = send(mesh.channel("user", "a"), ask, body, headers).await;
+            let (status, text) = sent.unwrap();
+            api.check(ask, status.as_u16(), &text);
+        }
+        let accesses = ["agent", "viewer", "deployer", "admin"];
+        let least = accesses
+            .iter()
+            .position(|it| operation["x-weft-access"] == *it);
+        for (rank, who) in accesses[..3].iter().enumerate() {
+            let (status, text) = mesh.ask_as(who, "a", &method, &unknown).await;
+            api.check((&method, &unknown), status.as_u16(), &text);
+            assert_eq!(
+                status == 403,
+                rank < least.unwrap(),
+                "{who}: {method} {path}"
+            );
+        }
+    }
+    api.finish();
+    mesh.end().await;
+}

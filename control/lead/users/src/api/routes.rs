@@ -1,0 +1,85 @@
+//! The one list of the control API's routes. The router, the access checks and the OpenAPI document derive from it.
+//!
+//! A new route is a handler with `#[utoipa::path]` and a line in [`all`]. The handler declares its method, path, result
+//! and the errors of its own; [`description`] adds those that routes share.
+
+use axum::{
+    Router,
+    extract::DefaultBodyLimit,
+    middleware::{from_fn_with_state, map_response},
+};
+use utoipa_axum::{
+    router::{OpenApiRouter, UtoipaMethodRouter, UtoipaMethodRouterExt},
+    routes,
+};
+use weft_lead_access::{
+    caller::guard,
+    limits::BACKUP,
+    problem::as_problem,
+    roles::Permission::{self, Administration, Deploying, DeployingByBody, Reading},
+};
+
+use super::{
+    Users, applications, backup, calls, clusters, description, explain, leads, lists, migrations,
+    quotas, rollouts, secrets, security, watch,
+};
+
+#[rustfmt::skip]
+pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
+    vec![
+        (Reading, routes!(lists::applications)),
+        (DeployingByBody, routes!(applications::apply)),
+        (Deploying, routes!(applications::remove)),
+        (Reading, routes!(lists::services)),
+        (Reading, routes!(lists::bindings)),
+        (Reading, routes!(lists::nodes)),
+        (Reading, routes!(lists::status)),
+        (Reading, routes!(clusters::list_all)),
+        (Administration, routes!(clusters::forget)),
+        (Administration, routes!(clusters::drain)),
+        (Administration, routes!(clusters::undrain)),
+        (Administration, routes!(clusters::invite)),
+        (Administration, routes!(clusters::withdraw)),
+        (Administration, routes!(clusters::leave)),
+        (Reading, routes!(migrations::migrations)),
+        (DeployingByBody, routes!(migrations::migrate)),
+        (Reading, routes!(watch::watch)),
+        (Reading, routes!(explain::explain)),
+        (Reading, routes!(rollouts::show)),
+        (Deploying, routes!(rollouts::restart)),
+        (Deploying, routes!(rollouts::scale)),
+        (Reading, routes!(calls::instances)),
+        (Reading, routes!(calls::logs)),
+        (Deploying, routes!(calls::exec)),
+        (Reading, routes!(leads::list)),
+        (Administration, routes!(leads::add)),
+        (Administration, routes!(leads::remove)),
+        (Administration, routes!(leads::drain)),
+        (Administration, routes!(leads::drain_any)),
+        (Administration, routes!(backup::backup)),
+        (Administration, routes!(backup::restore).layer(DefaultBodyLimit::max(BACKUP))),
+        (Administration, routes!(security::tokens)),
+        (Administration, routes!(security::create_token)),
+        (Administration, routes!(security::revoke_token)),
+        (Administration, routes!(security::revocations)),
+        (Administration, routes!(security::revoke)),
+        (Administration, routes!(security::audit)),
+        (Reading, routes!(quotas::list_all)),
+        (Administration, routes!(quotas::set)),
+        (Administration, routes!(quotas::remove)),
+        (Reading, routes!(secrets::list_all)),
+        (Deploying, routes!(secrets::set)),
+        (Deploying, routes!(secrets::remove)),
+        (Reading, routes!(description::document)),
+    ]
+}
+
+/// All routes, each behind the check of its permission.
+pub(super) fn router() -> Router<Users> {
+    let mut router = OpenApiRouter::default();
+    for (permission, route) in all() {
+        let guard = from_fn_with_state(permission, guard);
+        router = router.routes(route.map(|handler| handler.route_layer(guard)));
+    }
+    Router::from(router).route_layer(map_response(as_problem))
+}
