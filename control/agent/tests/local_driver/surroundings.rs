@@ -234,6 +234,20 @@ fn an_instance_knows_its_host_name_its_limit_and_is_none_that_the_kernel_spares(
     assert_eq!(now, hosts_own);
 }
 
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_linked_service_wins_over_the_instances_own_host_name() {
+    let site = Site::new();
+    let driver = site.open();
+    let mut run = printing("getent ahostsv4 reviews-0 | cut -d' ' -f1 | uniq");
+    run.hosts[0].names = vec!["balanced.reviews-0".into(), "reviews-0".into()];
+    driver.run(&id(1), "edge-1", &run);
+    wait_for("an end", || site.log(&id(1)).contains("end\n"));
+    assert_eq!(site.log(&id(1)), "10.24.0.7\nend\n");
+    driver.stop(&id(1), GRACE);
+    wait_for_state(&driver, &id(1), State::Gone);
+}
+
 /// Writes a lease that lasts, as the agent does.
 pub(super) fn lease(site: &Site) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();

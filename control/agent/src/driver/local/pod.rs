@@ -467,8 +467,11 @@ pub(super) fn host_name(id: &InstanceId) -> String {
 fn hosts(kept: &PodRecord) -> String {
     let mut text = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
     let own = host_name(&kept.id);
-    for address in &kept.addresses {
-        text += &format!("{address} {own}\n");
+    // A linked service may have this very name, and a resolver would return the addresses of both lines.
+    if !kept.run.hosts.iter().any(|line| line.names.contains(&own)) {
+        for address in &kept.addresses {
+            text += &format!("{address} {own}\n");
+        }
     }
     for line in &kept.run.hosts {
         text += &format!("{} {}\n", line.address, line.names.join(" "));
