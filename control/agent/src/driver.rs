@@ -8,7 +8,7 @@
 //!  run --> Starting --> Serving <--> Silent
 //!             |  ^         |           |
 //!             |  '----- Restarting <---'       stop --> Stopping --> Gone --> (forget)
-//!             '--> Refused
+//!             '--> Refused       a job's last exit --> Completed
 //! ```
 
 pub mod health;
@@ -24,6 +24,7 @@ use control_core::{
     assignment::Run,
     goal::Requests,
     report::{EndpointFact, InstanceId},
+    volume::{VolumeId, VolumeReport},
 };
 use futures::future::BoxFuture;
 use netmanager_api::stream::Pods;
@@ -34,6 +35,9 @@ use crate::declared::Declarations;
 
 /// Every instance that the driver knows, until it is told to forget it.
 pub type Statuses = BTreeMap<InstanceId, Status>;
+
+/// Every slot volume of the cluster; `None` while they cannot be listed.
+pub type VolumeList = Option<Arc<[VolumeReport]>>;
 
 /// Allocatable resources by node.
 pub type Capacity = BTreeMap<String, Requests>;
@@ -76,7 +80,7 @@ pub struct Scheduler {
 pub trait Driver: Send + Sync + 'static {
     /// Runs the instance on `node`. One that is [`State::Gone`] or `Refused` starts afresh, on any node. One that
     /// already runs continues: its hosts file gets the addresses of `run`, and its next process the environment of
-    /// `run`.
+    /// `run`. A job that has completed is not started again.
     fn run(&self, id: &InstanceId, node: &str, run: &Run);
 
     /// Sends the stop signal, then SIGKILL after `grace`, then detaches the instance. Ends in [`State::Gone`], even for
@@ -96,6 +100,14 @@ pub trait Driver: Send + Sync + 'static {
     fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
         None
     }
+
+    /// The slots' own volumes, now and whenever they change; `None` if the driver has none.
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        None
+    }
+
+    /// Deletes these volumes, each once no instance has it mounted. Replaces the previous order.
+    fn delete_volumes(&self, _volumes: &[VolumeId]) {}
 
     /// The external scheduler. With `None`, the agent chooses among its configured nodes.
     fn scheduler(&self) -> Option<Scheduler> {
@@ -181,6 +193,8 @@ pub enum State {
     Restarting,
     /// It cannot be run here (no such command, no such node), and nothing of it runs.
     Refused,
+    /// A job has ended for good, with this exit code. Its logs stay until it is stopped.
+    Completed(i32),
     /// It is being stopped.
     Stopping,
     /// No process of it is left, no attachment, and none will come back by itself.

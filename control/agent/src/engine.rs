@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clock,
     cluster::Cluster,
-    driver::{Driver, Scheduler, update},
+    driver::{Driver, Scheduler, VolumeList, update},
     event::{Event, TableSender},
     lead::Outbox,
     lease::Lease,
@@ -76,10 +76,10 @@ pub struct Engine<D> {
     pub gauges: watch::Sender<Gauges>,
 }
 
-/// Waits until the scheduler's nodes change.
-async fn nodes_changed(scheduler: Option<&mut Scheduler>) {
-    if let Some(scheduler) = scheduler
-        && scheduler.nodes.changed().await.is_ok()
+/// Waits until a value changes that only some drivers have.
+async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
+    if let Some(receiver) = receiver
+        && receiver.changed().await.is_ok()
     {
         return;
     }
@@ -91,6 +91,7 @@ impl<D: Driver> Engine<D> {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut statuses = self.driver.statuses();
         let mut scheduler = self.driver.scheduler();
+        let mut volumes = self.driver.volumes();
         self.cluster.has_scheduler = scheduler.is_some();
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
@@ -119,6 +120,9 @@ impl<D: Driver> Engine<D> {
                 outbox.session = self.cluster.charge().session;
                 false
             });
+            if let Some(volumes) = &mut volumes {
+                self.publish_volumes(volumes.borrow_and_update().clone());
+            }
             if self.cluster.knows_enough(now) {
                 self.publish(report, &mut reported);
                 if let Some(scheduler) = &scheduler {
@@ -140,7 +144,8 @@ impl<D: Driver> Engine<D> {
                 () = wake => {}
                 _ = looks.tick() => self.tell(&mut leads, &mut streams),
                 changed = statuses.changed() => if changed.is_err() { return },
-                () = nodes_changed(scheduler.as_mut()) => self.take_nodes(scheduler.as_mut(), &mut streams),
+                () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
+                () = changed(volumes.as_mut()) => {}
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
                     // A connecting node may have been registered a moment ago.
@@ -199,7 +204,9 @@ impl<D: Driver> Engine<D> {
             Event::Ordered(assignments) => {
                 let revision = assignments.revision;
                 let revoked = assignments.revoked.clone();
+                let unwanted = assignments.delete_volumes.clone();
                 if self.cluster.ordered(assignments) {
+                    self.driver.delete_volumes(&unwanted);
                     self.revoked.set(revoked);
                     self.store.keep_charge(self.cluster.charge());
                     self.shut_out(streams, now);
@@ -290,6 +297,14 @@ impl<D: Driver> Engine<D> {
             kept.clone_from(self.cluster.ledger());
             self.store.keep_ledger(kept);
         }
+    }
+
+    fn publish_volumes(&self, volumes: VolumeList) {
+        self.outbox.send_if_modified(|outbox| {
+            let changed = outbox.volumes != volumes;
+            outbox.volumes = volumes;
+            changed
+        });
     }
 
     fn publish(&self, report: Report, reported: &mut Arc<Report>) {

@@ -41,6 +41,7 @@ use tonic::{
 use crate::{
     calls::CallHandler,
     declared::{self, Answers, Declarations},
+    driver::VolumeList,
     event::Event,
     now,
     report_encoder::ReportEncoder,
@@ -66,6 +67,7 @@ pub struct Outbox {
     pub revision: Option<(u64, u64)>,
     /// The session that the agent has.
     pub session: Option<u64>,
+    pub volumes: VolumeList,
 }
 
 pub trait LeadConnection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -244,6 +246,7 @@ impl LeadClient {
             reached,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             takes_calls: self.calls.is_some(),
+            takes_jobs: true,
         });
         let greeted = now();
         sender
@@ -294,6 +297,7 @@ impl LeadClient {
         let mut is_due = false;
         let mut has_new_facts = false;
         let mut declaration = None;
+        let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
         self.outbox.mark_changed();
         loop {
             tokio::select! {
@@ -359,6 +363,13 @@ impl LeadClient {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     permit.send(declaration.take().expect("the branch runs only with one"));
                 }
+                permit = stream.sender.reserve(), if stream.welcome.takes_volumes && volumes != sent_volumes => {
+                    let permit = permit.map_err(|_| DisconnectReason::Ended)?;
+                    if let Some(volumes) = &volumes {
+                        permit.send(FromAgent::Volumes(volumes.to_vec()));
+                    }
+                    sent_volumes.clone_from(&volumes);
+                }
                 changed = self.conditions.changed() => {
                     changed.map_err(|_| DisconnectReason::Over)?;
                     let conditions = self.conditions.borrow_and_update().clone();
@@ -367,8 +378,9 @@ impl LeadClient {
                 }
                 changed = self.outbox.changed() => {
                     changed.map_err(|_| DisconnectReason::Over)?;
-                    let newest = self.outbox.borrow_and_update().report.clone();
-                    if let Some(report) = newest.filter(|newest| is_due || !telling.knows(newest)) {
+                    let outbox = self.outbox.borrow_and_update().clone();
+                    volumes = outbox.volumes;
+                    if let Some(report) = outbox.report.filter(|newest| is_due || !telling.knows(newest)) {
                         let (message, told) = telling.next(report, now());
                         // A full queue means a slow lead. The next report, periodic at the latest, covers this one.
                         if stream.sender.try_send(message).is_ok() {
@@ -556,6 +568,7 @@ mod tests {
                 takes_changes: true,
                 takes_facts: false,
                 takes_declared: false,
+                takes_volumes: false,
                 goes_on: false,
                 orders_stand: false,
             },

@@ -7,7 +7,8 @@
 //! Stops come first. After a lost contact nothing starts until they are done, so that an instance has one live binding.
 //! An instance whose node is away moves to another node under the same epoch only after the driver reports it gone. A
 //! single-writer instance stops when the lease expires, or when its node has been away for a whole lease. Instances
-//! that no order names are left alone.
+//! that no order names are left alone. A job stays on its node, because a move would run it again. An instance with a
+//! volume of its own starts only after its slot's previous instance is gone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +17,7 @@ use std::{
 
 use control_core::{
     assignment::{Assignment, Run, Want},
-    goal::{Requests, Writers},
+    goal::{Requests, Writers, runtime::Restart},
     report::InstanceId,
 };
 use serde::{Deserialize, Serialize};
@@ -188,6 +189,33 @@ impl View<'_> {
         }
     }
 
+    /// Another instance of the slot that must be gone before this one may open the slot's volumes.
+    ///
+    /// One that is ordered to run does not count: leads that start the successor first would never stop it.
+    #[must_use]
+    pub fn volume_holder(&self, id: &InstanceId, run: &Run) -> Option<&InstanceId> {
+        if !run.runtime.has_exclusive_volume() {
+            return None;
+        }
+        let at = |epoch| InstanceId {
+            epoch,
+            ..id.clone()
+        };
+        let stays = |other: &InstanceId| {
+            let order = self.orders.and_then(|orders| orders.get(other));
+            order.is_some_and(|order| order.want != Want::Stop)
+                && !self.ledger.verdicts.contains_key(other)
+        };
+        let mut epochs = self.statuses.range(at(0)..=at(u64::MAX));
+        let holder = epochs.find(|(other, status)| match status.state {
+            _ if *other == id => false,
+            State::Gone | State::Refused | State::Completed(_) => false,
+            State::Stopping => true,
+            State::Starting | State::Serving | State::Silent | State::Restarting => !stays(other),
+        });
+        holder.map(|(other, _)| other)
+    }
+
     /// The next time at which the actions or the report can change without new input.
     #[must_use]
     pub fn wakes(&self) -> Option<Instant> {
@@ -226,7 +254,7 @@ impl View<'_> {
         }
         for (id, status) in self.statuses {
             let booking = match status.state {
-                State::Gone | State::Refused => continue,
+                State::Gone | State::Refused | State::Completed(_) => continue,
                 State::Stopping => Booking::Leaving,
                 State::Starting | State::Serving | State::Silent | State::Restarting => {
                     Booking::Held
@@ -336,7 +364,7 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
         return if fenced { Keep::Nothing } else { Keep::Start };
     };
     match status.state {
-        State::Stopping => Keep::Nothing,
+        State::Stopping | State::Completed(_) => Keep::Nothing,
         State::Refused => Keep::Do(Action::GiveUp {
             id: id.clone(),
             verdict: Verdict::Refused(status.reason.clone()),
@@ -347,6 +375,8 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
             verdict: Verdict::Fenced,
         }),
         State::Gone => Keep::Start,
+        // Its fence ends it with the lease, which completes it. Given up, it would run again elsewhere.
+        _ if run.runtime.restart == Restart::Never && status.life > 0 => Keep::Nothing,
         _ if one
             && view
                 .fence_at(&status.node)
@@ -357,6 +387,7 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
                 verdict: Verdict::Fenced,
             })
         }
+        _ if !run.runtime.restart.is_always() => Keep::Nothing,
         _ => match view.patience_ends(id, status) {
             Some(end) if view.now >= end => Keep::Start,
             _ => Keep::Nothing,
@@ -380,6 +411,9 @@ fn place(
                 id: id.clone(),
                 verdict: Verdict::Refused(reason),
             });
+            continue;
+        }
+        if live.is_none() && view.volume_holder(id, run).is_some() {
             continue;
         }
         if view.has_scheduler {

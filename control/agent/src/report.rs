@@ -27,7 +27,18 @@ pub fn report(view: &View<'_>) -> Report {
         let status = view.statuses.get(id);
         instances.push(match &order.want {
             Want::Stop => stopping(view, id, status),
-            Want::Run(_) => running(view, id, status),
+            Want::Run(run) => {
+                let mut report = running(view, id, status);
+                let waits = status.is_none_or(|status| status.state == State::Gone);
+                if waits
+                    && report.phase == Phase::Starting
+                    && let Some(InstanceId { epoch, .. }) = view.volume_holder(id, run)
+                {
+                    report.reason =
+                        format!("it waits until epoch {epoch} has released its volumes");
+                }
+                report
+            }
         });
     }
     let unasked = view.statuses.iter().filter(|(id, _)| !is_asked(view, id));
@@ -129,6 +140,10 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
         State::Stopping => told(id, node, Phase::NotReady, "it is being stopped"),
         State::Gone => told(id, node, Phase::Stopped, ""),
         State::Refused => told(id, node, Phase::Refused, reason),
+        State::Completed(code) => InstanceReport {
+            exit_code: Some(code),
+            ..told(id, node, Phase::Completed, reason)
+        },
         State::Silent | State::Restarting => InstanceReport {
             endpoint: endpoint(view, id, status),
             ..told(id, node, Phase::NotReady, reason)

@@ -33,8 +33,12 @@ use weft_agent::{
 mod health;
 #[path = "local_driver/inside.rs"]
 mod inside;
+#[path = "local_driver/jobs.rs"]
+mod jobs;
 #[path = "local_driver/surroundings.rs"]
 mod surroundings;
+#[path = "local_driver/volumes.rs"]
+mod volumes;
 
 const GRACE: Duration = Duration::from_secs(20);
 /// Takes connections on TCP port 8080 and closes them.

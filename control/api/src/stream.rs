@@ -5,6 +5,7 @@
 //!                  Report                     when it changed, and at least every REPORT_AT_LEAST
 //!                  Alive{sequence}            every third of the lease
 //!                  Facts                      when the cluster's operator says others
+//!                  Volumes                    after Welcome, then whenever they changed
 //!                  Conditions                 load and coordinates: when they changed, and every few seconds
 //!  lead -> agent   Welcome{session, lease}    once, first, when the leader registered the cluster
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
@@ -22,6 +23,7 @@ use std::{collections::BTreeMap, time::Duration};
 use control_core::{
     assignment::Assignment,
     report::{Changes, ClusterFacts, InstanceId, Report},
+    volume::{VolumeId, VolumeReport},
 };
 use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
 use serde::{Deserialize, Serialize};
@@ -59,6 +61,8 @@ pub enum FromAgent {
     Exports(Exports),
     /// The cluster's goals, likewise.
     Goals(Goals),
+    /// Every slot volume in the agent's data directory. Needs [`Welcome::takes_volumes`].
+    Volumes(Vec<VolumeReport>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +82,9 @@ pub struct Hello {
     /// Whether the agent takes [`ToAgent::Call`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_calls: bool,
+    /// Whether the agent knows `restart`. One that does not is given no job, which it would run for ever.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_jobs: bool,
 }
 
 /// The point up to which an agent has received all its updates.
@@ -138,6 +145,9 @@ pub struct Assignments {
     /// Revoked certificates of its nodes, its agent and the leads.
     #[serde(default, skip_serializing_if = "Revoked::is_empty")]
     pub revoked: Revoked,
+    /// The volumes to delete; each is named until the agent no longer lists it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delete_volumes: Vec<VolumeId>,
 }
 
 /// The parameters of an agent's session.
@@ -159,6 +169,9 @@ pub struct Welcome {
     /// True where the lead takes [`FromAgent::Exports`] and [`FromAgent::Goals`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_declared: bool,
+    /// Whether the lead takes [`FromAgent::Volumes`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_volumes: bool,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,

@@ -16,6 +16,7 @@ use control_core::{
         Changes, ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report,
         Tier,
     },
+    volume::{VolumeId, VolumeReport},
 };
 use netmanager_api::{
     conditions::{BackendLoad, Conditions, Coordinate, NodeCoordinate},
@@ -38,6 +39,14 @@ fn id(epoch: u64) -> InstanceId {
         service: "shop/bookinfo/reviews-v1".to_owned(),
         instance: 0,
         epoch,
+    }
+}
+
+fn volume() -> VolumeId {
+    VolumeId {
+        service: "shop/bookinfo/ratings".to_owned(),
+        instance: 1,
+        name: "data".parse().expect("a name"),
     }
 }
 
@@ -92,6 +101,7 @@ fn what_an_agent_says_has_a_golden_file() {
             reached: Some(reached()),
             version: "0.1.0".to_owned(),
             takes_calls: true,
+            takes_jobs: true,
         }),
     );
     golden(
@@ -101,6 +111,9 @@ fn what_an_agent_says_has_a_golden_file() {
     golden("from_agent_alive", &FromAgent::Alive { sequence: 3 });
     let facts = ClusterFacts::new(Tier::Fog, "AT");
     golden("from_agent_facts", &FromAgent::Facts(facts));
+    let (id, bytes) = (volume(), 4096);
+    let volumes = vec![VolumeReport { id, bytes }];
+    golden("from_agent_volumes", &FromAgent::Volumes(volumes));
 }
 
 #[test]
@@ -162,6 +175,7 @@ fn what_a_lead_says_has_a_golden_file() {
         takes_changes: true,
         takes_facts: true,
         takes_declared: true,
+        takes_volumes: true,
         spread_ms: 15,
         goes_on: true,
         orders_stand: true,
@@ -229,6 +243,7 @@ fn what_a_lead_says_has_a_golden_file() {
             revision: (0, 41),
             list: vec![order(3, Want::Stop), order(4, Want::Run(Box::new(run)))],
             revoked: netmanager_api::identity::Revoked::default(),
+            delete_volumes: vec![volume()],
         }),
     );
     let table = Table {

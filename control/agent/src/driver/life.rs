@@ -11,6 +11,8 @@
 //!                             '--Detached--> Over
 //! ```
 //!
+//! A job's last exit leads through Ending and Detaching to Completed, where it waits for its Stop.
+//!
 //! Termination is graceful: the stop signal first, then SIGKILL for processes that outlast the grace. The main process
 //! may exit before the others.
 //!
@@ -32,6 +34,8 @@ const BACK_OFF_RESET: Duration = Duration::from_secs(30);
 pub const GRACE: Duration = Duration::from_secs(30);
 /// The wait while all probes are running; their results wake the keeper.
 const IDLE: Duration = Duration::from_secs(1);
+/// The wait of a completed job; only a stop concerns its keeper.
+const DORMANT: Duration = Duration::from_hours(1);
 /// Attempts to detach before the namespace is simply removed; the NetManager collects the rest.
 const DETACH_TRIES: u32 = 3;
 
@@ -73,6 +77,8 @@ pub enum Event {
     Probed(Check, Result<(), String>),
     /// The main process exited, as described.
     Ended(String),
+    /// A job's main process exited, and is not to be started again.
+    Completed { code: i32, reason: String },
     /// No process of it is left.
     Cleared,
     /// A stop was ordered.
@@ -97,6 +103,8 @@ pub struct Lifecycle {
     failures: u32,
     /// True if the final state is `Refused` rather than `Gone`.
     refused: bool,
+    /// A completed job's exit code, until it is stopped.
+    exit_code: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +118,7 @@ enum Phase {
     Running(Health),
     Ending(Ending),
     Detaching { at: Instant, tries: u32 },
+    Completed,
     Over,
 }
 
@@ -158,6 +167,7 @@ impl Lifecycle {
             reason: String::new(),
             failures: 0,
             refused: false,
+            exit_code: None,
         }
     }
 
@@ -173,12 +183,15 @@ impl Lifecycle {
 
     /// The state reported to the agent.
     pub fn state(&self) -> State {
+        if let Some(code) = self.exit_code {
+            return State::Completed(code);
+        }
         match self.phase {
             Phase::Attaching { .. } | Phase::Starting { again: false, .. } => State::Starting,
             Phase::Starting { again: true, .. } => State::Restarting,
             Phase::Running(health) => health.state,
             Phase::Ending(Ending { restart: true, .. }) => State::Restarting,
-            Phase::Ending(_) | Phase::Detaching { .. } => State::Stopping,
+            Phase::Ending(_) | Phase::Detaching { .. } | Phase::Completed => State::Stopping,
             Phase::Over if self.refused => State::Refused,
             Phase::Over => State::Gone,
         }
@@ -226,12 +239,16 @@ impl Lifecycle {
                 let by_force = tries >= DETACH_TRIES;
                 due(at, LifecycleAction::Detach { by_force })
             }
+            Phase::Completed => LifecycleAction::Wait(now + DORMANT),
             Phase::Over => LifecycleAction::End,
         }
     }
 
     /// Handles an order or an action's outcome. Ignores events that do not fit the phase.
     pub fn on(&mut self, event: Event, now: Instant) {
+        if matches!(event, Event::Stop { .. }) {
+            self.exit_code = None;
+        }
         match (self.phase, event) {
             (Phase::Attaching { .. }, Event::Attached) => {
                 self.failures = 0;
@@ -267,6 +284,13 @@ impl Lifecycle {
                 }
             }
             (Phase::Running(health), Event::Ended(how)) => self.restart(health.since, how, now),
+            (Phase::Running(_), Event::Completed { code, reason }) => {
+                self.complete(code, reason, now);
+            }
+            // Its liveness probe ended it.
+            (Phase::Ending(Ending { restart: true, .. }), Event::Completed { code, reason }) => {
+                self.complete(code, format!("{reason}; {}", self.reason), now);
+            }
             (Phase::Running(_), Event::Stop { grace }) => {
                 self.phase = Phase::Ending(Ending {
                     term: false,
@@ -291,10 +315,15 @@ impl Lifecycle {
             }
             // Stopped while it was being refused: the stop is what was asked for last.
             (Phase::Detaching { .. }, Event::Stop { .. }) => self.refused = false,
-            (Phase::Detaching { .. }, Event::Detached) => self.phase = Phase::Over,
+            (Phase::Detaching { .. }, Event::Detached) if self.exit_code.is_some() => {
+                self.phase = Phase::Completed;
+            }
+            (Phase::Detaching { .. }, Event::Detached) | (Phase::Completed, Event::Stop { .. }) => {
+                self.phase = Phase::Over;
+            }
             (Phase::Detaching { tries, .. }, Event::DetachFailed(reason)) => {
                 let (at, tries) = (now + BACK_OFF, tries + 1);
-                if self.refused {
+                if self.refused || self.exit_code.is_some() {
                     self.phase = Phase::Detaching { at, tries };
                 } else {
                     self.set(Phase::Detaching { at, tries }, reason);
@@ -336,6 +365,17 @@ impl Lifecycle {
             restart: true,
         };
         self.set(Phase::Ending(ending), why);
+    }
+
+    /// Terminates the remains of a job's last process.
+    fn complete(&mut self, code: i32, reason: String, now: Instant) {
+        self.exit_code = Some(code);
+        let ending = Ending {
+            term: false,
+            kill_at: now + self.grace,
+            restart: false,
+        };
+        self.set(Phase::Ending(ending), reason);
     }
 
     fn set(&mut self, phase: Phase, reason: String) {

@@ -11,10 +11,11 @@
 //!                                                                  process.rs start, look, signal
 //!                                                                  cgroup.rs  share, limit and use
 //!  inside --> logs.rs   what instances write, inside.rs   commands inside them
+//!  on disk:   volumes.rs   the slots' volumes, job.rs   how jobs ended
 //!
 //!  processes of their own:  launch.rs  becomes the instance, within surroundings.rs (private.rs, mounts.rs, account.rs)
 //!                           enter.rs   becomes a probe's or a user's command inside it
-//!                           fence.rs   ends with the lease what has one writer
+//!                           fence.rs   ends with the lease what has one writer; records a job's exit
 //!                           output.rs  carries what all instances print into their logs
 //! ```
 //!
@@ -23,11 +24,14 @@
 //! images.
 
 mod account;
+mod adopt;
 mod cgroup;
 mod cni;
+mod durable;
 pub(crate) mod enter;
 pub(crate) mod fence;
 mod inside;
+mod job;
 mod keeper;
 pub(crate) mod launch;
 mod leftover;
@@ -42,6 +46,7 @@ mod process;
 mod secrets;
 mod signals;
 mod surroundings;
+mod volumes;
 
 use std::{
     collections::BTreeMap,
@@ -58,7 +63,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{assignment::Run, report::InstanceId};
+use control_core::{assignment::Run, report::InstanceId, volume::VolumeId};
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::watch;
 
@@ -66,24 +71,24 @@ use self::{
     cgroup::Cgroups,
     cni::Plugin,
     inside::LocalAccess,
+    job::Job,
     keeper::Keeper,
     leftover::SignalledSet,
     output::Recorder,
     pod::{Pod, PodRecord, sweep},
-    process::{is_alive, kill_all},
+    process::kill_all,
+    volumes::VolumeStore,
 };
 use crate::{
     config::LocalConfig,
     driver::{
-        Driver, Families, InstanceAccess, State, Status, Statuses,
+        Driver, Families, InstanceAccess, State, Status, Statuses, VolumeList,
         health::Plan,
-        life::{self, Event, Lifecycle},
+        life::{self, Lifecycle},
     },
-    lease::{self, since_boot},
+    lease,
 };
 
-/// The grace for an instance whose node is no longer configured.
-const REMOVED_NODE_GRACE: Duration = Duration::from_secs(5);
 /// Keepers have shallow call stacks.
 const KEEPER_STACK: usize = 256 << 10;
 
@@ -150,6 +155,7 @@ struct Shared {
     lease: PathBuf,
     /// Private directories and volumes of instances.
     data: PathBuf,
+    volumes: Arc<VolumeStore>,
     weft: PathBuf,
     nodes: BTreeMap<String, Plugin>,
     cgroups: Arc<Cgroups>,
@@ -193,14 +199,19 @@ impl LocalDriver {
         let cgroups = Arc::new(cgroups);
         let recorder = Recorder::start(&own.weft, &dir, cgroups.clone());
         let recorder = recorder.map_err(LocalError::Recorder)?;
+        let data_dir = |source| LocalError::DataDir {
+            path: data.clone(),
+            source,
+        };
         let shared = Arc::new(Shared {
+            volumes: VolumeStore::open(&data).map_err(data_dir)?,
             nodes: nodes(config)?,
             cgroups,
             recorder,
             statuses: watch::Sender::new(Statuses::new()),
             lease: dir.join(lease::FILE),
             weft: own.weft,
-            data,
+            data: data.clone(),
             pods,
         });
         let driver = Self {
@@ -208,55 +219,11 @@ impl LocalDriver {
             keepers: Mutex::default(),
             _locks: [lock, data_lock],
         };
+        driver.take_over_jobs().map_err(data_dir)?;
         for pod in Pod::list(&driver.shared.pods).map_err(run_dir)? {
             driver.take_over(pod);
         }
         Ok(driver)
-    }
-
-    /// Adopts a running instance or cleans up a dead one. The agent decides about restarting it.
-    fn take_over(&self, pod: Pod) {
-        let Some(kept) = pod.kept() else {
-            self.shared.clean(&pod);
-            return;
-        };
-        // Reset the count: earlier OOM kills do not explain the next exit.
-        self.shared.cgroups.ended_for_memory(pod.name());
-        let now = Instant::now();
-        let alive = kept.process.filter(|process| is_alive(*process));
-        let mended = alive.is_none_or(|process| {
-            let mended = pod.mend_netns(process).and_then(|()| pod.enterable());
-            mended
-                .inspect_err(|error| {
-                    tracing::error!(pod = pod.name(), %error, "failed to reach an instance's namespace");
-                })
-                .is_ok()
-        });
-        let left = || pod.processes().unwrap_or_default();
-        let mut life = match (alive, kept.ends) {
-            (Some(_), None) if mended => Lifecycle::adopted(kept.serves, now),
-            // Alive and out of reach: it is ended like any other.
-            (Some(_), None) => Lifecycle::adopted(false, now),
-            (None, _) if left().is_empty() => Lifecycle::remains(now),
-            (_, Some(ends)) => Lifecycle::ending(now + ends.saturating_sub(since_boot())),
-            (None, None) => {
-                let mut life = Lifecycle::adopted(false, now);
-                let grace = REMOVED_NODE_GRACE;
-                life.on(Event::Stop { grace }, now);
-                life
-            }
-        };
-        let homeless = !self.shared.nodes.contains_key(&kept.node);
-        if alive.is_some() && (homeless || !mended) {
-            let grace = REMOVED_NODE_GRACE;
-            life.on(Event::Stop { grace }, now);
-        }
-        tracing::info!(
-            pod = pod.name(),
-            adopted = alive.is_some(),
-            "found an instance of an earlier life"
-        );
-        self.spawn(pod, kept, life);
     }
 
     fn spawn(&self, pod: Pod, kept: PodRecord, life: Lifecycle) {
@@ -339,6 +306,14 @@ impl Driver for LocalDriver {
             Ok(pod) => pod,
             Err(reason) => return self.refuse(id, node, reason),
         };
+        match self.shared.job(&pod).completed() {
+            Ok(None) => {}
+            Ok(Some((_, status))) => {
+                self.keepers().remove(id);
+                return self.shared.publish(id, status);
+            }
+            Err(error) => return self.refuse(id, node, error.to_string()),
+        }
         let kept = PodRecord {
             id: id.clone(),
             node: node.to_owned(),
@@ -367,6 +342,7 @@ impl Driver for LocalDriver {
         match status.state {
             State::Gone => return,
             State::Refused => status.state = State::Gone,
+            State::Completed(_) if !self.keepers().contains_key(id) => status.state = State::Gone,
             _ => {
                 status.state = State::Stopping;
                 if let Some(handle) = self.keepers().get(id) {
@@ -388,6 +364,11 @@ impl Driver for LocalDriver {
             .is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
         if over {
             self.keepers().remove(id);
+            if let Ok(pod) = Pod::of(&self.shared.pods, id)
+                && let Err(error) = self.shared.job(&pod).remove()
+            {
+                tracing::warn!(pod = pod.name(), %error, "failed to remove the record of a job");
+            }
             self.shared
                 .statuses
                 .send_if_modified(|statuses| statuses.remove(id).is_some());
@@ -415,12 +396,21 @@ impl Driver for LocalDriver {
     fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
         Some(Arc::new(LocalAccess(self.shared.clone())))
     }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.shared.volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        self.shared.volumes.set_unwanted(volumes);
+    }
 }
 
 impl Drop for LocalDriver {
     /// Ends the keepers and leaves the instances running.
     fn drop(&mut self) {
         self.shared.recorder.close();
+        self.shared.volumes.set_unwanted(&[]);
         let handles = std::mem::take(&mut *self.keepers());
         let threads: Vec<_> = handles
             .into_values()
@@ -441,6 +431,10 @@ impl Drop for LocalDriver {
 impl Shared {
     fn plugin(&self, node: &str) -> Option<&Plugin> {
         self.nodes.get(node)
+    }
+
+    fn job(&self, pod: &Pod) -> Job {
+        Job::of(&self.data, pod)
     }
 
     fn status(&self, id: &InstanceId) -> Option<Status> {

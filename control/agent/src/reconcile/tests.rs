@@ -10,6 +10,8 @@ use crate::{
     nodes::{LastNodeState, Node},
 };
 
+mod jobs_and_volumes;
+
 /// A cluster fixture; tests state only how it differs from an idle one.
 #[derive(Debug)]
 pub(crate) struct Scene {

@@ -19,6 +19,7 @@ use control_api::stream::{
 use control_core::{
     assignment::Run,
     report::{InstanceId, Report},
+    volume::VolumeId,
 };
 use futures::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
@@ -42,7 +43,7 @@ use tonic::{
     Request, Response, Status, Streaming,
     transport::{Endpoint, Server, Uri},
 };
-use weft_agent::driver::{self, Driver, State, Statuses};
+use weft_agent::driver::{self, Driver, State, Statuses, VolumeList};
 
 use crate::authority::Signer;
 
@@ -57,6 +58,21 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     match timeout(DEADLINE, future).await {
         Ok(value) => value,
         Err(_) => panic!("waited too long for {what}"),
+    }
+}
+
+pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
+    let lease_ms = u64::try_from(lease.as_millis()).expect("a short lease");
+    Welcome {
+        session,
+        lease_ms,
+        takes_changes: true,
+        takes_facts: true,
+        takes_declared: true,
+        takes_volumes: true,
+        spread_ms: 0,
+        goes_on: false,
+        orders_stand: false,
     }
 }
 
@@ -88,18 +104,7 @@ impl AgentStream {
     }
 
     pub(crate) async fn welcome(&self, session: u64, lease: Duration) {
-        let lease_ms = u64::try_from(lease.as_millis()).expect("a short lease");
-        self.say(ToAgent::Welcome(Welcome {
-            session,
-            lease_ms,
-            takes_changes: true,
-            takes_facts: true,
-            takes_declared: true,
-            spread_ms: 0,
-            goes_on: false,
-            orders_stand: false,
-        }))
-        .await;
+        self.say(ToAgent::Welcome(welcome(session, lease))).await;
     }
 
     /// The next message for which `pick` has something.
@@ -155,6 +160,7 @@ impl AgentStream {
             | FromAgent::Conditions(_)
             | FromAgent::Exports(_)
             | FromAgent::Goals(_)
+            | FromAgent::Volumes(_)
             | FromAgent::Facts(_) => None,
         })
         .await
@@ -382,6 +388,9 @@ pub(crate) enum DriverCall {
 pub(crate) struct FakeDriver {
     told: Arc<Mutex<Vec<DriverCall>>>,
     statuses: watch::Sender<Statuses>,
+    pub(crate) volumes: watch::Sender<VolumeList>,
+    /// The volumes that it was last told to delete.
+    pub(crate) unwanted: watch::Sender<Vec<VolumeId>>,
     /// Since when every serving instance uses half a processor.
     began: Instant,
 }
@@ -391,6 +400,8 @@ impl FakeDriver {
         Self {
             told: Arc::default(),
             statuses: watch::Sender::new(Statuses::new()),
+            volumes: watch::Sender::default(),
+            unwanted: watch::Sender::default(),
             began: Instant::now(),
         }
     }
@@ -472,5 +483,13 @@ impl Driver for FakeDriver {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.statuses.subscribe()
+    }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        self.unwanted.send_replace(volumes.to_vec());
     }
 }

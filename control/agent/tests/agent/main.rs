@@ -11,6 +11,7 @@ mod join;
 mod log;
 mod node_messages;
 mod renewal;
+mod volumes;
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,7 @@ use control_core::{
 };
 use netmanager_api::{
     conditions::{Conditions, Coordinate, NodeCoordinate},
-    identity::{Credentials, Revoked},
+    identity::Credentials,
     stream::{FromNode, Measured},
     table::{Mesh, Node, Peer, Revision, Table},
 };
@@ -179,7 +180,7 @@ fn orders<const N: usize>(index: u64, list: [(InstanceId, Want); N]) -> ToAgent 
     ToAgent::Assignments(Assignments {
         revision: (0, index),
         list: list.into_iter().map(order).collect(),
-        revoked: Revoked::default(),
+        ..Assignments::default()
     })
 }
 

@@ -8,7 +8,7 @@ use control_core::goal::{
 use super::*;
 
 /// An instance without ports that runs `script` and stays.
-fn printing(script: &str) -> Run {
+pub(super) fn printing(script: &str) -> Run {
     let mut run = shell(&format!("{script}; echo end; exec sleep 1000"));
     run.ports.clear();
     run

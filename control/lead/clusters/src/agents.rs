@@ -4,6 +4,7 @@
 //!  Hello --> register (log) --> Welcome
 //!     |-- Report, Changes --> newest only --> what changed of it --> log; also when the last one gets old
 //!     |-- Facts  --> newest only --> log, in the same session
+//!     |-- Volumes --> newest only --> log, whenever the Knowledge Base differs
 //!     |-- Exports, Goals --> newest only --> the difference --> log --> Addresses, GoalStates
 //!     |-- Alive  --> newest only --> the leader's leases --> Renewed
 //!     |-- Conditions --> newest only --> the leader's board --> Conditions of the mesh
@@ -31,6 +32,7 @@ use control_core::{
     name::Name,
     report::{Changes, ClusterFacts, Report},
     table::RemoteRefs,
+    volume::VolumeReport,
 };
 use control_raft::ProposeError;
 use netmanager_api::{
@@ -53,7 +55,9 @@ use crate::{Clusters, tables::SentState};
 
 mod declared;
 mod facts;
+pub(crate) mod jobs;
 mod report;
+mod volumes;
 
 /// Timeout for an agent's first message.
 const HELLO: Duration = Duration::from_secs(10);
@@ -161,7 +165,9 @@ async fn session(
         )));
     }
     let knows = (hello.takes_calls, hello.version.clone());
-    let (welcome, sent) = register(lead, cluster, hello).await?;
+    let takes_jobs = hello.takes_jobs;
+    let (welcome, mut sent) = register(lead, cluster, hello).await?;
+    sent.withholds_jobs = !takes_jobs;
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
@@ -169,7 +175,14 @@ async fn session(
     if let Some(ends_ms) = certificate_ends_ms {
         note_certificate(lead, cluster, ends_ms).await;
     }
-    let (reports, newest_report) = watch::channel(None);
+    let (reports, said) = watch::channel(None);
+    let (amended, with_refusals) = watch::channel(None);
+    let newest_report = if takes_jobs {
+        said.clone()
+    } else {
+        with_refusals
+    };
+    let (volumes, newest_volumes) = watch::channel(None);
     let (alive, newest_alive) = watch::channel(None);
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
     let (facts, newest_facts) = watch::channel(None);
@@ -181,6 +194,7 @@ async fn session(
         alive,
         conditions,
         facts,
+        volumes,
     };
     let exchange = Exchange {
         lead,
@@ -194,6 +208,8 @@ async fn session(
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
+        ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
+        () = jobs::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),
         ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
         ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
         ended = push(clusters, cluster, &outbound, sent, &reached) => ended,
@@ -268,6 +284,7 @@ async fn register(
         takes_changes: true,
         takes_facts: true,
         takes_declared: true,
+        takes_volumes: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
     };
@@ -314,6 +331,21 @@ async fn commit(lead: &Lead, command: Command) -> Result<u64, Status> {
     }
 }
 
+/// Waits until the feature level, or the cluster's assignments or volumes, may differ from those at (level, log index).
+async fn orders_change(lead: &Lead, cluster: &Name, (level, index): (u32, u64)) {
+    let mut applied = lead.replica.watch();
+    let differs = |base: &KnowledgeBase| {
+        base.level != level || base.index != index && base.orders_changed(cluster, index)
+    };
+    while !lead.replica.read(differs) {
+        if applied.changed().await.is_err() {
+            // The lead is stopping, which ends the session.
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(COALESCE).await;
+    }
+}
+
 /// The newest of each kind.
 struct LatestMessages {
     declared: watch::Sender<declared::Inbox>,
@@ -321,6 +353,7 @@ struct LatestMessages {
     alive: watch::Sender<Option<u64>>,
     conditions: watch::Sender<Conditions>,
     facts: watch::Sender<Option<ClusterFacts>>,
+    volumes: watch::Sender<Option<Arc<[VolumeReport]>>>,
 }
 
 /// Reads the agent's messages; the newest of each kind counts.
@@ -365,6 +398,9 @@ async fn listen(
                 heard
                     .declared
                     .send_modify(|it| it.goals = Some(Arc::new(goals)));
+            }
+            FromAgent::Volumes(volumes) => {
+                heard.volumes.send_replace(Some(volumes.into()));
             }
             FromAgent::Facts(facts) => {
                 heard.facts.send_replace(Some(facts));

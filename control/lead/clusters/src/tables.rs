@@ -21,7 +21,7 @@ use control_core::{
     table::{self, Revision, Table},
 };
 
-use crate::revoked::RevocationFilter;
+use crate::{agents::jobs::is_job, revoked::RevocationFilter};
 
 /// Tables projected per hold of the replica's lock.
 const AT_ONCE: usize = 8;
@@ -37,6 +37,8 @@ const SOURCE_HASH: &str = env!("WEFT_TABLES");
 /// Updates go in rounds: first the tables that may have changed, then the assignments.
 #[derive(Debug, Default)]
 pub(crate) struct SentState {
+    /// The agent does not know `restart`.
+    pub(crate) withholds_jobs: bool,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
     told: Option<String>,
@@ -170,8 +172,10 @@ impl SentState {
         if last.is_some_and(|last| knows && !base.orders_changed(cluster, last.index)) {
             return None;
         }
-        let list = assignment::project(base, cluster);
-        let hash = Some(self.keys.hash_one(&list));
+        let mut list = assignment::project(base, cluster);
+        list.retain(|order| !(self.withholds_jobs && is_job(order)));
+        let delete_volumes = base.volumes_to_delete(cluster);
+        let hash = Some(self.keys.hash_one((&list, &delete_volumes)));
         if let Some(last) = &mut self.orders
             && knows
             && last.hash == hash
@@ -188,6 +192,7 @@ impl SentState {
             revision: state(base),
             list,
             revoked: revoked.revoked.clone(),
+            delete_volumes,
         })
     }
 

@@ -159,6 +159,7 @@ impl TestAgent {
             version: "test".to_owned(),
             // The agent of cluster fog is of an older version.
             takes_calls: cluster != "fog",
+            takes_jobs: cluster != "fog",
         };
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
         let credentials = match cluster {

@@ -21,6 +21,7 @@ mod once;
 mod relay;
 mod rotation;
 mod security;
+mod sessions;
 #[path = "../../access/src/oidc/tests/signer.rs"]
 mod signer;
 mod stopwatch;

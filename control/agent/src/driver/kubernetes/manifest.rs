@@ -84,6 +84,13 @@ impl Manifest {
             );
         }
         let runtime = &run.runtime;
+        if !runtime.restart.is_always() {
+            return Err(format!(
+                "restart: {} is not offered by a Kubernetes cluster, whose Deployments start every process again: keep the \
+                 service out by its constraints",
+                json!(runtime.restart).as_str().unwrap_or_default()
+            ));
+        }
         if let Some(signal) = runtime.stop_signal.filter(|it| *it != StopSignal::Term) {
             return Err(format!(
                 "stopSignal: {} cannot be said to Kubernetes: the image's STOPSIGNAL counts there",

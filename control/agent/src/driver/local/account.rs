@@ -14,6 +14,8 @@ use std::{
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use serde::{Deserialize, Serialize};
 
+use super::volumes::Owner;
+
 /// A user and the groups that it is in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Account {
@@ -83,6 +85,11 @@ impl Account {
     /// The user's environment variables.
     pub(super) fn env(&self) -> &BTreeMap<String, String> {
         &self.env
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        let (uid, gid) = (self.uid, self.gid);
+        Owner { uid, gid }
     }
 
     /// Makes the user the owner of a path.

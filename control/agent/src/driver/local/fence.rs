@@ -10,6 +10,8 @@
 //! instance outlives the fence, however the fence dies, and no process is looked up by PID. The fence exits after the
 //! command and its leftover processes, which get the stop signal and the rest of the grace. It never restarts the
 //! command and does not know why a lease ended.
+//!
+//! A job runs under a fence too, with or without a lease: only a parent learns an exit code, and the agent may be away.
 
 use std::{
     fs,
@@ -38,15 +40,20 @@ use tokio::{
 };
 
 use super::{
+    durable,
+    job::Exit,
     launch::{Launch, hand_over, take, waiting},
     leftover::SignalledSet,
-    process::SpawnError,
+    process::{SpawnError, kill_all},
     surroundings::{own_mounts, own_processes},
 };
 use crate::lease::{LeaseRecord, boot, since_boot};
 
 /// The shell's exit code for SIGKILL.
 const KILLED: u8 = 128 + Signal::SIGKILL as u8;
+
+/// The deadline of an instance that needs no lease: a century after boot.
+const NO_DEADLINE: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// The agent's instructions to a fence.
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,8 +62,10 @@ pub(super) struct Order {
     pub(super) launch: Launch,
     /// The node that it runs on.
     pub(super) node: String,
-    /// The lease file, with the deadline for single-writer instances.
-    pub(super) lease: PathBuf,
+    /// The lease file, with the deadline for single-writer instances; `None` for any other.
+    pub(super) lease: Option<PathBuf>,
+    /// The file for a job's [`Exit`].
+    pub(super) exit: Option<PathBuf>,
     /// The stop signal's name.
     pub(super) stop_signal: String,
     /// Time from the stop signal to SIGKILL after lease expiry. The leads rely on it when they bind the instance
@@ -131,13 +140,15 @@ async fn keep(order: &Order, mut line: UnixStream) -> io::Result<u8> {
                 }
                 by
             }
-            Next::Kill => return Ok(instance.code.unwrap_or(KILLED)),
+            Next::Kill => return Ok(instance.finish(order)),
         };
         alarm.set(wake)?;
         tokio::select! {
-            _ = told.recv() => instance.terminate("its agent stops it"),
+            // A machine that shuts down signals the fence and the command at once.
+            biased;
+            _ = told.recv() => instance.terminate("it was told to stop"),
             _ = ended.recv() => match instance.reap() {
-                Survivors::Nobody => return Ok(instance.code.unwrap_or(KILLED)),
+                Survivors::Nobody => return Ok(instance.finish(order)),
                 Survivors::Others => {
                     instance.tell_others();
                     if !instance.is_told {
@@ -179,8 +190,18 @@ fn start(
 
 /// The instance's deadline as time since boot; `None` if the lease file is unreadable.
 fn ends(order: &Order, boot: &str) -> Option<Duration> {
-    let lease: LeaseRecord = serde_json::from_slice(&fs::read(&order.lease).ok()?).ok()?;
+    let Some(path) = &order.lease else {
+        return Some(NO_DEADLINE);
+    };
+    let lease: LeaseRecord = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
     lease.fence_at(&order.node, boot)
+}
+
+/// Every process of the namespace but the fence.
+fn others() -> Vec<i32> {
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    all.filter(|pid| *pid != 1).collect()
 }
 
 /// The processes of the namespace.
@@ -192,6 +213,8 @@ struct Instance {
     code: Option<u8>,
     signal: Signal,
     is_told: bool,
+    /// The reason for which the command got the stop signal.
+    interruption: Option<&'static str>,
     told: SignalledSet,
 }
 
@@ -211,17 +234,19 @@ impl Instance {
             code: None,
             signal,
             is_told: false,
+            interruption: None,
             told: SignalledSet::default(),
         }
     }
 
     /// Sends the stop signal to the command's process group.
-    fn terminate(&mut self, why: &str) {
+    fn terminate(&mut self, why: &'static str) {
         if std::mem::replace(&mut self.is_told, true) {
             return;
         }
         tracing::warn!(why, "ending the instance");
         if self.code.is_none() {
+            self.interruption = Some(why);
             self.told.group = Some(self.child.as_raw());
             // It may have ended just now.
             let _ = killpg(self.child, self.signal);
@@ -230,10 +255,25 @@ impl Instance {
 
     /// Sends the stop signal to leftover processes.
     fn tell_others(&mut self) {
-        let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let others: Vec<i32> = all.filter(|pid| *pid != 1).collect();
-        self.told.tell(&others, self.signal);
+        self.told.tell(&others(), self.signal);
+    }
+
+    /// Records a job's exit; returns the fence's exit code.
+    fn finish(&self, order: &Order) -> u8 {
+        let code = self.code.unwrap_or(KILLED);
+        let Some(path) = &order.exit else {
+            return code;
+        };
+        // Nothing may outlast its grace while the disk is slow.
+        kill_all(&others());
+        let exit = match self.interruption {
+            Some(why) => Exit::interrupted(code.into(), self.signal, why),
+            None => Exit::with(code.into()),
+        };
+        if let Err(error) = durable::write(path, &exit) {
+            tracing::warn!(%error, "failed to record the exit code");
+        }
+        u8::try_from(exit.code).unwrap_or(KILLED)
     }
 
     /// Reaps all exited processes, including orphans, which the first process inherits.

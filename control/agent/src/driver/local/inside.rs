@@ -11,7 +11,6 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     os::fd::OwnedFd,
-    process::ExitStatus,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -31,7 +30,12 @@ use rustix::{
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
-use super::{Shared, enter, logs::Output, pod::Pod, process::is_alive};
+use super::{
+    Shared, enter,
+    logs::Output,
+    pod::Pod,
+    process::{exit_code, is_alive},
+};
 use crate::driver::{CallChannels, CallFuture, InstanceAccess, State};
 
 /// Polling interval for new log output.
@@ -66,7 +70,8 @@ async fn tell(
     let pod = Pod::of(&shared.pods, id)?;
     let logs = match query.previous {
         true => pod.previous_logs(),
-        false => pod.logs(),
+        false if pod.log().exists() => pod.logs(),
+        false => shared.job(&pod).logs(),
     };
     if !logs[0].exists() {
         return Err(match query.previous {
@@ -83,7 +88,9 @@ async fn tell(
     loop {
         // Check the status first and read once more: the final output may not have reached the file yet.
         let status = shared.status(id);
-        let is_over = status.is_none_or(|it| matches!(it.state, State::Gone | State::Refused));
+        let is_over = status.is_none_or(|it| {
+            matches!(it.state, State::Gone | State::Refused | State::Completed(_))
+        });
         loop {
             let read = spawn_blocking(move || (output.read(), output)).await;
             let (read, back) = read.map_err(|error| error.to_string())?;
@@ -169,14 +176,7 @@ async fn run(
     let status = ended.await.map_err(|error| error.to_string())?;
     let status = status.map_err(|error| format!("the command is lost: {error}"))?;
     let _ = timeout(REST, futures::future::join_all(readers)).await;
-    Ok(code(status))
-}
-
-/// The exit code, by the shell's convention.
-fn code(status: ExitStatus) -> i32 {
-    use std::os::unix::process::ExitStatusExt;
-    let signal = status.signal().unwrap_or_default();
-    status.code().unwrap_or(128 + signal)
+    Ok(exit_code(status))
 }
 
 /// Forwards the caller's input.

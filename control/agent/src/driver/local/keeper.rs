@@ -26,7 +26,7 @@ use super::{
     leftover::{SignalledSet, end_visits},
     pod::{Pod, PodRecord},
     probe::RunningProbe,
-    process::{self, SpawnError, ending, is_alive},
+    process::{self, SpawnError, ending, exit_code, is_alive},
 };
 use crate::driver::{
     State, Status,
@@ -111,15 +111,17 @@ impl Keeper {
             return;
         }
         if let Some(process) = self.kept.process {
-            let how = match &mut self.child {
+            let (how, code) = match &mut self.child {
                 Some(child) => match child.try_wait() {
                     Ok(None) => return,
-                    Ok(Some(status)) => ending(status),
-                    Err(error) => format!("its process is lost: {error}"),
+                    Ok(Some(status)) => (ending(status), Some(exit_code(status))),
+                    Err(error) => (format!("its process is lost: {error}"), None),
                 },
                 None if is_alive(process) => return,
-                None => "its process ended".to_owned(),
+                None => ("its process ended".to_owned(), None),
             };
+            let exit = self.job_exit(code);
+            let how = exit.as_ref().map_or(how, |exit| exit.reason.clone());
             let how = self.shared.why_ended(&self.pod, &self.kept.run, how);
             tracing::info!(
                 pod = self.pod.name(),
@@ -131,7 +133,10 @@ impl Keeper {
             self.kept.serves = false;
             self.keep();
             self.probing.clear();
-            self.life.on(Event::Ended(how), Instant::now());
+            match exit.filter(|exit| exit.completes(self.kept.run.runtime.restart)) {
+                Some(exit) => self.complete(exit.code, how),
+                None => self.life.on(Event::Ended(how), Instant::now()),
+            }
         }
         // A failed listing is repeated before anything is started or removed.
         let left = self.pod.processes().unwrap_or_default();
@@ -152,13 +157,16 @@ impl Keeper {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        let Some(Run { env, hosts, .. }) = renewed else {
+        // A completed job has no folder left to write to.
+        let Some(run) = renewed.filter(|_| !matches!(self.life.state(), State::Completed(_)))
+        else {
             return;
         };
-        if (&env, &hosts) == (&self.kept.run.env, &self.kept.run.hosts) {
+        self.kept.run.existing_volumes = run.existing_volumes;
+        if (&run.env, &run.hosts) == (&self.kept.run.env, &self.kept.run.hosts) {
             return;
         }
-        (self.kept.run.env, self.kept.run.hosts) = (env, hosts);
+        (self.kept.run.env, self.kept.run.hosts) = (run.env, run.hosts);
         self.keep();
         // Without a process, the next start writes the file.
         if self.life.has_process()

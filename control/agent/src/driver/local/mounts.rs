@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  volume with hostPath   the host's directory
-//!  any other volume       DATA_DIR/volumes/NAMESPACE.APPLICATION.SERVICE.INSTANCE/NAME: the slot's, for good
+//!  any other volume       the slot's own directory (volumes.rs)
 //!  file                   in memory, below /run, until it is bound to its path
 //! ```
 //!
@@ -10,13 +10,13 @@
 
 use std::{
     fmt,
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::{self, Write},
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
-use control_core::{goal::runtime::Volume, report::InstanceId};
+use control_core::{assignment::Run, report::InstanceId};
 use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,7 @@ use super::{
     account::Account,
     private::{MountSource, at},
     process::SpawnError,
+    volumes::VolumeStore,
 };
 
 /// The staging directory for files, in the instance's private `/run`.
@@ -54,14 +55,14 @@ impl fmt::Debug for MountedFile {
 
 /// Finds the volumes of an instance, and makes those that are its slot's.
 pub(super) fn volumes(
-    data: &Path,
+    store: &VolumeStore,
     id: &InstanceId,
-    volumes: &[Volume],
+    run: &Run,
     account: Option<&Account>,
 ) -> Result<Vec<Bind>, SpawnError> {
-    let slot = format!("{}.{}", id.service.replace('/', "."), id.instance);
+    store.claim(id, run)?;
     let mut binds = Vec::new();
-    for volume in volumes {
+    for volume in &run.runtime.volumes {
         let to = PathBuf::from(&volume.mount_path);
         let from = match &volume.host_path {
             Some(path) if Path::new(path).is_dir() => PathBuf::from(path),
@@ -72,11 +73,10 @@ pub(super) fn volumes(
                 )));
             }
             None => {
-                let dir = data.join("volumes").join(&slot).join(volume.name.as_str());
-                make(&dir, &to, account).map_err(|error| {
+                let dir = store.prepare((id, &volume.name), &to, account.map(Account::owner));
+                dir.map_err(|error| {
                     SpawnError::NotNow(format!("volumes[{}]: {error}", volume.name))
-                })?;
-                dir
+                })?
             }
         };
         binds.push(Bind {
@@ -88,23 +88,6 @@ pub(super) fn volumes(
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
-}
-
-/// Creates a slot's volume, owned by its user or else like the host directory that it covers.
-fn make(dir: &Path, place: &Path, account: Option<&Account>) -> io::Result<()> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    fs::create_dir_all(dir).map_err(at("make", dir))?;
-    if let Some(account) = account {
-        return account.own(dir);
-    }
-    let like = fs::metadata(place).ok().filter(Metadata::is_dir);
-    let Some(like) = like else {
-        return Ok(());
-    };
-    chown(dir, Some(like.uid()), Some(like.gid()))?;
-    fs::set_permissions(dir, like.permissions())
 }
 
 /// Volumes opened before other mounts can hide them.

@@ -156,7 +156,7 @@ impl Pod {
     }
 
     /// Drains the pipe into the log, because the recorder may lag.
-    fn take_output(&self) -> io::Result<()> {
+    pub(super) fn take_output(&self) -> io::Result<()> {
         let mut options = File::options();
         options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
         // An instance of an earlier version has none.
@@ -400,7 +400,7 @@ pub(super) fn sweep(pods: &Path, data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_all(dir: &Path) -> io::Result<()> {
+pub(super) fn remove_all(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done,

@@ -1,5 +1,5 @@
-//! Starts, inspects and signals a pod's processes. A single-writer instance runs under a fence (`fence.rs`), which the
-//! rest of the driver treats as the instance's process.
+//! Starts, inspects and signals a pod's processes. A single-writer instance or a job runs under a fence (`fence.rs`),
+//! which the rest of the driver treats as the instance's process.
 
 use std::{
     collections::BTreeMap,
@@ -23,6 +23,7 @@ use super::{
     Shared,
     account::Account,
     fence::Order,
+    job::Job,
     launch::{Launch, hand_over, waiting},
     mounts::{MountedFile, volumes},
     output::LOG_MAX,
@@ -66,7 +67,7 @@ pub(super) fn start(
     let runtime = &kept.run.runtime;
     let account = runtime.user.as_deref().map(Account::find).transpose();
     let account = account.map_err(SpawnError::Never)?;
-    let volumes = volumes(&shared.data, &kept.id, &runtime.volumes, account.as_ref())?;
+    let volumes = volumes(&shared.volumes, &kept.id, &kept.run, account.as_ref())?;
     let files = runtime.files.iter().map(|file| MountedFile {
         path: file.path.clone(),
         content: file.content.clone().into_bytes(),
@@ -95,7 +96,9 @@ pub(super) fn start(
             account,
         },
     };
-    let is_fenced = kept.run.writers == Writers::One;
+    let lease = (kept.run.writers == Writers::One).then(|| shared.lease.clone());
+    let job = (!runtime.restart.is_always()).then(|| shared.job(pod));
+    let is_fenced = lease.is_some() || job.is_some();
     let verb = if is_fenced { "fence" } else { "launch" };
     let waiting = waiting(&shared.weft, verb, pod.name());
     let (mut command, line) = waiting.map_err(not_now("make its process"))?;
@@ -128,10 +131,14 @@ pub(super) fn start(
             ..kept.clone()
         };
         pod.keep(&started).map_err(not_now("keep its state"))?;
+        if let Some(job) = &job {
+            job.begin(kept).map_err(not_now("record its start"))?;
+        }
         let order = Order {
             launch,
             node: kept.node.clone(),
-            lease: shared.lease.clone(),
+            lease,
+            exit: job.as_ref().map(Job::exit_path),
             stop_signal: stop_signal(&kept.run).as_str().to_owned(),
             grace: Order::grace(&kept.run),
         };
@@ -140,6 +147,9 @@ pub(super) fn start(
     if let Err(reason) = begin() {
         // It may have ended by itself.
         let _ = child.kill().and_then(|()| child.wait());
+        if let Some(Err(error)) = job.as_ref().map(Job::remove) {
+            tracing::warn!(pod = pod.name(), %error, "failed to remove the record of a job");
+        }
         return Err(reason);
     }
     Ok((child, process))
@@ -208,6 +218,12 @@ pub(super) fn environment(pods: &Path, kept: &PodRecord) -> BTreeMap<String, Str
 fn given(kept: &PodRecord) -> Result<BTreeMap<String, String>, String> {
     let namespace = kept.id.service.split('/').next().unwrap_or_default();
     secrets::variables(namespace, &kept.run)
+}
+
+/// The exit code, by the shell's convention.
+pub(super) fn exit_code(status: ExitStatus) -> i32 {
+    let signal = status.signal().unwrap_or_default();
+    status.code().unwrap_or(128 + signal)
 }
 
 /// Describes an exit status.

@@ -94,9 +94,12 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
 #[test]
 fn what_a_pod_cannot_be_is_refused_by_its_field() {
     type Change = fn(&mut Run);
-    let cases: [(&str, Change); 5] = [
+    let cases: [(&str, Change); 6] = [
         ("image:", |run| run.image = None),
         ("writers: one", |run| run.writers = Writers::One),
+        ("restart: onFailure", |run| {
+            run.runtime.restart = control_core::goal::runtime::Restart::OnFailure;
+        }),
         ("stopSignal: SIGQUIT", |run| {
             run.runtime.stop_signal = Some(StopSignal::Quit);
         }),

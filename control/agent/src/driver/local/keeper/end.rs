@@ -7,8 +7,13 @@ use nix::sys::signal::Signal;
 use super::{Keeper, POLL_INTERVAL};
 use crate::{
     driver::{
+        State,
         life::Event,
-        local::process::{self, is_fence, kill_all},
+        local::{
+            durable,
+            job::Exit,
+            process::{self, is_fence, kill_all},
+        },
     },
     lease::since_boot,
 };
@@ -55,6 +60,26 @@ impl Keeper {
         }
     }
 
+    /// The exit of a job's process; `None` for any other instance. `seen` is the exit code of the keeper's child.
+    pub(super) fn job_exit(&self, seen: Option<i32>) -> Option<Exit> {
+        let is_job = !self.kept.run.runtime.restart.is_always();
+        is_job.then(|| self.shared.job(&self.pod).exit(seen))
+    }
+
+    /// Ends a job for good, and records what only the keeper knows: a failed probe, or a fence that was killed.
+    pub(super) fn complete(&mut self, code: i32, reason: String) {
+        let event = Event::Completed { code, reason };
+        self.life.on(event, Instant::now());
+        if self.life.state() != State::Completed(code) {
+            return;
+        }
+        let reason = self.life.reason().to_owned();
+        let path = self.shared.job(&self.pod).exit_path();
+        if let Err(error) = durable::write(&path, &Exit { code, reason }) {
+            tracing::error!(pod = self.pod.name(), %error, "failed to record the exit code of a job");
+        }
+    }
+
     pub(super) fn detach(&mut self, by_force: bool) -> Event {
         match self.try_detach(by_force) {
             Ok(()) => Event::Detached,
@@ -71,7 +96,13 @@ impl Keeper {
 
     fn try_detach(&self, by_force: bool) -> Result<(), String> {
         self.kill_rest()?;
+        self.shared.volumes.release(&self.kept.id);
         let name = self.pod.name();
+        if matches!(self.life.state(), State::Completed(_))
+            && let Err(error) = self.shared.job(&self.pod).keep_logs(&self.pod)
+        {
+            tracing::warn!(pod = name, %error, "failed to keep the logs of a job");
+        }
         let detached = match self.shared.plugin(&self.kept.node) {
             Some(plugin) => plugin.del(&self.pod).map_err(|error| error.to_string()),
             None => Ok(()),

@@ -1,0 +1,159 @@
+//! The record of a job: an instance whose `restart` is not `always`. It is on disk, because the run directory does not
+//! survive a reboot, and stays until the agent forgets the instance.
+//!
+//! ```text
+//!  DATA_DIR/jobs/NAMESPACE.APPLICATION.SERVICE.INSTANCE.EPOCH/
+//!      start.json   written before its process starts
+//!      exit.json    written by its fence (fence.rs), which sees the exit even if no agent runs
+//!      log, log.1   its output, once it has completed
+//! ```
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use control_core::{goal::runtime::Restart, report::InstanceId};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    durable,
+    pod::{Pod, PodRecord, remove_all},
+};
+use crate::driver::{Families, State, Status};
+
+/// The folder of all records, below the data directory.
+const JOBS: &str = "jobs";
+
+/// The end of a job's process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Exit {
+    /// 128 plus the signal, if one ended it.
+    pub(super) code: i32,
+    pub(super) reason: String,
+}
+
+impl Exit {
+    pub(super) fn with(code: i32) -> Self {
+        let reason = format!("exited with code {code}");
+        Self { code, reason }
+    }
+
+    /// The end of a process that was told to stop. It has not finished its work, so it fails even if it exits with 0.
+    pub(super) fn interrupted(code: i32, signal: Signal, why: &str) -> Self {
+        let code = if code == 0 { 128 + signal as i32 } else { code };
+        let reason = format!("interrupted with code {code}: {why}");
+        Self { code, reason }
+    }
+
+    /// The end of a process that left no exit code.
+    fn lost() -> Self {
+        let why = "it was killed, or its machine went down";
+        Self::interrupted(0, Signal::SIGKILL, why)
+    }
+
+    /// Whether the job is not started again.
+    pub(super) fn completes(&self, restart: Restart) -> bool {
+        match restart {
+            Restart::Always => false,
+            Restart::OnFailure => self.code == 0,
+            Restart::Never => true,
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Start {
+    id: InstanceId,
+    node: String,
+    life: u64,
+    restart: Restart,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    dir: PathBuf,
+}
+
+impl Job {
+    pub(super) fn of(data: &Path, pod: &Pod) -> Self {
+        let dir = data.join(JOBS).join(pod.name());
+        Self { dir }
+    }
+
+    /// The names of the pods that have a record.
+    pub(super) fn list(data: &Path) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(data.join(JOBS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        names.collect()
+    }
+
+    /// Records that its next process is about to start.
+    pub(super) fn begin(&self, kept: &PodRecord) -> io::Result<()> {
+        self.remove()?;
+        fs::create_dir_all(&self.dir)?;
+        let start = Start {
+            id: kept.id.clone(),
+            node: kept.node.clone(),
+            life: kept.life + 1,
+            restart: kept.run.runtime.restart,
+        };
+        durable::write(&self.start_path(), &start)
+    }
+
+    fn start_path(&self) -> PathBuf {
+        self.dir.join("start.json")
+    }
+
+    pub(super) fn exit_path(&self) -> PathBuf {
+        self.dir.join("exit.json")
+    }
+
+    /// The exit of its process, which has ended. `seen` is the exit code of its fence, if this agent started that.
+    pub(super) fn exit(&self, seen: Option<i32>) -> Exit {
+        let recorded = durable::read(&self.exit_path()).ok().flatten();
+        recorded.or(seen.map(Exit::with)).unwrap_or_else(Exit::lost)
+    }
+
+    /// The instance and its status if it has completed, given that no process of it runs.
+    pub(super) fn completed(&self) -> io::Result<Option<(InstanceId, Status)>> {
+        let Some(start) = durable::read::<Start>(&self.start_path())? else {
+            return Ok(None);
+        };
+        let exit = self.exit(None);
+        if !exit.completes(start.restart) {
+            return Ok(None);
+        }
+        let status = Status {
+            node: start.node,
+            state: State::Completed(exit.code),
+            life: start.life,
+            reason: exit.reason,
+            families: Families::BOTH,
+        };
+        Ok(Some((start.id, status)))
+    }
+
+    /// The current and the rotated log file.
+    pub(super) fn logs(&self) -> [PathBuf; 2] {
+        ["log", "log.1"].map(|name| self.dir.join(name))
+    }
+
+    /// Copies the pod's logs, which go with its folder.
+    pub(super) fn keep_logs(&self, pod: &Pod) -> io::Result<()> {
+        pod.take_output()?;
+        let mut pairs = pod.logs().into_iter().zip(self.logs());
+        pairs.try_for_each(|(from, to)| match fs::copy(from, to) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        })
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        remove_all(&self.dir)
+    }
+}

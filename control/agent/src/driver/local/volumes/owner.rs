@@ -1,0 +1,129 @@
+//! Gives a volume's files to the service's `user` when that changes, and back when the field is removed.
+//!
+//! A record beside the volume names the user that has it. The record names nobody while files change hands, so the
+//! next start finishes an interrupted change, whichever user it is for.
+
+use std::{
+    fs::{self, File, Metadata},
+    io,
+    os::unix::fs::{MetadataExt, chown},
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{AtFlags, Gid, Uid, chownat, syncfs};
+use serde::{Deserialize, Serialize};
+
+use super::tree::walk;
+use crate::driver::local::{durable, private::at};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in super::super) struct Owner {
+    pub(in super::super) uid: u32,
+    pub(in super::super) gid: u32,
+}
+
+impl Owner {
+    const ROOT: Self = Self { uid: 0, gid: 0 };
+
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+        }
+    }
+}
+
+/// Exists from the first start with a `user` until the next start without one.
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    /// The user that has the volume; `None` during a change.
+    user: Option<Owner>,
+    /// The owner before the first `user`; `None` if the volume was created with one.
+    original: Option<Owner>,
+}
+
+fn record_path(dir: &Path) -> PathBuf {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    dir.with_file_name(format!(".{name}.owner"))
+}
+
+/// Removes the record of a volume that no longer exists.
+pub(super) fn forget(dir: &Path) {
+    // Only a volume with a user has one.
+    let _ = fs::remove_file(record_path(dir));
+}
+
+/// Creates a volume, owned by its user or else like the host directory that it covers.
+pub(super) fn create(dir: &Path, place: &Path, user: Option<Owner>) -> io::Result<()> {
+    forget(dir);
+    fs::create_dir_all(dir).map_err(at("make", dir))?;
+    if let Some(Owner { uid, gid }) = user {
+        chown(dir, Some(uid), Some(gid))?;
+        let original = None;
+        return durable::write(&record_path(dir), &Record { user, original });
+    }
+    let Some(like) = covered(place) else {
+        return Ok(());
+    };
+    chown(dir, Some(like.uid()), Some(like.gid()))?;
+    fs::set_permissions(dir, like.permissions())
+}
+
+/// Gives an existing volume to `user`, unless it has been that user's since the last start.
+pub(super) fn follow(dir: &Path, place: &Path, user: Option<Owner>) -> io::Result<()> {
+    let path = record_path(dir);
+    let original = match durable::read::<Record>(&path)? {
+        None if user.is_none() => return Ok(()),
+        None => Some(original_owner(dir)?),
+        Some(record) if user.is_some() && record.user == user => return Ok(()),
+        Some(record) => record.original,
+    };
+    let owner = user.or(original);
+    let owner = owner.or_else(|| covered(place).as_ref().map(Owner::of));
+    let record = |user| durable::write(&path, &Record { user, original });
+    record(None)?;
+    give(dir, owner.unwrap_or(Owner::ROOT)).map_err(at("change the owner of", dir))?;
+    match user {
+        Some(_) => record(user),
+        None => fs::remove_file(&path),
+    }
+}
+
+fn covered(place: &Path) -> Option<Metadata> {
+    fs::metadata(place).ok().filter(Metadata::is_dir)
+}
+
+/// The user that a command started as root has switched to, judging by its files; else root.
+fn original_owner(dir: &Path) -> io::Result<Owner> {
+    let root = File::open(dir)?;
+    let mut owner = Owner::of(&root.metadata()?);
+    if owner.uid == 0 {
+        walk(&root, |_, entry| {
+            if owner.uid == 0 && entry.metadata.uid() != 0 {
+                owner = Owner::of(&entry.metadata);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(owner)
+}
+
+fn give(dir: &Path, owner: Owner) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(owner.uid), Gid::from_raw(owner.gid));
+    let mut has_changed = false;
+    let mut own = |file: &File, metadata: &Metadata| {
+        if Owner::of(metadata) != owner {
+            chownat(file, c"", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
+            has_changed = true;
+        }
+        io::Result::Ok(())
+    };
+    let root = File::open(dir)?;
+    walk(&root, |_, entry| own(&entry.file, &entry.metadata))?;
+    own(&root, &root.metadata()?)?;
+    if has_changed {
+        // The record must not reach the disk before the owners.
+        syncfs(&root)?;
+    }
+    Ok(())
+}

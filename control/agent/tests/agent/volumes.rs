@@ -1,0 +1,80 @@
+//! Volume lists and deletions on the lead stream.
+
+use control_api::stream::{Assignments, FromAgent, ToAgent, Welcome};
+use control_core::{
+    report::Report,
+    volume::{VolumeId, VolumeReport},
+};
+
+use crate::{
+    LEASE, Running,
+    authority::Authority,
+    fake::{AgentStream, FakeDriver, FakeLead, soon, welcome},
+};
+
+fn list(bytes: u64) -> Vec<VolumeReport> {
+    let id = VolumeId {
+        service: "shop/app/db".to_owned(),
+        instance: 0,
+        name: "data".parse().unwrap(),
+    };
+    vec![VolumeReport { id, bytes }]
+}
+
+async fn next_list(stream: &mut AgentStream) -> Vec<VolumeReport> {
+    let volumes = |message| match message {
+        FromAgent::Volumes(volumes) => Some(volumes),
+        _ => None,
+    };
+    stream.next("a list of volumes", volumes).await
+}
+
+#[tokio::test]
+async fn volumes_are_listed_on_every_stream_whose_lead_takes_them_and_deleted_on_its_order() {
+    let authority = Authority::new();
+    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
+    let driver = FakeDriver::new();
+    driver.volumes.send_replace(Some(list(0).into()));
+    let agent = Running::start(&authority, vec![lead.address], None, driver.clone()).await;
+    let mut stream = lead.stream().await;
+    assert!(stream.hello.takes_jobs);
+    let old = Welcome {
+        takes_volumes: false,
+        ..welcome(1, LEASE)
+    };
+    stream.say(ToAgent::Welcome(old)).await;
+    // A list would go with the first report, long before the one that answers these orders.
+    let mut has_ordered = false;
+    loop {
+        let report = |message| match message {
+            FromAgent::Volumes(_) => panic!("this lead would end the stream"),
+            FromAgent::Report(Report { instances, .. }) => Some(instances),
+            _ => None,
+        };
+        if !stream.next("a report", report).await.is_empty() {
+            break;
+        }
+        if !std::mem::replace(&mut has_ordered, true) {
+            let stop = (crate::id(1), control_core::assignment::Want::Stop);
+            stream.say(crate::orders(1, [stop])).await;
+        }
+    }
+
+    drop(stream);
+    let mut stream = lead.stream().await;
+    stream.welcome(1, LEASE).await;
+    assert_eq!(next_list(&mut stream).await, list(0));
+    driver.volumes.send_replace(Some(list(4096).into()));
+    assert_eq!(next_list(&mut stream).await, list(4096));
+    let unwanted = vec![list(0).remove(0).id];
+    let orders = Assignments {
+        revision: (0, 2),
+        delete_volumes: unwanted.clone(),
+        ..Assignments::default()
+    };
+    stream.say(ToAgent::Assignments(orders)).await;
+    let mut told = driver.unwanted.subscribe();
+    let deletion = told.wait_for(|told| *told == unwanted);
+    soon("a deletion", deletion).await.unwrap();
+    agent.end().await;
+}
