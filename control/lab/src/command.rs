@@ -317,9 +317,8 @@ fn start(lab: &Lab, machines: &[String]) -> Result<(), LabError> {
             });
         }
         for program in known {
-            let runs = |found: &LabProcess| {
-                found.machine.as_ref() == Some(machine) && found.runs(&program.command)
-            };
+            let runs =
+                |found: &LabProcess| found.machine == *machine && found.runs(&program.command);
             if !running.iter().any(runs) {
                 mesh::start(lab, &manifest, program)?;
             }

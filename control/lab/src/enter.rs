@@ -22,7 +22,7 @@ pub(crate) fn exec(lab: &Lab, name: &str, command: &[String]) -> Result<(), LabE
     // An intact environment also has the instance's secrets and its user's variables.
     let intact = process::of_lab(lab)
         .into_iter()
-        .filter(|found| found.machine.as_ref() == Some(place) && found.node.is_some())
+        .filter(|found| found.machine == *place && found.node.is_some())
         .map(|found| process::environment(found.id.pid))
         .find(|all| all.iter().any(|(name, _)| name == "WEFT_NODE"));
     let file = File::open(path).map_err(LabError::file(path))?;

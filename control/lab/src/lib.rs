@@ -8,9 +8,9 @@
 //!
 //! Each name is a network namespace. The lab makes the machines, the links between them and the WAN's delays;
 //! everything that runs in them is the product's own binary doing its job. Labs run beside each other: each
-//! has an ID, and whatever the lab makes carries it (the namespaces `weft-ID-...`, the processes `WEFT_LAB=ID`
-//! in their environment, everything else below the lab's folder), so that one is taken down by its ID alone,
-//! also when whoever made it was killed.
+//! has an ID, and whatever the lab makes carries it (the namespaces `weft-ID-...`, which hold all its processes, and
+//! everything else below the lab's folder), so that one is taken down by its ID alone, also when whoever made it was
+//! killed.
 #![forbid(unsafe_code)]
 
 mod attach;

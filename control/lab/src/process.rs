@@ -1,7 +1,7 @@
 //! Starts the lab's processes inside namespaces, and finds them again.
 //!
-//! A process belongs to a lab when its environment names the lab or it lives in one of the lab's namespaces;
-//! nothing has to be remembered, so nothing can be forgotten.
+//! A process belongs to a lab when it lives in one of the lab's network namespaces; nothing has to be remembered, so
+//! nothing can be forgotten. The environment proves nothing, because users export `WEFT_LAB` to select a lab.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{error::LabError, folder::Lab};
 
-/// The environment variable that every process of a lab carries.
+/// The environment variable that selects a lab; commands inside a lab get it.
 pub(crate) const MARK: &str = "WEFT_LAB";
 /// The directory of iproute2's named namespaces.
 pub(crate) const NAMES: &str = "/run/netns";
@@ -36,8 +36,8 @@ pub(crate) struct ProcessId {
 pub(crate) struct LabProcess {
     pub(crate) id: ProcessId,
     pub(crate) command: Vec<String>,
-    /// The machine or pod whose network namespace it is in; none outside the lab's.
-    pub(crate) machine: Option<String>,
+    /// The machine or pod whose network namespace it is in.
+    pub(crate) machine: String,
     /// The node of the instance that it belongs to.
     pub(crate) node: Option<String>,
 }
@@ -55,11 +55,8 @@ impl LabProcess {
 
     /// Whether it is on one of these machines, or in a pod there.
     pub(crate) fn is_on(&self, machines: &[String]) -> bool {
-        let names = [&self.machine, &self.node];
-        names
-            .into_iter()
-            .flatten()
-            .any(|name| machines.contains(name))
+        let mut names = self.node.iter().chain([&self.machine]);
+        names.any(|name| machines.contains(name))
     }
 }
 
@@ -112,22 +109,16 @@ pub(crate) fn lives(id: ProcessId) -> bool {
 /// Every process of the lab but this one.
 pub(crate) fn of_lab(lab: &Lab) -> Vec<LabProcess> {
     let machines = namespaces(lab);
-    let mark = format!("{MARK}={}", lab.id);
     let own = i32::try_from(std::process::id()).unwrap_or(0);
     pids()
         .filter(|pid| *pid != own)
         .filter_map(|pid| {
-            let (machine, node) = netns_of(Path::new(&format!("/proc/{pid}/ns/net")))
-                .and_then(|netns| machines.get(&netns).cloned())
-                .unzip();
-            if machine.is_none() && !carries(pid, &mark) {
-                return None;
-            }
+            let (machine, node) = machines.get(&netns_of_process(pid)?)?.clone();
             Some(LabProcess {
                 id: of(pid)?,
                 command: words(pid, "cmdline"),
                 machine,
-                node: node.flatten(),
+                node,
             })
         })
         .collect()
@@ -139,10 +130,6 @@ fn pids() -> impl Iterator<Item = i32> {
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
-fn carries(pid: i32, mark: &str) -> bool {
-    words(pid, "environ").iter().any(|word| word == mark)
 }
 
 /// The environment that a process was started with, unless it has overwritten it.
@@ -166,10 +153,24 @@ fn words(pid: i32, file: &str) -> Vec<String> {
 /// The lab's namespaces by identity, each with the machine's or pod's name and an instance's node.
 fn namespaces(lab: &Lab) -> BTreeMap<NetnsId, (String, Option<String>)> {
     let node = |path: &Path| Instance::at(path).map(|instance| instance.node);
-    places(lab)
+    let named = places(lab)
         .into_iter()
-        .filter_map(|(name, path)| Some((netns_of(&path)?, (name, node(&path)))))
-        .collect()
+        .filter_map(|(name, path)| Some((netns_of(&path)?, (name, node(&path)))));
+    let logging = logging_machines(lab).map(|(netns, name)| (netns, (name, None)));
+    logging.chain(named).collect()
+}
+
+/// The namespaces of the programs that write to the lab's logs. This finds a machine whose name was deleted, or is
+/// mounted in another mount namespace. The host's and the caller's namespaces never count.
+fn logging_machines(lab: &Lab) -> impl Iterator<Item = (NetnsId, String)> {
+    let logs = lab.path("log");
+    let outside = ["/proc/1/ns/net", "/proc/self/ns/net"].map(|path| netns_of(Path::new(path)));
+    pids().filter_map(move |pid| {
+        let log = fs::read_link(format!("/proc/{pid}/fd/2")).ok()?;
+        let machine = log.strip_prefix(&logs).ok()?.file_stem()?.to_str()?;
+        let netns = netns_of_process(pid)?;
+        (!outside.contains(&Some(netns))).then(|| (netns, machine.to_owned()))
+    })
 }
 
 /// The lab's machines, attached pods and instances, each with the file of its network namespace. An instance is
@@ -212,6 +213,10 @@ pub(crate) fn names(prefix: &str) -> Vec<String> {
 fn netns_of(path: &Path) -> Option<NetnsId> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino()))
+}
+
+fn netns_of_process(pid: i32) -> Option<NetnsId> {
+    netns_of(Path::new(&format!("/proc/{pid}/ns/net")))
 }
 
 /// Makes the calling thread a part of the named namespace.
@@ -276,7 +281,55 @@ impl Start<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::{io::Read, process::Child};
+
     use super::*;
+
+    /// Starts a process that selects `lab`, writes to one of its logs, and ends with its standard input.
+    fn start_logging(lab: &Lab, launcher: &[&str]) -> Child {
+        let log = File::create(lab.folder("log").unwrap().join("edge-1.log")).unwrap();
+        let mut child = Command::new("env")
+            .args(launcher)
+            .args(["sh", "-c", "echo; read line"])
+            .env(MARK, &lab.id)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .spawn()
+            .unwrap();
+        let started = child.stdout.as_mut().unwrap().read_exact(&mut [0]);
+        started.unwrap();
+        child
+    }
+
+    fn lab_in(dir: &Path) -> Lab {
+        Lab {
+            id: format!("test{}", std::process::id()),
+            dir: dir.canonicalize().unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_process_of_the_user_that_selects_the_lab_is_not_the_labs() {
+        let dir = tempfile::tempdir().unwrap();
+        let lab = lab_in(dir.path());
+        let mut editor = start_logging(&lab, &[]);
+        let found = of_lab(&lab);
+        editor.wait().unwrap();
+        assert!(found.is_empty(), "{found:?}");
+    }
+
+    #[test]
+    #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+    fn a_machine_whose_namespace_has_no_name_is_found_by_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let lab = lab_in(dir.path());
+        let mut daemon = start_logging(&lab, &["unshare", "--net"]);
+        let found = of_lab(&lab);
+        daemon.wait().unwrap();
+        let found: Vec<_> = found.iter().map(|it| (it.id.pid, &*it.machine)).collect();
+        assert_eq!(found, [(i32::try_from(daemon.id()).unwrap(), "edge-1")]);
+    }
 
     #[test]
     fn a_process_is_known_by_its_number_and_its_start() {

@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Debug, Serialize)]
 struct Row {
-    machine: Option<String>,
+    machine: String,
     /// The node of the pod that it is in.
     node: Option<String>,
     /// `lead`, `agent`, `netmanager`, `tunnel`, `wan` or `instance`.
@@ -47,10 +47,9 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
         "KIND", "MACHINE", "PID", "RSS KiB", "MAPS KiB"
     );
     for row in rows {
-        let machine = row.machine.as_deref().unwrap_or("-");
         println!(
-            "{:<11} {machine:<30} {:>7} {:>9} {:>9}  {}",
-            row.kind, row.pid, row.rss_kib, row.map_kib, row.command
+            "{:<11} {:<30} {:>7} {:>9} {:>9}  {}",
+            row.kind, row.machine, row.pid, row.rss_kib, row.map_kib, row.command
         );
     }
     Ok(())
