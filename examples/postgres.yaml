@@ -1,4 +1,4 @@
-# PostgreSQL as Debian packages it (apt install postgresql), with its data on storage that every cluster sees.
+# PostgreSQL as Debian packages it (apt install postgresql), with its data on a volume of its own.
 apiVersion: weft.dev/v1alpha1
 kind: MeshApplication
 metadata: { name: bank }
@@ -21,8 +21,9 @@ spec:
       ports: [{ name: postgres, port: 5432 }]
       # Never two at a time: the old one has ended before the new one opens the data.
       writers: one
-      # The directory must be there on every machine, and be the user's: a network file system, or one machine.
-      volumes: [{ name: data, mountPath: /var/lib/postgresql, hostPath: /srv/weft/postgres }]
+      # The volume is made in the cluster where the database first runs, and the database stays there with it.
+      # For one that fails over to other clusters, see the shared storage of redis.yaml.
+      volumes: [{ name: data, mountPath: /var/lib/postgresql }]
       readiness: { exec: { command: [pg_isready, -q, -U, postgres] }, timeoutSeconds: 10 }
       startupSeconds: 300
       # By SIGINT PostgreSQL ends its clients' sessions, writes everything and ends; by SIGTERM it waits for the clients.

@@ -11,7 +11,7 @@ spec:
       # Never two at a time: the old one has ended before the new one opens the data.
       writers: one
       # The directory must be there on every machine, and be the user's: a network file system, or one machine.
-      volumes: [{ name: data, mountPath: /var/lib/redis, hostPath: /srv/weft/redis }]
+      volumes: [{ name: data, mountPath: /var/lib/redis, hostPath: /srv/weft/redis, shared: true }]
       files:
         - path: /run/redis.conf
           content: |

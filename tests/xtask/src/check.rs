@@ -1,83 +1,103 @@
-//! The checks that CI runs, and the count of tests.
+//! Lints, and the tests that cargo runs.
 
 use std::{
-    fmt, fs,
+    fs,
     io::{BufRead, BufReader},
-    ops::AddAssign,
     process::Stdio,
     thread,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
+use clap::Args;
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
+use serde_json::Value;
 
-use crate::build;
+use crate::{
+    build, debian,
+    demo::mesh::{find, text},
+    tally::Tally,
+};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
-    pub(crate) passed: u32,
-    /// Tests that failed, and test programs that could not be built or crashed.
-    pub(crate) failed: u32,
+/// The selection that lints and rustdoc share, so that they share the checked dependencies too.
+const CHECKED: [&str; 4] = ["--workspace", "--features", "weft-tests/vm", "--quiet"];
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Runs only the tests of this package, such as control-core.
+    package: Option<String>,
 }
 
-impl Tally {
-    /// Whether something passed and nothing failed.
-    pub(crate) fn is_green(self) -> bool {
-        self.failed == 0 && self.passed > 0
-    }
+/// Format, lints, rustdoc and the tests that need no root. The tests that need it count as skipped.
+pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
+    let Some(package) = &args.package else {
+        lint()?;
+        return unit();
+    };
+    let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+    let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
+    let only = only_tests_of(&metadata, package)?;
+    lint()?;
+    let only = only.iter().map(String::as_str);
+    let args = ["test", "--workspace", "--no-fail-fast", "--quiet"];
+    tests(&args.into_iter().chain(only).collect::<Vec<_>>())
+}
 
-    /// One check that is not a cargo test.
-    pub(crate) fn of(result: &Result<()>) -> Self {
-        Self {
-            passed: u32::from(result.is_ok()),
-            failed: u32::from(result.is_err()),
+/// Arguments that limit `cargo test --workspace` to one package's tests.
+///
+/// `--package` would give the dependencies other features, and build them all again. Cargo selects targets only by kind
+/// and name, so a runner passes over the test programs of other packages.
+fn only_tests_of(metadata: &Value, package: &str) -> Result<Vec<String>> {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let packages = list(&metadata["packages"]);
+    let found = find(&packages, "name", package).map_err(|_| {
+        let names: Vec<_> = packages.iter().map(|it| text(it, "name")).collect();
+        anyhow!(
+            "there is no package {package}: choose one of {}",
+            names.join(", ")
+        )
+    })?;
+    let runner =
+        format!(r#"['sh', '-c', '[ "$CARGO_PKG_NAME" != {package} ] || exec "$@"', 'sh']"#);
+    let mut args = vec![format!("--config=target.'cfg(all())'.runner={runner}")];
+    for target in list(&found["targets"]) {
+        if target["test"] == true && target["required-features"].is_null() {
+            args.push(match target["kind"][0].as_str() {
+                Some(kind @ ("bin" | "test")) => format!("--{kind}={}", text(&target, "name")),
+                _ => "--lib".to_owned(),
+            });
         }
     }
-
-    /// The count in a line of libtest, `test result: ok. 3 passed; 0 failed; ...`.
-    pub(crate) fn parse(line: &str) -> Option<Self> {
-        let rest = line.strip_prefix("test result: ")?;
-        let count = |word: &str| {
-            rest.split([';', '.'])
-                .find_map(|part| part.trim().strip_suffix(word)?.trim().parse().ok())
-        };
-        Some(Self {
-            passed: count("passed")?,
-            failed: count("failed")?,
-        })
-    }
+    Ok(args)
 }
 
-impl AddAssign for Tally {
-    fn add_assign(&mut self, other: Self) {
-        self.passed += other.passed;
-        self.failed += other.failed;
-    }
-}
-
-impl fmt::Display for Tally {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} passed, {} failed", self.passed, self.failed)
-    }
-}
-
-/// Format, lints, golden files and the dependency rule; writes nothing into the source.
-pub(crate) fn verify() -> Result<()> {
+/// Format, clippy and rustdoc, with warnings as errors.
+fn lint() -> Result<()> {
     build::run(&["fmt", "--all", "--check"])?;
-    build::run(&[
-        "clippy",
-        "--workspace",
-        "--features",
-        "weft-tests/vm",
-        "--all-targets",
-        "--quiet",
-        "--",
-        "-D",
-        "warnings",
-    ])?;
+    let strict = ["--all-targets", "--", "-D", "warnings"];
+    build::run(&[&["clippy"][..], &CHECKED, &strict].concat())?;
+    // `--examples` selects the features of the development dependencies, with which clippy has just checked all crates.
+    let libraries = [
+        "--lib",
+        "--examples",
+        "--no-deps",
+        "--document-private-items",
+    ];
+    let args = [&["doc"][..], &CHECKED, &libraries, &["--keep-going"]].concat();
+    eprintln!("$ RUSTDOCFLAGS=-Dwarnings cargo {}", args.join(" "));
+    let status = build::cargo(&args)
+        .env("RUSTDOCFLAGS", "-Dwarnings")
+        .status()
+        .context("failed to start cargo doc")?;
+    anyhow::ensure!(status.success(), "cargo doc: {status}");
+    Ok(())
+}
+
+/// Format, lints, rustdoc, golden files and the dependency rule; writes nothing into the source.
+pub(crate) fn verify() -> Result<()> {
+    lint()?;
     // Use the whole workspace: one package alone has other features and rebuilds everything.
     build::run(&["test", "--quiet", "--workspace", "--test", "dependencies"])?;
     golden("no")
@@ -85,17 +105,8 @@ pub(crate) fn verify() -> Result<()> {
 
 /// Format, machine-applicable lints and golden files, put right in the source.
 pub(crate) fn fix() -> Result<()> {
-    build::run(&[
-        "clippy",
-        "--workspace",
-        "--features",
-        "weft-tests/vm",
-        "--all-targets",
-        "--quiet",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ])?;
+    let fix = ["--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
+    build::run(&[&["clippy"][..], &CHECKED, &fix].concat())?;
     build::run(&["fmt", "--all"])?;
     golden("always")
 }
@@ -197,39 +208,25 @@ fn tests(args: &[&str]) -> Result<Tally> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn a_line_of_libtest_is_counted() {
-        let line = "test result: FAILED. 12 passed; 3 failed; 4 ignored; 0 measured; 9 filtered out; finished in 0.2s";
-        assert_eq!(
-            Tally::parse(line),
-            Some(Tally {
-                passed: 12,
-                failed: 3
-            })
-        );
-        for other in ["running 3 tests", "test result: ok.", "test a ... ok"] {
-            assert_eq!(Tally::parse(other), None, "{other}");
-        }
-    }
-
-    #[test]
-    fn nothing_run_is_not_green() {
-        assert!(!Tally::default().is_green());
-        assert!(
-            Tally {
-                passed: 1,
-                failed: 0
-            }
-            .is_green()
-        );
-        assert!(
-            !Tally {
-                passed: 9,
-                failed: 1
-            }
-            .is_green()
-        );
+    fn a_package_selects_its_own_test_programs_and_an_unknown_one_names_the_others() {
+        let metadata = json!({ "packages": [
+            { "name": "shop", "targets": [
+                { "kind": ["lib"], "name": "shop", "test": true },
+                { "kind": ["bin"], "name": "till", "test": true },
+                { "kind": ["test"], "name": "cli", "test": true },
+                { "kind": ["test"], "name": "kernel", "test": true, "required-features": ["vm"] },
+                { "kind": ["custom-build"], "name": "build-script-build", "test": false },
+            ] },
+            { "name": "bank", "targets": [{ "kind": ["test"], "name": "vault", "test": true }] },
+        ] });
+        let args = only_tests_of(&metadata, "shop").unwrap();
+        assert_eq!(args[1..], ["--lib", "--bin=till", "--test=cli"]);
+        let error = only_tests_of(&metadata, "shpo").unwrap_err().to_string();
+        assert_eq!(error, "there is no package shpo: choose one of shop, bank");
     }
 }

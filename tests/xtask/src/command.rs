@@ -1,11 +1,13 @@
 //! The subcommands.
 
-use anyhow::{Result, bail};
+use std::process::ExitCode;
+
+use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, package, room, sim, software,
-    upgrade, vm,
+    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, package, sim, software,
+    suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -18,9 +20,11 @@ pub(crate) struct Xtask {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Checks a change quickly: format, lints, rustdoc and the tests that need no root.
+    Check(check::CheckArgs),
     /// Everything that CI runs; the last line is the count.
-    Test(TestArgs),
-    /// Format, lints, golden files and the dependency rule; never writes into the source.
+    Test(suites::TestArgs),
+    /// Format, lints, rustdoc, golden files and the dependency rule; never writes into the source.
     Verify,
     /// Fixes format, lints and golden files where a tool can.
     Fix,
@@ -34,8 +38,8 @@ enum Command {
     Ebpf,
     /// Builds Weft and shows it whole on this machine, each claim checked.
     Demo(demo::DemoArgs),
-    /// Runs nginx, Tomcat, redis and PostgreSQL on Weft, each claim checked.
-    Software(demo::DemoArgs),
+    /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
+    Software(software::SoftwareArgs),
     /// Runs Weft on a real Kubernetes cluster of this machine.
     #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
@@ -59,30 +63,24 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct TestArgs {
-    /// Shows the demo too, as one more test.
-    #[arg(long)]
-    demo: bool,
-}
-
-#[derive(Debug, Args)]
 struct FilterArgs {
     /// Only the tests whose names contain this.
     filter: Option<String>,
 }
 
 impl Xtask {
-    pub(crate) fn run(self) -> Result<()> {
-        match self.command {
-            Command::Test(args) => test(&args),
-            Command::Verify => check::verify(),
-            Command::Fix => check::fix(),
+    pub(crate) fn run(self) -> Result<ExitCode> {
+        let done = match self.command {
+            Command::Check(args) => return check::quick(&args).map(finish),
+            Command::Test(args) => return suites::run(&args).map(finish),
             Command::Netns(args) => {
                 host::check(host::Needs::NETFILTER)?;
                 host::check(host::Needs::CLOCKS)?;
-                finish(check::netns(args.filter.as_deref())?)
+                return check::netns(args.filter.as_deref()).map(finish);
             }
-            Command::Vm(args) => finish(vm::run(&args)?),
+            Command::Vm(args) => return vm::run(&args).map(finish),
+            Command::Verify => check::verify(),
+            Command::Fix => check::fix(),
             Command::Fuzz(args) => fuzz::run(&args),
             Command::Ebpf => ebpf::rebuild(),
             Command::Demo(args) => demo::run(&args),
@@ -95,45 +93,17 @@ impl Xtask {
             Command::Faults(args) => faults::run(&args),
             Command::Mixed(args) => mixed::run(&args),
             Command::Upgrade(args) => upgrade::run(&args),
-        }
+        };
+        done.map(|()| ExitCode::SUCCESS)
     }
 }
 
-fn test(args: &TestArgs) -> Result<()> {
-    host::check(host::Needs::NETFILTER)?;
-    host::check(host::Needs::CLOCKS)?;
-    host::check(host::Needs::SOFTWARE)?;
-    room::make()?;
-    check::verify()?;
-    let mut tally = check::unit()?;
-    tally += check::netns(None)?;
-    let ran = software::run(&demo::DemoArgs::default());
-    tally += counted("the software", &ran);
-    tally += counted("the packages", &package::test());
-    match kubernetes::is_possible() {
-        Ok(()) => tally += counted("Kubernetes", &kubernetes::Kubernetes::Test.run()),
-        Err(why) => println!("not run: cargo xtask kubernetes test: {why:#}"),
-    }
-    if args.demo {
-        let shown = demo::run(&demo::DemoArgs::default());
-        tally += counted("the demo", &shown);
-    }
-    finish(tally)
-}
-
-/// Counts a check outside cargo as one test, and prints its error.
-fn counted(what: &str, result: &Result<()>) -> check::Tally {
-    if let Err(error) = result {
-        println!("{what}: {error:#}");
-    }
-    check::Tally::of(result)
-}
-
-fn finish(tally: check::Tally) -> Result<()> {
+/// Prints the count as the last line.
+fn finish(tally: Tally) -> ExitCode {
     println!("{tally}");
     if tally.is_green() {
-        Ok(())
+        ExitCode::SUCCESS
     } else {
-        bail!("tests failed")
+        ExitCode::FAILURE
     }
 }

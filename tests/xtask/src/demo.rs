@@ -13,6 +13,7 @@ mod memory;
 pub(crate) mod mesh;
 pub(crate) mod moves;
 mod node_lost;
+pub(crate) mod outcome;
 mod placing;
 mod reaching;
 pub(crate) mod report;

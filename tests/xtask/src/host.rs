@@ -42,6 +42,8 @@ impl Needs {
         programs: &[
             ("ip", "iproute2"),
             ("nginx", "nginx"),
+            ("etcd", "etcd-server"),
+            ("etcdctl", "etcd-client"),
             ("redis-server", "redis-server"),
             ("psql", "postgresql"),
             ("/usr/share/tomcat10/bin/catalina.sh", "tomcat10"),

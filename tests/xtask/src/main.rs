@@ -19,6 +19,8 @@ mod package;
 mod room;
 mod sim;
 mod software;
+mod suites;
+mod tally;
 mod upgrade;
 mod vm;
 
@@ -28,7 +30,7 @@ use clap::Parser;
 
 fn main() -> ExitCode {
     match command::Xtask::parse().run() {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE

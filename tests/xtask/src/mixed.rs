@@ -18,8 +18,8 @@ use crate::{
 
 /// The leads are built with debug assertions.
 const BUILD: &[&str] = &["build", "--package", "weft", "--bin", "weft"];
-/// The release that users upgrade from.
-const RELEASE: &str = "ec0d3f4";
+/// The releases that users upgrade from, newest first.
+pub(crate) const RELEASES: [&str; 2] = ["56ea8b7", "ec0d3f4"];
 
 #[derive(Debug, Args)]
 pub(crate) struct MixedArgs {
@@ -36,7 +36,7 @@ pub(crate) struct MixedArgs {
 
 /// The commit that is upgraded from.
 pub(crate) fn base(given: Option<&str>) -> Result<String> {
-    let base = given.unwrap_or(RELEASE);
+    let base = given.unwrap_or(RELEASES[0]);
     git(&["rev-parse", "--verify", &format!("{base}^{{commit}}")])
 }
 

@@ -1,99 +1,129 @@
-//! Other people's software on Weft: nginx, Tomcat, redis and PostgreSQL as Debian packages them, each started from its
-//! goal file in `examples/`.
+//! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! A client in another cluster keeps all four under load while they are updated, moved, scaled and killed. The
-//! stateless ones must answer every request through all that their owner asks for; the databases have one writer, so
-//! they are away for a moment, but must end cleanly and keep every write that they acknowledged.
+//! `servers` has a lab to itself. The others share one, and overlap wherever they do not fail the same cluster:
+//!
+//! ```text
+//!  all clusters up     postgres: crash loop, bad update     trust: all its cases at once
+//!  the cloud is away   postgres: drain, host off            etcd, in the fog and at the edge
+//!  one after another   outages
+//! ```
 
+pub(crate) mod app;
 mod busy;
 mod catalog;
 mod changes;
+mod client;
 mod ending;
+mod etcd;
 mod journal;
 mod kills;
+mod ledger;
+mod outages;
+mod postgres;
 mod reaching;
+mod servers;
+mod stage;
+mod trust;
 mod users;
 mod writes;
 
-use std::{fs, time::Duration};
+use std::{thread, time::Duration};
 
-use anyhow::{Context, Result};
-use nix::unistd::{User, chown};
+use anyhow::Result;
+use clap::{Args, ValueEnum};
 
-use self::{
-    catalog::{ALL, Goal},
-    users::{HOME, Users},
-};
+use self::{catalog::POSTGRES, postgres::Bank, stage::Stage};
 use crate::{
     build,
-    demo::{
-        self, DemoArgs,
-        mesh::{Mesh, text},
-        report::{Report, seconds},
-    },
-    host,
+    demo::{self, DemoArgs, mesh::Mesh, report::Report},
+    host, mixed,
 };
 
-/// Startup timeout for all four, on two processors shared with Weft.
+/// Startup timeout for the servers, on two processors shared with Weft.
 const START: Duration = Duration::from_secs(180);
+/// The leads' default lease. With the lab's 3 s, a stall while two JVMs start can count as a lost cluster.
+const LAB: [&str; 2] = ["--lease", "10"];
+/// The programs that the stories run.
+const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
+
+#[derive(Debug, Args)]
+pub(crate) struct SoftwareArgs {
+    /// Runs only these stories.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    only: Vec<Story>,
+    /// Runs the programs of an older version, to see which claims fail there.
+    #[arg(long, value_name = "COMMIT", conflicts_with = "binaries")]
+    base: Option<String>,
+    #[command(flatten)]
+    lab: DemoArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Story {
+    /// nginx, Tomcat, redis and PostgreSQL are updated, moved, scaled and killed under load.
+    Servers,
+    /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
+    Trust,
+    /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
+    Postgres,
+    /// Three members of etcd keep their quorum and every write through a restart.
+    Etcd,
+    /// The cases of `trust` that drain a cluster or switch one off.
+    Outages,
+}
+
+impl SoftwareArgs {
+    fn has(&self, story: Story) -> bool {
+        self.only.is_empty() || self.only.contains(&story)
+    }
+}
 
 /// Installs the software, builds Weft as the tests do, and runs the one on the other.
-pub(crate) fn run(args: &DemoArgs) -> Result<()> {
+pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     host::check(host::Needs::SOFTWARE)?;
-    let binaries = match &args.binaries {
-        Some(dir) => dir.clone(),
-        None => build::debug()?,
+    let binaries = match (&args.lab.binaries, &args.base) {
+        (Some(dir), _) => dir.clone(),
+        (None, Some(base)) => mixed::older(&mixed::base(Some(base))?, &PROGRAMS)?,
+        (None, None) => build::debug()?,
     };
-    // The leads' default lease. With the lab's 3 s, a stall while two JVMs start can count as a lost cluster.
-    demo::in_a_lab(args, &binaries, &["--lease", "10"], steps)
+    let mut result = Ok(());
+    if args.has(Story::Servers) {
+        result = demo::in_a_lab(&args.lab, &binaries, &LAB, servers::show);
+    }
+    if args.only.is_empty() || args.only.iter().any(|story| *story != Story::Servers) {
+        let steps = |mesh: &Mesh, report: &Report| share_a_lab(Stage { mesh, report }, args);
+        result = result.and(demo::in_a_lab(&args.lab, &binaries, &LAB, steps));
+    }
+    result
 }
 
-fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
-    let mut goals = start(mesh, report).context("the start")?;
-    reaching::show(mesh, report).context("reaching")?;
-    busy::show(mesh, report).context("the client limit")?;
-    ending::show(mesh, report).context("the slow request")?;
-    let users = Users::start(mesh).context("the load")?;
-    changes::update(mesh, report, &users, &mut goals).context("the update")?;
-    changes::move_all(mesh, report, &users).context("the move")?;
-    changes::scale(mesh, report, &users, &mut goals).context("scaling")?;
-    kills::processes(mesh, report, &users).context("killed processes")?;
-    kills::nodes(mesh, report, &users).context("killed nodes")?;
-    report.step("sums");
-    users.leave(mesh, report)
-}
-
-/// Starts each from its goal file, then the pod of their users.
-fn start(mesh: &Mesh, report: &Report) -> Result<Vec<Goal>> {
-    report.step("each starts from its goal file");
-    let mut goals = Vec::new();
-    for of in ALL {
-        if let Some(owner) = of.owner {
-            let storage = of.storage(mesh);
-            fs::create_dir_all(&storage)
-                .with_context(|| format!("failed to make {}", storage.display()))?;
-            let user = User::from_name(owner)?.with_context(|| format!("no user {owner}"))?;
-            chown(&storage, Some(user.uid), Some(user.gid))?;
+fn share_a_lab(stage: Stage<'_>, args: &SoftwareArgs) -> Result<()> {
+    stage.mesh.round_trips_measured(START)?;
+    users::admit(stage.mesh, &[POSTGRES.service, etcd::SERVICE])?;
+    stage.mesh.settled(START)?;
+    stage.report.step("all clusters are up");
+    let bank = thread::scope(|scope| {
+        if args.has(Story::Trust) {
+            scope.spawn(|| stage.together(trust::CASES));
         }
-        let goal = Goal::read(of, mesh)?;
-        goal.apply(mesh)?;
-        goals.push(goal);
-    }
-    users::admit(mesh)?;
-    let ready = mesh.settled(START);
-    report.claim(
-        "nginx, Tomcat, redis and PostgreSQL are ready",
-        ready.map(seconds).map_err(|error| format!("{error:#}")),
-    );
-    for binding in mesh.get("bindings")? {
-        let (slot, node) = (text(&binding, "slot"), text(&binding, "node"));
-        report.say(&format!("{slot} runs on {node}"));
-        // The users call from another cluster.
-        let is_service = ALL.iter().any(|of| of.slot() == slot);
-        if is_service && text(&binding, "cluster") == HOME {
-            changes::migrate(mesh, slot, "fog")?;
+        let bank = args.has(Story::Postgres).then(|| Bank::open(stage));
+        let mut bank = stage.unless_failed("postgres", bank?)?;
+        bank.own_faults();
+        Some(bank)
+    });
+    thread::scope(|scope| {
+        if args.has(Story::Etcd) {
+            scope.spawn(|| stage.unless_failed("etcd", etcd::show(stage)));
         }
+        if let Some(bank) = bank {
+            stage
+                .report
+                .step("the database's cluster is drained, and then switched off");
+            stage.unless_failed("postgres", bank.cluster_faults());
+        }
+    });
+    if args.has(Story::Outages) {
+        outages::show(stage)?;
     }
-    mesh.settled(START)?;
-    Ok(goals)
+    Ok(())
 }

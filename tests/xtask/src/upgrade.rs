@@ -1,32 +1,27 @@
 //! Rolling upgrade of a whole mesh under load: leads, agents and NetManagers are replaced one at a time and keep their
 //! data.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use serde_json::Value;
 
 use crate::{
     build,
+    checkout::git,
     demo::{
         self, DemoArgs,
         load::Load,
-        mesh::{Mesh, VISITOR, text, wait},
+        mesh::{LEADS, Mesh, VISITOR, find, text, wait},
         moves,
         report::{Report, seconds},
     },
     host, mixed,
+    software::app::App,
 };
 
 /// The product's programs.
 const PROGRAMS: [&str; 3] = ["weft", "weft-netmanager", "weft-cni"];
-const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
 const AGENTS: [&str; 3] = ["agent-cloud", "agent-fog", "agent-edge"];
 /// Pages per second: what tunnels of debug builds carry without a delay that moves services.
 const RATE: &str = "20";
@@ -34,6 +29,16 @@ const RATE: &str = "20";
 const WITHIN: usize = 5;
 /// Recovery timeout after replacing one process.
 const BACK: Duration = Duration::from_secs(60);
+/// The first feature level whose goal files have volumes.
+const VOLUME_LEVEL: u64 = 10;
+/// A service that has its volume before the leads keep track of volumes.
+const KEEPER: &str = "
+  services:
+    - name: db
+      command: [sleep, infinity]
+      constraints: { tier: [cloud, fog] }
+      volumes: [{ name: data, mountPath: /mnt }]
+";
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
@@ -55,7 +60,9 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
         exchange(&older, &folder, program)?;
     }
     exchange(&newer, &folder, "bookinfo")?;
-    let steps = |mesh: &Mesh, report: &Report| steps(mesh, report, (&newer, &folder));
+    // The older version's own goal file, which has no field that it does not know.
+    let goal = git(&["show", &format!("{commit}:examples/bookinfo/bookinfo.yaml")])? + "\n";
+    let steps = |mesh: &Mesh, report: &Report| steps(mesh, report, &goal, (&newer, &folder));
     demo::in_a_lab(&DemoArgs::default(), &folder, &[], steps)
 }
 
@@ -67,11 +74,12 @@ fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> {
     fs::rename(&new, folder.join(program)).with_context(failed)
 }
 
-fn steps(mesh: &Mesh, report: &Report, (newer, folder): (&PathBuf, &PathBuf)) -> Result<()> {
+fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Path)) -> Result<()> {
     report.step("the older version runs the shop");
-    let file = build::root().join("examples/bookinfo/bookinfo.yaml");
-    let goal = fs::read_to_string(&file).context("failed to read the shop's goal file")?;
-    moves::apply(mesh, "bookinfo", &goal)?;
+    moves::apply(mesh, "bookinfo", goal)?;
+    let level = mesh.cli(&["status"])?["level"].as_u64();
+    let keeper = (level >= Some(VOLUME_LEVEL)).then(|| App::new(mesh, "keeper", KEEPER));
+    keeper.iter().try_for_each(App::apply)?;
     mesh.settled(BACK)?;
     let url = mesh.page("balanced", 4)?;
     let load = Load::run(mesh, "upgrade", VISITOR, WITHIN, &[&url, "--rate", RATE])?;
@@ -121,24 +129,44 @@ fn steps(mesh: &Mesh, report: &Report, (newer, folder): (&PathBuf, &PathBuf)) ->
         "the feature level rises",
         level.map(seconds).map_err(|error| format!("{error:#}")),
     );
+    if let Some(keeper) = &keeper {
+        report.check("a slot that ran before is held to its volume", || {
+            is_held(mesh, keeper)
+        });
+    }
     let mark = load.mark();
     let [old, new] = [
         "- name: ratings\n",
-        "- name: ratings\n      terminationGracePeriodSeconds: 20\n",
+        "- name: ratings\n      terminationGracePeriodSeconds: 20\n      minReadySeconds: 2\n",
     ];
     ensure!(goal.contains(old), "the shop has no ratings");
-    moves::apply(mesh, "bookinfo", &goal.replacen(old, new, 1))?;
-    let updated = mesh.settled(BACK);
-    report.claim(
-        "a goal file with a new field is carried out",
-        updated.map(seconds).map_err(|error| format!("{error:#}")),
-    );
+    let file = mesh.dir().join("bookinfo.yaml").display().to_string();
+    fs::write(&file, goal.replacen(old, new, 1)).context("failed to write the goal file")?;
+    report.check("a goal file with new fields is carried out", || {
+        mesh.attempt(&["apply", "--wait", "-f", &file])?
+            .succeeded()?;
+        mesh.settled(BACK).map(|_| "")
+    });
     report.claim(
         "no request failed during the update",
         load.since(mark)?.flawless(),
     );
     report.say(&format!("the load in all: {}", load.stop()?));
     Ok(())
+}
+
+/// Checks that the leads list the volume where its slot runs, and refuse to move the slot.
+fn is_held(mesh: &Mesh, keeper: &App<'_>) -> Result<&'static str> {
+    let (slot, home) = (keeper.slot("db"), keeper.cluster("db")?);
+    wait("the volume is listed", BACK, || {
+        let volumes = mesh.get("volumes")?;
+        let volume = find(&volumes, "slot", &slot)?;
+        ensure!(volume["cluster"] == home, "it runs in {home}: {volume}");
+        Ok(())
+    })?;
+    let other = if home == "fog" { "cloud" } else { "fog" };
+    let moved = mesh.attempt(&["migrate", &slot, "--to", other])?;
+    moved.failed()?.says("--abandon-data").map(|_| "")
 }
 
 /// The feature level of this source.
@@ -152,10 +180,8 @@ fn newest() -> Result<u64> {
 
 /// The processes of the shop's instances, by slot and epoch.
 fn instances(mesh: &Mesh) -> Result<BTreeMap<String, Vec<u64>>> {
-    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
-    let processes = status["processes"].as_array().context("no processes")?;
     let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for process in processes {
+    for process in &mesh.processes()? {
         let place = text(process, "machine");
         if place.starts_with("shop.bookinfo.") && text(process, "command").starts_with("bookinfo") {
             let pids = found.entry(place.to_owned()).or_default();

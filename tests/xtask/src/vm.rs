@@ -25,7 +25,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::kernel::{Kernel, Series};
-use crate::{build, check::Tally, debian, host};
+use crate::{build, debian, host, tally::Tally};
 
 /// The packages whose tests run there; the rest of the workspace does not speak to the kernel.
 const PACKAGES: [&str; 3] = ["weft-tests", "weft-netmanager", "weft-cni"];

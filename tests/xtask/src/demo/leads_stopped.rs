@@ -6,11 +6,10 @@ use anyhow::{Result, ensure};
 
 use super::{
     load::Load,
-    mesh::{Mesh, text, wait},
+    mesh::{LEADS, Mesh, text, wait},
     report::{Report, seconds},
 };
 
-const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
 /// Seconds without any lead; longer than a lease.
 const ALONE: usize = 5;
 

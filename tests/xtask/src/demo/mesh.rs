@@ -11,10 +11,12 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 
-use super::report::Report;
+use super::{outcome::Outcome, report::Report};
 
 /// The CLI's machine, which keeps its network whatever is killed.
 const DESK: &str = "lead-a";
+/// The machines of the leads.
+pub(crate) const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
 /// Polling interval.
 const REST: Duration = Duration::from_millis(100);
 /// Time without change after which the mesh counts as settled: several passes of the leader's control loop.
@@ -130,12 +132,29 @@ impl Mesh {
         self.exec(DESK, &all)
     }
 
+    /// Runs `weft ARGS`, which may fail.
+    pub(crate) fn attempt(&self, args: &[&str]) -> Result<Outcome> {
+        let mut command = self.command(DESK, &[&["weft"], args].concat());
+        let output = command.stdin(Stdio::null()).output();
+        Ok(Outcome::new(args, &output.context("failed to start weft")?))
+    }
+
+    /// The lab's processes, as `weft lab status` lists them.
+    pub(crate) fn processes(&self) -> Result<Vec<Value>> {
+        let mut status: Value = serde_json::from_str(&self.lab("status", &["--json"])?)?;
+        serde_json::from_value(status["processes"].take()).context("the lab lists no processes")
+    }
+
     /// Lists the resources of a kind.
     pub(crate) fn get(&self, kind: &str) -> Result<Vec<Value>> {
-        match self.cli(&["get", kind])?["items"].take() {
-            Value::Array(items) => Ok(items),
-            other => bail!("weft get {kind} answered {other}"),
-        }
+        self.list(&["get", kind])
+    }
+
+    /// The items that `weft ARGS` lists.
+    pub(crate) fn list(&self, args: &[&str]) -> Result<Vec<Value>> {
+        let answer = self.cli(args)?;
+        let items = answer.get("items").unwrap_or(&answer).as_array().cloned();
+        items.with_context(|| format!("weft {} answered {answer}", args.join(" ")))
     }
 
     /// The bindings as a text table.
@@ -220,6 +239,18 @@ impl Mesh {
         })
     }
 
+    /// Waits until every node has measured its round trips to all others.
+    pub(crate) fn round_trips_measured(&self, within: Duration) -> Result<Duration> {
+        wait("round trips are measured", within, || {
+            let nodes = self.get("nodes")?;
+            for node in &nodes {
+                let peers = node["rtt_us"].as_object().map_or(0, |it| it.len());
+                ensure!(peers + 1 >= nodes.len(), "{} has {peers}", node["name"]);
+            }
+            Ok(())
+        })
+    }
+
     pub(crate) fn leader(&self) -> Result<String> {
         let status = self.cli(&["status"])?;
         ensure!(status["stale"] != true, "no majority of the leads answers");
@@ -242,6 +273,16 @@ impl Drop for Mesh {
 pub(crate) fn wait(
     what: &str,
     within: Duration,
+    ask: impl FnMut() -> Result<()>,
+) -> Result<Duration> {
+    wait_every(REST, what, within, ask)
+}
+
+/// The same with a polling interval of the caller's.
+pub(crate) fn wait_every(
+    interval: Duration,
+    what: &str,
+    within: Duration,
     mut ask: impl FnMut() -> Result<()>,
 ) -> Result<Duration> {
     let start = Instant::now();
@@ -251,7 +292,7 @@ pub(crate) fn wait(
             Err(error) if start.elapsed() > within => {
                 return Err(error.context(format!("not within {within:?}: {what}")));
             }
-            Err(_) => thread::sleep(REST),
+            Err(_) => thread::sleep(interval),
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::{
     goal_file,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     report::{Report, seconds},
 };
 
@@ -15,14 +15,7 @@ use super::{
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     report.step("a. weft apply -f examples/bookinfo/bookinfo.yaml");
     // Without round trips the latency limits would keep everything beside the visitor.
-    wait("round trips are measured", Duration::from_secs(30), || {
-        let nodes = mesh.get("nodes")?;
-        for node in &nodes {
-            let peers = node["rtt_us"].as_object().map_or(0, |it| it.len());
-            ensure!(peers + 1 >= nodes.len(), "{} has {peers}", node["name"]);
-        }
-        Ok(())
-    })?;
+    mesh.round_trips_measured(Duration::from_secs(30))?;
     let file = goal_file();
     let file = file.to_str().context("the goal file's path is not UTF-8")?;
     let answer = mesh.cli(&["apply", "-f", file])?;

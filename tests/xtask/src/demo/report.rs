@@ -85,6 +85,15 @@ impl Report {
         });
     }
 
+    /// Claims something that holds unless checking it fails.
+    pub(crate) fn check<T: ToString>(
+        &self,
+        claim: &str,
+        check: impl FnOnce() -> anyhow::Result<T>,
+    ) {
+        self.claim(claim, check().map_err(|error| format!("{error:#}")));
+    }
+
     /// The claims that did not hold.
     pub(crate) fn failed(&self) -> Vec<String> {
         let told = self.told();

@@ -40,6 +40,12 @@ impl ServiceStartBlocker {
     /// Keeps the services of `packages` from starting at the next boot, where there are any.
     pub(super) fn disable(self, packages: &[&str]) {
         for package in packages {
+            // The one package whose service has another name.
+            let package = if *package == "etcd-server" {
+                "etcd"
+            } else {
+                package
+            };
             // systemd's units and System V's scripts; a package may have either, both or none.
             for command in [
                 ["systemctl", "disable", package],

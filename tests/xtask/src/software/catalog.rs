@@ -1,6 +1,9 @@
 //! The software under test and its goal files.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result, ensure};
 
@@ -8,9 +11,6 @@ use crate::{
     build,
     demo::{mesh::Mesh, moves},
 };
-
-/// The folder in the goal files that stands for storage which every cluster sees.
-const STORAGE: &str = "/srv/weft";
 
 /// CPU requests in the goal files. The lab raises them: the mesh and the clients run beside the instances, outside any
 /// cgroup, and each such process weighs as much as an instance that requests one CPU.
@@ -89,13 +89,12 @@ pub(super) struct Goal {
 }
 
 impl Goal {
-    /// The goal file as it is in `examples/`, its storage in the lab's folder.
+    /// The goal file as it is in `examples/`, with its volume on storage that every cluster sees: the lab's folder.
     pub(super) fn read(of: &'static Software, mesh: &Mesh) -> Result<Self> {
-        let storage = mesh.dir().join("storage");
-        let path = build::root().join(format!("examples/{}.yaml", of.name));
-        let text = fs::read_to_string(&path)
-            .with_context(|| format!("failed to read {}", path.display()))?;
-        let mut text = text.replace(STORAGE, &storage.display().to_string());
+        let mut text = example(of.name)?;
+        if of.owner.is_some() {
+            text = with_host_path(&text, &of.storage(mesh))?;
+        }
         for cpu in SMALL {
             text = text.replace(cpu, "cpu: 2,");
         }
@@ -104,19 +103,50 @@ impl Goal {
 
     /// Replaces the single occurrence of `old`.
     pub(super) fn change(&mut self, old: &str, new: &str) -> Result<()> {
-        let places = self.text.matches(old).count();
-        ensure!(
-            places == 1,
-            "examples/{}.yaml says {old:?} {places} times, not once",
-            self.of.name
-        );
-        self.text = self.text.replace(old, new);
+        self.text = replace_once(&self.text, old, new)?;
         Ok(())
     }
 
     pub(super) fn apply(&self, mesh: &Mesh) -> Result<()> {
         moves::apply(mesh, self.of.name, &self.text)
     }
+
+    /// Waits until the leads count the last change as complete.
+    pub(super) fn rolled_out(&self, mesh: &Mesh) -> Result<()> {
+        let file = mesh.dir().join(format!("{}.yaml", self.of.name));
+        fs::write(&file, &self.text).context("failed to write the goal file")?;
+        let file = file.display().to_string();
+        mesh.cli(&["apply", "--wait", "-f", &file]).map(drop)
+    }
+}
+
+/// Replaces the single occurrence of `old` in a goal file.
+pub(super) fn replace_once(goal: &str, old: &str, new: &str) -> Result<String> {
+    let places = goal.matches(old).count();
+    ensure!(
+        places == 1,
+        "the goal file says {old:?} {places} times, not once"
+    );
+    Ok(goal.replace(old, new))
+}
+
+/// The text of `examples/NAME.yaml`.
+pub(super) fn example(name: &str) -> Result<String> {
+    let path = build::root().join(format!("examples/{name}.yaml"));
+    fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+}
+
+/// Puts a goal file's one volume on `storage`. It has no `shared`, as in goal files that are older than that field.
+fn with_host_path(goal: &str, storage: &Path) -> Result<String> {
+    let (head, rest) = goal.split_once("mountPath: ").context("no volume")?;
+    let (fields, tail) = rest.split_once(" }").context("the volume has no end")?;
+    let (mount, storage) = (
+        fields.split(',').next().unwrap_or(fields),
+        storage.display(),
+    );
+    Ok(format!(
+        "{head}mountPath: {mount}, hostPath: {storage} }}{tail}"
+    ))
 }
 
 #[cfg(test)]
@@ -124,10 +154,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_database_gets_the_labs_storage_and_no_other() {
+        for of in [&REDIS, &POSTGRES] {
+            let goal = with_host_path(&example(of.name).unwrap(), Path::new("/lab")).unwrap();
+            let line = goal.lines().find(|line| line.contains("volumes:")).unwrap();
+            assert!(line.ends_with(", hostPath: /lab }]"), "{line}");
+            assert_eq!(line.matches("hostPath").count(), 1, "{line}");
+        }
+    }
+
+    #[test]
     fn every_goal_file_says_once_what_is_changed() {
         for of in ALL {
-            let path = build::root().join(format!("examples/{}.yaml", of.name));
-            let text = fs::read_to_string(path).unwrap();
+            let text = example(of.name).unwrap();
             let mut goal = Goal { of, text };
             let [old, new] = of.update;
             goal.change(old, new).unwrap();

@@ -33,6 +33,10 @@ pub(super) fn update(
         goal.change(old, new)?;
         goal.apply(mesh)?;
     }
+    report.check("apply --wait succeeds for each", || {
+        let waited = goals.iter().try_for_each(|goal| goal.rolled_out(mesh));
+        waited.map(|()| "")
+    });
     done(mesh, report, "each runs in its new version", |bindings| {
         for of in ALL {
             let epoch = |bindings: &[Value]| {

@@ -7,7 +7,11 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{START, catalog::NGINX, users::USER};
+use super::{
+    START,
+    catalog::{Goal, NGINX},
+    users::USER,
+};
 use crate::demo::{
     mesh::{Mesh, text, vip, wait},
     report::Report,
@@ -64,5 +68,6 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
             )),
         },
     );
+    Goal::read(&NGINX, mesh)?.rolled_out(mesh)?;
     mesh.settled(START).map(drop)
 }

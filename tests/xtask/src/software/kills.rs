@@ -38,13 +38,12 @@ pub(super) fn processes(mesh: &Mesh, report: &Report, users: &Users) -> Result<(
 }
 
 fn main_processes(mesh: &Mesh) -> Result<Vec<i32>> {
-    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
-    let all = status["processes"].as_array().context("no processes")?;
-    ALL.iter().map(|of| main_process(all, of)).collect()
+    let all = mesh.processes()?;
+    ALL.iter().map(|of| main_process(&all, of)).collect()
 }
 
 /// The root process of a service's instance, not counting a fence that supervises it.
-fn main_process(all: &[Value], of: &Software) -> Result<i32> {
+pub(super) fn main_process(all: &[Value], of: &Software) -> Result<i32> {
     let place = format!("{}.0.", of.service.replace('/', "."));
     let own = all.iter().filter(|process| {
         text(process, "machine").starts_with(&place)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{
-    catalog::{ALL, NGINX, POSTGRES, REDIS, Software, TOMCAT},
+    catalog::{NGINX, POSTGRES, REDIS, Software, TOMCAT},
     journal::{self, LogOffset},
     writes::Writes,
 };
@@ -41,11 +41,11 @@ pub(super) struct Moment {
     logs: Vec<LogOffset>,
 }
 
-/// Makes their pod, which calls all services.
-pub(super) fn admit(mesh: &Mesh) -> Result<()> {
-    let links: String = ALL
+/// Makes their pod, which calls these services.
+pub(super) fn admit(mesh: &Mesh, services: &[&str]) -> Result<()> {
+    let links: String = services
         .iter()
-        .map(|of| format!("    - {{ from: user, to: {} }}\n", of.service))
+        .map(|service| format!("    - {{ from: user, to: {service} }}\n"))
         .collect();
     let goal = format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: users }}\nspec:\n  services:\n    \

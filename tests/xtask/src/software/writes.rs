@@ -1,17 +1,13 @@
 //! Clients that write to the databases without a pause, and keep what was acknowledged.
 
-use std::{
-    fs::{self, File},
-    path::PathBuf,
-    process::{Child, Stdio},
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{
     catalog::{POSTGRES, REDIS, Software},
+    client::Client,
     users::USER,
 };
 use crate::demo::mesh::{Mesh, vip, wait};
@@ -30,18 +26,13 @@ done
 const COMMITTED: &str = "number of transactions actually processed: ";
 /// Deadline for the first acknowledged write on a busy machine.
 const FIRST: Duration = Duration::from_secs(60);
-/// Timeout for a client to exit: its last run plus a connect timeout.
-const LAST_RUN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Writes {
     pub(super) of: &'static Software,
     /// The database's address.
     address: String,
-    client: Child,
-    /// The client runs while this file exists.
-    going: PathBuf,
-    said: PathBuf,
+    client: Client,
 }
 
 impl Writes {
@@ -56,32 +47,18 @@ impl Writes {
         } else {
             REDIS_WRITES
         };
-        let file = |ending: &str| mesh.dir().join(format!("{}.{ending}", of.name));
-        let (going, said) = (file("going"), file("said"));
-        File::create(&going).context("failed to make the client's file")?;
-        let out = File::create(&said).context("failed to make the client's log")?;
-        let errors = out.try_clone()?;
-        let path = going.display().to_string();
-        let client = mesh
-            .command(USER, &["sh", "-c", script, "sh", &path, &address])
-            .stdin(Stdio::null())
-            .stdout(out)
-            .stderr(errors)
-            .spawn()
-            .with_context(|| format!("failed to start the client of {}", of.name))?;
+        let client = Client::start(mesh, of.name, script, &address)?;
         let writes = Self {
             of,
             address,
             client,
-            going,
-            said,
         };
         writes.go_on(FIRST)?;
         Ok(writes)
     }
 
     pub(super) fn acknowledged(&self) -> Result<u64> {
-        let said = fs::read_to_string(&self.said).context("failed to read what a client said")?;
+        let said = self.client.output()?;
         if self.of == &REDIS {
             counted(&said)
         } else {
@@ -104,15 +81,7 @@ impl Writes {
 
     /// Ends the client and compares what was acknowledged with what is there; returns both.
     pub(super) fn compare(mut self, mesh: &Mesh) -> Result<String> {
-        fs::remove_file(&self.going).context("failed to end the client")?;
-        wait("the client ends", LAST_RUN, || {
-            ensure!(
-                self.client.try_wait()?.is_some(),
-                "the client of {} goes on",
-                self.of.name
-            );
-            Ok(())
-        })?;
+        self.client.stop()?;
         let acknowledged = self.acknowledged()?;
         let address = &self.address;
         let there = if self.of == &REDIS {
@@ -130,15 +99,6 @@ impl Writes {
         let seen = format!("{acknowledged} acknowledged, {there} there");
         ensure!(there >= acknowledged && acknowledged > 0, "{seen}");
         Ok(seen)
-    }
-}
-
-impl Drop for Writes {
-    fn drop(&mut self) {
-        // Both fail harmlessly if it has already ended.
-        let _ = fs::remove_file(&self.going);
-        let _ = self.client.kill();
-        let _ = self.client.wait();
     }
 }
 

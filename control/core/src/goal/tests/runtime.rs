@@ -97,6 +97,7 @@ fn the_examples_are_goal_files() {
         include_str!("../../../../../examples/tomcat.yaml"),
         include_str!("../../../../../examples/redis.yaml"),
         include_str!("../../../../../examples/postgres.yaml"),
+        include_str!("../../../../../examples/etcd.yaml"),
     ] {
         let applications = parse(yaml).unwrap_or_else(|errors| panic!("{errors}:\n{yaml}"));
         assert_eq!(applications.len(), 1);
