@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{KnowledgeBase, Service},
-    name::{Atom, Name, ServiceName, Slot},
+    name::{AppName, Atom, Name, ServiceName, Slot},
 };
 
 pub(crate) use self::view::PlacementState;
@@ -28,6 +28,7 @@ pub mod grounds;
 mod layout;
 mod objective;
 mod problem;
+mod reach;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -144,6 +145,31 @@ pub fn outlook(
     now_ms: u64,
 ) -> Vec<Explanation> {
     explained(kb, services, now_ms, |bound| bound.is_none())
+}
+
+/// One warning for each service of `app` with a placed slot that does not meet its links, as after an upgrade or a
+/// change of goals. Such a slot keeps running, and moves if it can.
+#[must_use]
+pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
+    let Some(state) = kb.applications.get(app) else {
+        return Vec::new();
+    };
+    let is = PlacementState::around(kb, now_ms, [app].into_iter());
+    let view = View::on_top_of(is, kb, now_ms);
+    let breach = |service: ServiceName| {
+        // Slots of one service in one cluster fare alike.
+        let slots = view.slots_of(&service).filter(|(_, it)| view.is_there(it));
+        let slots: BTreeMap<&Name, u32> = slots.map(|(instance, it)| (it, instance)).collect();
+        slots.into_iter().find_map(|(cluster, instance)| {
+            let slot = service.slot(instance);
+            let mut reasons: Vec<Unfit> = view.missing_policies(&slot).collect();
+            view.latency(&slot, cluster, &mut reasons);
+            let reason = reasons.first()?;
+            Some(format!("{slot} in {cluster} misses a goal: {reason}"))
+        })
+    };
+    let services = state.spec.services.keys().map(|name| app.service(name));
+    services.filter_map(breach).collect()
 }
 
 /// The reason why a slot stays even if another cluster would serve its goals better.

@@ -2,7 +2,7 @@
 //!
 //! | | variable | name |
 //! |---|---|---|
-//! | short | `WEFT_<SERVICE>_<POLICY>_ADDR` | `<policy>.<service>`, and `<service>` for the first policy |
+//! | short | `WEFT_<SERVICE>_<POLICY>_ADDR` | `<policy>.<service>`, and `<service>` for the link's policy, else the first |
 //! | full | `WEFT_<SERVICE>__<APPLICATION>__<NAMESPACE>_<POLICY>_ADDR` | `<policy>.<service>.<application>.<namespace>` |
 //!
 //! In the short form, a service of another application is `<service>.<application>`, and one of another namespace is
@@ -18,6 +18,7 @@ use std::{
 use super::HostLine;
 use crate::{
     base::{KnowledgeBase, Vip},
+    goal::PolicyName,
     name::{Name, ServiceName},
 };
 
@@ -53,11 +54,14 @@ impl Callees {
             .clusters
             .get(cluster)
             .is_none_or(|it| it.without_ipv4.is_none());
+        let policies = link_policies(kb, caller);
         for callee in callees {
             let short = short(caller, callee);
             let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
-            for (i, vip) in kb.vips(callee).iter().enumerate() {
-                told.name(callee, &short, (vip, by4), i == 0);
+            let (vips, named) = (kb.vips(callee), policies.get(callee));
+            let plain = vips.iter().position(|vip| Some(&vip.policy) == named);
+            for (i, vip) in vips.iter().enumerate() {
+                told.name(callee, &short, (vip, by4), i == plain.unwrap_or(0));
             }
         }
         told
@@ -69,7 +73,7 @@ impl Callees {
         callee: &ServiceName,
         short: &str,
         (vip, by4): (&Vip, bool),
-        is_first: bool,
+        is_plain: bool,
     ) {
         let policy = vip.policy.to_string();
         let (suffix, prefix) = match vip.instance {
@@ -93,7 +97,7 @@ impl Callees {
             service,
         } = callee;
         let mut names = vec![format!("{prefix}.{short}")];
-        names.extend(is_first.then(|| short.to_owned()));
+        names.extend(is_plain.then(|| short.to_owned()));
         names.push(format!("{prefix}.{service}.{application}.{namespace}"));
         names.retain(|name| self.names.insert(name.clone()));
         for address in vip
@@ -120,6 +124,18 @@ impl Callees {
             None => self.env.remove(&format!("{key}4")),
         };
     }
+}
+
+/// The policies that the caller's links name, by callee. They are not in the template, so a change restarts nothing.
+fn link_policies<'a>(
+    kb: &'a KnowledgeBase,
+    caller: &ServiceName,
+) -> BTreeMap<&'a ServiceName, PolicyName> {
+    let state = kb.applications.get(&caller.app());
+    let links = state.into_iter().flat_map(|state| &state.spec.links);
+    let own = links.filter(|link| link.from == caller.service);
+    own.filter_map(|link| Some((&link.to, link.policy?)))
+        .collect()
 }
 
 /// The shortest name that identifies `callee` for `caller`.

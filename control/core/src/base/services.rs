@@ -363,7 +363,7 @@ fn goals_of<'a>(spec: &'a Application, name: &ServiceName) -> impl PartialEq + u
     let limits = spec.links.iter().filter(|link| {
         link.max_latency.is_some() && (link.from == name.service || link.to == *name)
     });
-    let limits = limits.map(|link| (&link.from, &link.to, link.max_latency));
+    let limits = limits.map(|link| (&link.from, &link.to, link.max_latency, link.policy));
     (service, limits.collect::<Vec<_>>(), spec.weights)
 }
 

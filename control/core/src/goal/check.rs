@@ -22,6 +22,7 @@ use crate::{
     report::Tier,
 };
 
+mod policy;
 mod runtime;
 mod update;
 
@@ -98,6 +99,7 @@ impl Check {
             .map(|s| s.name.value.as_str())
             .collect();
         let links = self.links(&app, &spec.links, &declared);
+        self.link_policies(&app, &spec.links, &services);
         let weights = self.weights(spec.weights.as_ref());
         let grants = spec
             .grants

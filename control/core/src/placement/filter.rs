@@ -2,8 +2,7 @@
 
 use super::{ReportAge, View};
 use crate::{
-    feature::Feature,
-    goal::{self, Bytes, Cpu, Latency, Link},
+    goal::{self, Bytes, Cpu, Latency, PolicyName},
     name::{Name, ServiceName, Slot},
     report::Tier,
     volume::Objection,
@@ -42,6 +41,15 @@ pub enum Unfit {
     /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
     Secret { namespace: Name, name: Name },
+    /// A link names a policy that a service of another application lacks, which rules out every cluster.
+    #[error(
+        "policy: link {from} -> {to} names {policy}, which the callee lacks: add it to its policies, or name another"
+    )]
+    Policy {
+        from: Name,
+        to: ServiceName,
+        policy: PolicyName,
+    },
     #[error("data: {0}")]
     Volume(Objection),
     #[error("tier: needs {need}, is {is}")]
@@ -75,13 +83,15 @@ pub enum Unfit {
         freest: String,
     },
     /// A link would be too long.
-    #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}")]
+    #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}{hint}")]
     Latency {
         from: Name,
         to: Name,
         need: Latency,
         between: String,
         rtt: Latency,
+        /// The way out, if there is one.
+        hint: String,
     },
     /// A link has a limit and nobody measured it.
     #[error("latency: link {from} -> {to} needs {need}, RTT {between} is not measured yet")]
@@ -146,6 +156,7 @@ impl View<'_> {
                 reasons.push(Unfit::Refused(refused.reason.clone()));
             }
             reasons.extend(self.missing_secrets(slot));
+            reasons.extend(self.missing_policies(slot));
         }
         reasons
     }
@@ -236,93 +247,6 @@ impl View<'_> {
                     freest: show(freest),
                 });
             }
-        }
-    }
-
-    /// The links with a limit: a caller needs one instance of the called service near enough, as far as any
-    /// is placed.
-    fn latency(&self, slot: &Slot, name: &Name, reasons: &mut Vec<Unfit>) {
-        let app = slot.service.app();
-        let Some(state) = self.kb.applications.get(&app) else {
-            return;
-        };
-        for link in &state.spec.links {
-            let Some(need) = link.max_latency else {
-                continue;
-            };
-            if link.from == slot.service.service {
-                let callees = self.clusters_of(&link.to);
-                let callees: Vec<&Name> = callees.filter(|it| self.is_there(it)).collect();
-                self.near(link, need, name, &callees, reasons);
-            } else if link.to == slot.service {
-                let others = self.others(slot);
-                let mut callees: Vec<&Name> = others.filter(|it| self.is_there(it)).collect();
-                callees.push(name);
-                let caller = app.service(&link.from);
-                for from in self.clusters_of(&caller).filter(|it| self.is_there(it)) {
-                    self.near(link, need, from, &callees, reasons);
-                }
-            }
-        }
-        reasons.dedup();
-    }
-
-    /// Whether the links with a limit are short enough for a slot in a cluster.
-    pub(crate) fn distances_hold(&self, slot: &Slot, name: &Name) -> bool {
-        let mut reasons = Vec::new();
-        self.latency(slot, name, &mut reasons);
-        reasons.is_empty()
-    }
-
-    /// Whether distances to a cluster count: nothing in a lost one is called, or calls.
-    pub(super) fn is_there(&self, cluster: &Name) -> bool {
-        !self.kb.supports(Feature::JointMoves) || !self.kb.is_lost(cluster)
-    }
-
-    /// The clusters of the service's other slots.
-    fn others(&self, slot: &Slot) -> impl Iterator<Item = &Name> {
-        let service: &ServiceName = &slot.service;
-        let own = usize::from(self.at(slot).is_some());
-        let here = self.at(slot);
-        let mut skipped = 0;
-        self.clusters_of(service).filter(move |cluster| {
-            let skip = skipped < own && Some(*cluster) == here;
-            skipped += usize::from(skip);
-            !skip
-        })
-    }
-
-    fn near(
-        &self,
-        link: &Link,
-        need: Latency,
-        from: &Name,
-        callees: &[&Name],
-        reasons: &mut Vec<Unfit>,
-    ) {
-        let nearest = callees
-            .iter()
-            .map(|to| (self.rtt_us(from, to).unwrap_or(u32::MAX), *to))
-            .min();
-        let Some((rtt, to)) = nearest else {
-            return;
-        };
-        let between = format!("{from} - {to}");
-        if rtt == u32::MAX {
-            reasons.push(Unfit::Unmeasured {
-                from: link.from.clone(),
-                to: link.to.service.clone(),
-                need,
-                between,
-            });
-        } else if rtt > need.as_us() {
-            reasons.push(Unfit::Latency {
-                from: link.from.clone(),
-                to: link.to.service.clone(),
-                need,
-                between,
-                rtt: Latency::us(rtt),
-            });
         }
     }
 }

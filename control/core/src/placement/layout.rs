@@ -7,6 +7,7 @@ use super::{
     grounds::Load,
     objective::{PathTotals, crowded},
     problem::{Distances, Fit, Link, Problem, SlotNumber},
+    reach::Reach,
 };
 use crate::name::{Name, Slot};
 
@@ -104,8 +105,7 @@ impl<'p> Layout<'p> {
         free.covers(needs) && site.freest.covers(needs)
     }
 
-    /// Whether no link with a limit would be too long: a caller needs one instance of the called service near enough,
-    /// as far as any is placed.
+    /// Whether no link with a limit would be too long, as far as its other end is placed.
     fn is_near(&self, slot: SlotNumber, cluster: usize) -> bool {
         let links = self.problem.services[slot.service].links.iter();
         let mut links = links.map(|link| &self.problem.links[*link]);
@@ -122,12 +122,15 @@ impl<'p> Layout<'p> {
                 let us = self.problem.distance_us(from, to);
                 us != Distances::UNKNOWN && us <= limit_us
             };
-            if link.from == slot.service {
-                return called.clone().next().is_none()
-                    || called.clone().any(|to| near(cluster, to));
+            let has_near = |from: usize| called.clone().any(|to| near(from, to));
+            match (link.reach, link.from == slot.service) {
+                (Reach::Every, true) => called.clone().all(|to| near(cluster, to)),
+                (Reach::Every, false) => there(link.from).all(|from| near(from, cluster)),
+                (Reach::Nearest, true) => called.clone().next().is_none() || has_near(cluster),
+                (Reach::Nearest, false) => {
+                    there(link.from).all(|from| near(from, cluster) || has_near(from))
+                }
             }
-            there(link.from)
-                .all(|from| near(from, cluster) || called.clone().any(|to| near(from, to)))
         })
     }
 
@@ -322,14 +325,15 @@ impl UnplacedSlot<'_> {
         let (layout, one) = (self.layout, [(cluster, 1)]);
         let [callers, called] = [link.from, link.to].map(|service| &layout.spread[service]);
         let ways = |callers, called| link.traffic.ways(callers, called, layout.problem);
-        if link.from == self.service {
+        let is_to_itself = link.from == link.to;
+        if link.to != self.service {
             without.plus(ways(&one, called))
-        } else if link.traffic.adds_up() {
+        } else if link.traffic.adds_up() && !is_to_itself {
             without.plus(ways(callers, &one))
         } else {
             let mut called = called.clone();
             add(&mut called, cluster);
-            ways(callers, &called)
+            ways(if is_to_itself { &called } else { callers }, &called)
         }
     }
 }

@@ -13,15 +13,15 @@
 //! A new part needs a weight in [`Weights`], and a feature level in [`goal::Application::level`]. Neither it nor its weight
 //! may be serialized while it is zero: leads of different versions compare hashes of their state.
 
-use ebpf_common::addr::Policy;
 use serde::{Deserialize, Serialize};
 
 use super::{
     grounds::Site,
     problem::{Distances, Problem},
+    reach::Reach,
 };
 use crate::{
-    goal::{self, Link, PolicyName, Weights},
+    goal::{self, Link, Weights},
     name::Name,
 };
 
@@ -132,24 +132,21 @@ pub(super) fn crowded(
 pub(super) struct Traffic {
     rate: u128,
     bytes_h: u128,
-    /// Whether callers take the nearest instances alone.
-    nearest_only: bool,
+    reach: Reach,
 }
 
 impl Traffic {
-    /// `called` is the callee's goal, if known.
-    pub(super) fn of(link: &Link, called: Option<&goal::Service>) -> Self {
-        let closest = PolicyName(Policy::Closest);
+    pub(super) fn of(link: &Link, reach: Reach) -> Self {
         Self {
             rate: u128::from(link.rate),
             bytes_h: link.bandwidth.map_or(0, |b| u128::from(b.as_bps()) * 450),
-            nearest_only: called.is_some_and(|goal| goal.policies.contains(&closest)),
+            reach,
         }
     }
 
-    /// Whether another instance only adds paths. With `nearest_only` it may also take callers from the others.
+    /// Whether another instance only adds paths. With [`Reach::Nearest`] it may also take callers from the others.
     pub(super) fn adds_up(&self) -> bool {
-        !self.nearest_only
+        self.reach == Reach::Every
     }
 
     /// Sums the paths between callers and callees, given their counts per cluster.
@@ -169,7 +166,7 @@ impl Traffic {
                 us => us,
             };
             let mut add = |to: &(usize, u32)| ways.add(*from, *to, rtt_us(to), problem);
-            if self.nearest_only {
+            if self.reach == Reach::Nearest {
                 let nearest = called.iter().min_by_key(|to| (rtt_us(to), to.0));
                 nearest.into_iter().for_each(add);
             } else {

@@ -18,6 +18,7 @@ use super::{
     grounds::{Grounds, Load, Site},
     layout::Layout,
     objective::{Rates, Traffic, alone},
+    reach::Reach,
 };
 use crate::{
     goal,
@@ -79,6 +80,8 @@ pub(super) struct Link {
     pub(super) to: usize,
     /// The round-trip time that must not be exceeded, microseconds.
     pub(super) limit_us: Option<u32>,
+    /// The replicas for which the limit must hold.
+    pub(super) reach: Reach,
     pub(super) traffic: Traffic,
 }
 
@@ -148,12 +151,15 @@ impl<'v> Problem<'v> {
             let to = problem.service(&link.to);
             let number = problem.links.len();
             problem.services[from].links.push(number);
-            problem.services[to].links.push(number);
+            if to != from {
+                problem.services[to].links.push(number);
+            }
             problem.links.push(Link {
                 from,
                 to,
                 limit_us: link.max_latency.map(goal::Latency::as_us),
-                traffic: Traffic::of(link, view.kb.goal(&link.to)),
+                reach: Reach::of_limit(view.kb, link),
+                traffic: Traffic::of(link, Reach::of_traffic(view.kb, link)),
             });
         }
         let services = problem.services.iter();

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     command::Reason,
+    feature::Feature,
     name::{AppName, Name, Slot},
 };
 
@@ -129,10 +130,17 @@ struct TrialLayout<'p> {
 }
 
 impl TrialLayout<'_> {
-    fn rank(&self) -> (usize, u64) {
+    /// The smaller the better. A service without any instance is worse than any number of missing replicas.
+    fn rank(&self) -> (usize, usize, u64) {
+        let services = self.unplaced.iter().map(|slot| slot.service);
+        let absent = services.filter(|service| self.layout.spread(*service).is_empty());
+        let broken = match self.layout.problem.view.kb.supports(Feature::LinkPolicies) {
+            true => absent.collect::<BTreeSet<_>>().len() + self.misplaced,
+            false => 0,
+        };
         let moving = self.moves.saturating_mul(MOVE_UEUR);
         let stuck = self.unplaced.len() + self.misplaced;
-        (stuck, self.objective.saturating_add(moving))
+        (broken, stuck, self.objective.saturating_add(moving))
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
 
 mod data;
 mod footprint;
+mod limits;
 mod lost;
 mod seeded;
 mod stays;

@@ -9,6 +9,7 @@ use super::*;
 use crate::{
     assignment,
     command::Batch,
+    feature::Feature,
     model::{Cluster, Node, Schedule},
     name::ServiceName,
     placement::Load,
@@ -87,6 +88,10 @@ fn distance_us(a: &Site, b: &Site) -> u32 {
 impl Mesh {
     /// A mesh in which applications ask for so much of the clusters' processing power, percent.
     fn new(seed: u64, load_percent: u64) -> Self {
+        Self::at_level(crate::feature::LEVEL, seed, load_percent)
+    }
+
+    fn at_level(level: u32, seed: u64, load_percent: u64) -> Self {
         let mut random = Random(seed);
         let mut mesh = Self {
             kb: founded(),
@@ -94,7 +99,6 @@ impl Mesh {
             sites: Vec::new(),
             tried: PlanCache::default(),
         };
-        let level = crate::feature::LEVEL;
         mesh.entry(vec![Command::RaiseLevel { level }]);
         let mut capacity = 0;
         let mut node = Node::default();
@@ -349,7 +353,7 @@ impl Mesh {
         false
     }
 
-    /// Whether every caller has an instance near enough, as far as any is somewhere, once `found` are where they are tried.
+    /// Whether every caller is near enough to the instances that it calls, once `found` are where they are tried.
     fn holds_limits(&self, found: &[(Slot, usize)]) -> bool {
         let Some((first, _)) = found.first() else {
             return true;
@@ -375,12 +379,15 @@ impl Mesh {
             };
             let called = at(&link.to);
             let near = |from: &usize| {
-                let mut called = called.iter();
-                called.any(|to| {
+                let is_near = |to: &usize| {
                     from == to || distance_us(&self.sites[*from], &self.sites[*to]) <= limit.as_us()
-                })
+                };
+                match self.kb.supports(Feature::LinkPolicies) {
+                    true => called.iter().all(is_near),
+                    false => called.is_empty() || called.iter().any(is_near),
+                }
             };
-            called.is_empty() || at(&app.service(&link.from)).iter().all(near)
+            at(&app.service(&link.from)).iter().all(near)
         })
     }
 
@@ -511,10 +518,11 @@ fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
     }
 }
 
-/// Two services of `a006` leave together, and their target refuses one of them.
+/// Two services of `a006` leave together, and their target refuses one of them. The seed gives this case only with
+/// the placement of that level.
 #[test]
 fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
-    let mut mesh = Mesh::new(5, 70);
+    let mut mesh = Mesh::at_level(Feature::Declarations.level(), 5, 70);
     mesh.run(2 * MINUTE_MS, 2_000);
     mesh.drain(16);
     let moves = mesh.run(5 * MINUTE_MS, 2_000);

@@ -16,6 +16,7 @@ use control_core::{
     feature::Feature,
     goal::{self, Application as Goal},
     name::AppName,
+    placement,
     plan::{self, Inputs},
 };
 use control_raft::{Done, ProposeError};
@@ -173,7 +174,7 @@ fn applied(
         result: *result,
         generation: base.applications.get(&goal.name).map(|app| app.generation),
         slots: show::placed(base, goal, now),
-        warnings: goal.warnings(),
+        warnings: [goal.warnings(), placement::breaches(base, &goal.name, now)].concat(),
     };
     ApplyResponse {
         applications: goals.iter().zip(results).map(application).collect(),
