@@ -421,7 +421,8 @@ fn place(
             actions.push(Action::Run { id, node });
             continue;
         }
-        let found = room.find(id, run.requests, live.map(|status| status.node.as_str()));
+        let except = live.map(|status| status.node.as_str());
+        let found = room.find(id, (run.requests, run.spread), except);
         let id = id.clone();
         match (live, found) {
             // It leaves its node first; only when nothing of it is left does it start on the other one.

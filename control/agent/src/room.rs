@@ -1,11 +1,15 @@
 //! Chooses the node for an instance within the cluster.
 //!
-//! Among ready nodes with enough capacity, it prefers the fewest instances of the same service, then the most free CPU,
-//! then the smaller name. Pure. The leads choose the cluster.
+//! Among ready nodes with enough capacity, it prefers the fewest other replicas of the service, then the most free CPU,
+//! then the smaller name. With `spread: node` a node must have none. Pure. The leads choose the cluster.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+};
 
 use control_core::{
+    assignment::NodeSpread,
     goal::{Bytes, Cpu, Requests},
     report::InstanceId,
 };
@@ -24,8 +28,8 @@ struct NodeAllocation {
     booked: Requests,
     /// Reserved by stopping instances.
     leaving: Requests,
-    /// Instance count per service.
-    services: BTreeMap<String, usize>,
+    /// The slots with a running instance, by service.
+    services: BTreeMap<String, BTreeSet<u32>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +79,8 @@ impl NodeAllocator {
         match booking {
             Booking::Held => {
                 space.booked = sum(space.booked, requests);
-                *space.services.entry(id.service.clone()).or_default() += 1;
+                let slots = space.services.entry(id.service.clone()).or_default();
+                slots.insert(id.instance);
             }
             Booking::Leaving => space.leaving = sum(space.leaving, requests),
         }
@@ -83,7 +88,12 @@ impl NodeAllocator {
 
     /// Looks for a node for `id`, not `except`.
     #[must_use]
-    pub fn find(&self, id: &InstanceId, requests: Requests, except: Option<&str>) -> NodeChoice {
+    pub fn find(
+        &self,
+        id: &InstanceId,
+        (requests, spread): (Requests, Option<NodeSpread>),
+        except: Option<&str>,
+    ) -> NodeChoice {
         let candidates = || {
             self.nodes
                 .iter()
@@ -93,15 +103,24 @@ impl NodeAllocator {
             .filter(|(_, space)| {
                 space.usable == Schedulability::Ready && space.fits(requests, Booking::Held)
             })
+            .filter(|(_, space)| spread.is_none() || space.siblings(id).next().is_none())
             .min_by_key(|(name, space)| {
-                let same = space.services.get(&id.service).copied().unwrap_or(0);
+                let same = space.siblings(id).count();
                 (same, std::cmp::Reverse(space.free().cpu), *name)
             });
         if let Some((name, _)) = best {
             return NodeChoice::Node(name.clone());
         }
+        // A slot that runs on two nodes is being replaced, and leaves one of them soon.
+        let is_replaced = |slot: u32| {
+            let nodes = self.nodes.values();
+            let hosts = nodes.filter(|space| space.siblings(id).any(|it| it == slot));
+            hosts.count() > 1
+        };
         let later = candidates().find(|(_, space)| {
-            space.usable != Schedulability::Away && space.fits(requests, Booking::Leaving)
+            space.usable != Schedulability::Away
+                && space.fits(requests, Booking::Leaving)
+                && (spread.is_none() || space.siblings(id).all(is_replaced))
         });
         if let Some((name, space)) = later {
             return NodeChoice::Wait(match space.usable {
@@ -109,13 +128,15 @@ impl NodeAllocator {
                 Schedulability::Soon | Schedulability::Away => format!("waits for node {name}"),
             });
         }
-        NodeChoice::Full(self.refusal(requests))
+        NodeChoice::Full(self.refusal(id, requests, spread))
     }
 
-    fn refusal(&self, wanted: Requests) -> String {
+    fn refusal(&self, id: &InstanceId, wanted: Requests, spread: Option<NodeSpread>) -> String {
         let mut text = format!("it asks for {} and no node has that:", amounts(wanted));
         for (name, space) in &self.nodes {
-            let _ = if space.usable == Schedulability::Ready {
+            let _ = if let Some(slot) = spread.and_then(|_| space.siblings(id).next()) {
+                write!(text, " {name} runs replica {slot} (spread: node);")
+            } else if space.usable == Schedulability::Ready {
                 write!(
                     text,
                     " {name} has {} of {} left;",
@@ -132,6 +153,12 @@ impl NodeAllocator {
 }
 
 impl NodeAllocation {
+    /// The other slots of the service that run here. A slot's own older copy is about to go and does not count.
+    fn siblings(&self, id: &InstanceId) -> impl Iterator<Item = u32> {
+        let slots = self.services.get(&id.service).into_iter().flatten();
+        slots.copied().filter(|slot| *slot != id.instance)
+    }
+
     /// Whether `wanted` fits. With `Leaving`, stopping instances count as gone; with `Held`, they still use resources.
     fn fits(&self, wanted: Requests, leaving: Booking) -> bool {
         let mut booked = sum(self.booked, wanted);
@@ -190,6 +217,13 @@ mod tests {
         }
     }
 
+    fn replica(instance: u32) -> InstanceId {
+        InstanceId {
+            instance,
+            ..id("s")
+        }
+    }
+
     fn room() -> NodeAllocator {
         let capacity = Requests {
             cpu: Cpu::milli(1000),
@@ -207,21 +241,21 @@ mod tests {
     fn instances_of_a_service_are_spread_before_room_counts() {
         let mut room = room();
         assert_eq!(
-            room.find(&id("s"), needs(100), None),
+            room.find(&id("s"), (needs(100), None), None),
             NodeChoice::Node("n1".into())
         );
-        room.book("n1", &id("s"), needs(100), Booking::Held);
+        room.book("n1", &replica(1), needs(100), Booking::Held);
         room.book("n2", &id("t"), needs(500), Booking::Held);
         assert_eq!(
-            room.find(&id("s"), needs(100), None),
+            room.find(&id("s"), (needs(100), None), None),
             NodeChoice::Node("n2".into())
         );
         assert_eq!(
-            room.find(&id("u"), needs(100), None),
+            room.find(&id("u"), (needs(100), None), None),
             NodeChoice::Node("n1".into())
         );
         assert_eq!(
-            room.find(&id("u"), needs(100), Some("n1")),
+            room.find(&id("u"), (needs(100), None), Some("n1")),
             NodeChoice::Node("n2".into())
         );
     }
@@ -233,11 +267,11 @@ mod tests {
         room.book("n2", &id("t"), needs(300), Booking::Held);
         room.book("n2", &id("u"), needs(300), Booking::Leaving);
         assert_eq!(
-            room.find(&id("v"), needs(500), None),
+            room.find(&id("v"), (needs(500), None), None),
             NodeChoice::Wait("waits for an instance to leave node n2".into())
         );
         assert_eq!(
-            room.find(&id("v"), needs(800), None),
+            room.find(&id("v"), (needs(800), None), None),
             NodeChoice::Full(
                 "it asks for 800m cpu and 1Mi memory and no node has that: n1 has 400m cpu and 1023Mi memory of \
                  1000m cpu and 1Gi memory left; n2 has 400m cpu and 1022Mi memory of 1000m cpu and 1Gi memory \
@@ -248,15 +282,53 @@ mod tests {
     }
 
     #[test]
+    fn a_replacement_goes_beside_its_own_copy_and_not_beside_a_sibling() {
+        let mut room = room();
+        room.book("n1", &replica(0), needs(100), Booking::Held);
+        room.book("n2", &replica(1), needs(100), Booking::Held);
+        for spread in [None, Some(NodeSpread::default())] {
+            let found = room.find(&replica(1), (needs(100), spread), None);
+            assert_eq!(found, NodeChoice::Node("n2".into()));
+        }
+    }
+
+    #[test]
+    fn a_demanded_spread_refuses_the_nodes_of_siblings() {
+        let mut room = room();
+        room.book("n1", &replica(0), needs(100), Booking::Held);
+        room.book("n2", &replica(1), needs(100), Booking::Held);
+        assert_eq!(
+            room.find(&replica(2), (needs(100), Some(NodeSpread::default())), None),
+            NodeChoice::Full(
+                "it asks for 100m cpu and 1Mi memory and no node has that: n1 runs replica 0 (spread: node); \
+                 n2 runs replica 1 (spread: node); n3 is not ready"
+                    .into()
+            )
+        );
+    }
+
+    #[test]
+    fn a_demanded_spread_waits_for_a_sibling_that_changes_nodes() {
+        let mut room = room();
+        for (node, slot) in [("n1", 0), ("n1", 1), ("n2", 0)] {
+            room.book(node, &replica(slot), needs(100), Booking::Held);
+        }
+        assert_eq!(
+            room.find(&replica(1), (needs(100), Some(NodeSpread::default())), None),
+            NodeChoice::Wait("waits for an instance to leave node n1".into())
+        );
+    }
+
+    #[test]
     fn a_node_that_has_just_gone_is_waited_for() {
         let mut room = NodeAllocator::default();
         room.add("n1", Schedulability::Soon, needs(1000));
         assert_eq!(
-            room.find(&id("s"), needs(1), None),
+            room.find(&id("s"), (needs(1), None), None),
             NodeChoice::Wait("waits for node n1".into())
         );
         assert!(matches!(
-            room.find(&id("s"), needs(1001), None),
+            room.find(&id("s"), (needs(1001), None), None),
             NodeChoice::Full(_)
         ));
     }

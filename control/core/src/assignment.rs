@@ -59,6 +59,15 @@ pub struct Run {
     /// The slot's own volumes that exist in this cluster. The instance is refused if one is missing, not started empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub existing_volumes: Vec<Name>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<NodeSpread>,
+}
+
+/// The demand that an instance shares its node with no other replica of its service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeSpread {
+    /// The template's restart count. It lets a scheduler that knows no slots tell a replacement from a sibling.
+    pub restarts: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -130,5 +139,8 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         secrets: kb.secrets.of(&slot.service, &template.runtime),
         runtime: template.runtime.clone(),
         existing_volumes: kb.existing_volumes(slot, binding),
+        spread: template.one_per_node.then_some(NodeSpread {
+            restarts: template.restarts,
+        }),
     }
 }

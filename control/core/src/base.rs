@@ -274,6 +274,9 @@ pub struct Template {
     pub calls: BTreeSet<ServiceName>,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
+    /// Whether its replicas need a node each.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub one_per_node: bool,
     /// [`Service::restarts`] when it was made.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restarts: u64,

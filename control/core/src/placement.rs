@@ -147,7 +147,7 @@ pub fn outlook(
     explained(kb, services, now_ms, |bound| bound.is_none())
 }
 
-/// One warning for each service of `app` with a placed slot that does not meet its links, as after an upgrade or a
+/// One warning for each service of `app` with a placed slot that misses its links or its spread, as after an upgrade or a
 /// change of goals. Such a slot keeps running, and moves if it can.
 #[must_use]
 pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
@@ -163,6 +163,7 @@ pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
         slots.into_iter().find_map(|(cluster, instance)| {
             let slot = service.slot(instance);
             let mut reasons: Vec<Unfit> = view.missing_policies(&slot).collect();
+            reasons.extend(view.spread(&slot, cluster, Reservation::Already));
             view.latency(&slot, cluster, &mut reasons);
             let reason = reasons.first()?;
             Some(format!("{slot} in {cluster} misses a goal: {reason}"))

@@ -168,6 +168,7 @@ fn run(writers: Writers) -> Want {
         runtime: Default::default(),
         secrets: Default::default(),
         existing_volumes: Vec::new(),
+        spread: None,
     }))
 }
 

@@ -359,7 +359,7 @@ fn services_of(state: &AppState) -> impl Iterator<Item = ServiceName> {
 /// A service's placement inputs, except the locations of other services.
 fn goals_of<'a>(spec: &'a Application, name: &ServiceName) -> impl PartialEq + use<'a> {
     let service = spec.services.get(&name.service);
-    let service = service.map(|it| (it.requests, &it.constraints, &it.ingress));
+    let service = service.map(|it| (it.requests, &it.constraints, &it.ingress, it.spread));
     let limits = spec.links.iter().filter(|link| {
         link.max_latency.is_some() && (link.from == name.service || link.to == *name)
     });
@@ -392,6 +392,7 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
             .map(|link| link.to.clone())
             .collect(),
         runtime: goal.runtime.clone(),
+        one_per_node: goal.spread == Some(goal::Spread::Node),
         restarts: 0,
     }
 }

@@ -1,10 +1,10 @@
 //! Hard constraints: why a slot cannot run in a cluster, each reason with its numbers.
 
-use super::{ReportAge, View};
+use super::{ReportAge, Site, View};
 use crate::{
-    goal::{self, Bytes, Cpu, Latency, PolicyName},
+    goal::{self, Bytes, Cpu, Latency, PolicyName, Spread},
     name::{Name, ServiceName, Slot},
-    report::Tier,
+    report::{Phase, Tier},
     volume::Objection,
 };
 
@@ -62,6 +62,12 @@ pub enum Unfit {
     },
     #[error("residency: needs {need}, is in {is}")]
     Residency { need: String, is: String },
+    #[error("spread: cluster: another replica is there (add a cluster, or lower replicas)")]
+    SharedCluster,
+    #[error(
+        "spread: node: needs a node of its own, replicas take {others} of {nodes} (add a node, or lower replicas)"
+    )]
+    SharedNode { others: usize, nodes: usize },
     /// Too little is free.
     #[error("{what}: needs {needs}, {free} free of {of}")]
     Room {
@@ -111,6 +117,19 @@ fn tier_name(tier: Tier) -> &'static str {
     }
 }
 
+impl Site {
+    /// The number of a service's replicas that the cluster may hold; `None` before the feature's level. A running
+    /// replica counts the nodes that are away too, since they hold the replicas that must leave.
+    pub(super) fn most_replicas(&self, spread: Spread, held: Reservation) -> Option<usize> {
+        let nodes = self.nodes?;
+        Some(match (spread, held) {
+            (Spread::Cluster, _) => 1,
+            (Spread::Node, Reservation::New) => nodes.ready,
+            (Spread::Node, Reservation::Already) => nodes.all,
+        })
+    }
+}
+
 impl View<'_> {
     /// Every hard constraint that `cluster` breaks for `slot`; empty means it may run there.
     #[must_use]
@@ -127,8 +146,30 @@ impl View<'_> {
         if held == Reservation::New {
             self.capacity(goal, name, &mut reasons);
         }
+        reasons.extend(self.spread(slot, name, held));
         self.latency(slot, name, &mut reasons);
         reasons
+    }
+
+    /// Checks a demanded spread. Each slot counts once, so its own second copy is no obstacle.
+    pub(super) fn spread(&self, slot: &Slot, name: &Name, held: Reservation) -> Option<Unfit> {
+        let spread = self.goal(slot)?.spread?;
+        let live = self.kb.live(slot);
+        let serves_here =
+            live.is_some_and(|(_, it)| it.cluster == *name && it.phase == Phase::Ready);
+        let held = if serves_here {
+            Reservation::Already
+        } else {
+            held
+        };
+        let nodes = self.site(name)?.most_replicas(spread, held)?;
+        let replicas = self.slots_of(&slot.service);
+        let others = replicas.filter(|(instance, at)| *instance != slot.instance && *at == name);
+        let others = others.count();
+        (others >= nodes).then_some(match spread {
+            Spread::Cluster => Unfit::SharedCluster,
+            Spread::Node => Unfit::SharedNode { others, nodes },
+        })
     }
 
     /// Checks that the cluster is usable and has reported recently.

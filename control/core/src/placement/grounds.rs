@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::STALE_MS;
 use crate::{
     base::{Cluster, ClusterState, KnowledgeBase},
+    feature::Feature,
     goal::Requests,
     name::{Name, Slot},
     report::Tier,
@@ -51,9 +52,19 @@ pub struct Site {
     pub labels: BTreeMap<String, String>,
     /// Price of one GiB of memory for an hour, micro-EUR.
     pub memory_price_ueur_h: u64,
+    /// Absent before [`Feature::Spread`], because older leads would hash the grounds without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<NodeCount>,
     pub region: String,
     pub report: ReportAge,
     pub tier: Tier,
+}
+
+/// The size of a cluster in nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCount {
+    pub all: usize,
+    pub ready: usize,
 }
 
 /// The age of a cluster's last report.
@@ -122,6 +133,7 @@ impl Load {
 impl Site {
     /// A cluster at `now_ms`, including reservations on its nodes and for planned moves.
     fn of<'a>(
+        kb: &KnowledgeBase,
         cluster: &Cluster,
         (promised, planned): (impl Iterator<Item = (&'a str, Load)>, Load),
         now_ms: u64,
@@ -144,6 +156,10 @@ impl Site {
             capacity = capacity.plus(has);
             freest = freest.or_more(has.minus(taken.copied().unwrap_or_default()));
         }
+        let nodes = NodeCount {
+            all: cluster.nodes.len(),
+            ready: cluster.nodes.values().filter(|it| it.report.ready).count(),
+        };
         let age_ms = now_ms.saturating_sub(cluster.reported_ms);
         Self {
             is_lost: cluster.state != ClusterState::Ready,
@@ -164,6 +180,7 @@ impl Site {
             capacity,
             booked,
             freest,
+            nodes: kb.supports(Feature::Spread).then_some(nodes),
         }
     }
 }
@@ -187,7 +204,7 @@ impl Grounds {
         }
         let site = |(name, cluster): (&Name, &Cluster)| {
             let planned = planned.get(name).copied().unwrap_or_default();
-            let site = Site::of(cluster, (index.promised(name), planned), now_ms);
+            let site = Site::of(kb, cluster, (index.promised(name), planned), now_ms);
             (name.clone(), site)
         };
         Self {
@@ -208,7 +225,7 @@ impl Grounds {
             let planned = kb.moves.iter().filter(|(_, it)| it.to == *cluster);
             let planned = planned.map(|(slot, _)| needs(kb, slot));
             let planned = planned.fold(Load::default(), Load::plus);
-            let site = Site::of(known, (index.promised(cluster), planned), now_ms);
+            let site = Site::of(kb, known, (index.promised(cluster), planned), now_ms);
             grounds.clusters.insert(cluster.clone(), site);
         }
         for a in near {

@@ -1,6 +1,6 @@
 //! A candidate assignment of an application's slots to clusters, by number, with its feasibility and cost.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use super::{
     Lost, NEAREST, Parts, Reservation, Verdict, View,
@@ -21,6 +21,8 @@ pub(super) struct Layout<'p> {
     at: Vec<Vec<Option<usize>>>,
     /// Per service: sorted pairs of cluster and slot count.
     spread: Vec<Vec<(usize, u32)>>,
+    /// The same before any trial.
+    initial: Rc<[Vec<(usize, u32)>]>,
 }
 
 impl<'p> Layout<'p> {
@@ -34,6 +36,7 @@ impl<'p> Layout<'p> {
                 .collect(),
             at: vec![Vec::new(); problem.services.len()],
             spread: vec![Vec::new(); problem.services.len()],
+            initial: Rc::default(),
         };
         for (service, known) in problem.services.iter().enumerate() {
             for (instance, name) in problem.view.slots_of(&known.name) {
@@ -42,6 +45,7 @@ impl<'p> Layout<'p> {
                 }
             }
         }
+        layout.initial = layout.spread.as_slice().into();
         layout
     }
 
@@ -93,7 +97,15 @@ impl<'p> Layout<'p> {
         };
         let homes = self.problem.homes(slot);
         fits && homes.is_none_or(|homes| homes.binary_search(&cluster).is_ok())
+            && self.is_apart(slot.service, cluster, held)
             && self.is_near(slot, cluster)
+    }
+
+    /// Whether a demanded spread allows one more of the service's slots in the cluster.
+    fn is_apart(&self, service: usize, cluster: usize, held: Reservation) -> bool {
+        let spread = self.problem.services[service].goal.and_then(|it| it.spread);
+        let most = spread.and_then(|it| self.problem.sites[cluster].most_replicas(it, held));
+        most.is_none_or(|most| (self.count(service, cluster) as usize) < most)
     }
 
     fn has_room(&self, service: usize, cluster: usize) -> bool {
@@ -139,8 +151,22 @@ impl<'p> Layout<'p> {
         let Some(cluster) = self.at(slot) else {
             return self.links_of(slot.service);
         };
+        let others = self.count(slot.service, cluster).saturating_sub(1);
         self.own(slot.service, cluster)
+            .plus(self.joining(slot.service, cluster, others))
             .plus(self.links_of(slot.service))
+    }
+
+    /// The penalty of a slot that joins `others` of its service; none up to the number that the cluster had.
+    fn joining(&self, service: usize, cluster: usize, others: u32) -> Parts {
+        if others < count(&self.initial[service], cluster) {
+            return Parts::default();
+        }
+        let each = self.problem.services[service].joining;
+        Parts {
+            performance: each.saturating_mul(others.into()),
+            ..Parts::default()
+        }
     }
 
     /// The cost of one of the service's slots in a cluster, without links.
@@ -155,9 +181,7 @@ impl<'p> Layout<'p> {
     }
 
     fn count(&self, service: usize, cluster: usize) -> u32 {
-        let spread = self.spread[service].iter();
-        let there = spread.filter(|(it, _)| *it == cluster);
-        there.map(|(_, count)| *count).sum()
+        count(&self.spread[service], cluster)
     }
 
     /// The cost of a slot in a cluster with `others` of its service and `more` extra load.
@@ -214,6 +238,12 @@ impl<'p> Layout<'p> {
         let mut sum = Parts::default();
         for (slot, cluster) in self.wanted() {
             sum = sum.plus(self.own(slot.service, cluster));
+        }
+        for (service, spread) in self.spread.iter().enumerate() {
+            for (cluster, count) in spread {
+                let each = (0..*count).map(|others| self.joining(service, *cluster, others));
+                sum = each.fold(sum, Parts::plus);
+            }
         }
         for link in &self.problem.links {
             sum = sum.plus(link.traffic.parts(self.ways(link), &self.problem.rates));
@@ -315,6 +345,7 @@ impl UnplacedSlot<'_> {
         let needs = layout.problem.services[self.service].needs;
         let others = layout.count(self.service, cluster);
         let own = layout.among(self.service, cluster, (others, needs));
+        let own = own.plus(layout.joining(self.service, cluster, others));
         self.links.iter().fold(own, |sum, (link, ways)| {
             let ways = self.ways(link, *ways, cluster);
             sum.plus(link.traffic.parts(ways, &layout.problem.rates))
@@ -336,6 +367,11 @@ impl UnplacedSlot<'_> {
             ways(if is_to_itself { &called } else { callers }, &called)
         }
     }
+}
+
+fn count(spread: &[(usize, u32)], cluster: usize) -> u32 {
+    let at = spread.binary_search_by_key(&cluster, |(cluster, _)| *cluster);
+    at.map_or(0, |at| spread[at].1)
 }
 
 /// One slot more in a cluster.

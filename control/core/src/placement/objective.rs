@@ -7,6 +7,9 @@
 //!  performance  vCPU x (utilisation after + other slots of the service there) x 0.04 EUR/h
 //! ```
 //!
+//! A replica that requests little CPU would hardly mind its siblings. So one that joins them also pays for the vCPU that
+//! it is short of a nominal size ([`joining`]). Replicas that are there already do not, so this term never causes a move.
+//!
 //! Weights exchange one part for another: each part is multiplied by its share of the weights (times four, so
 //! that equal weights leave it as it is). They are the specification's, so they change only with a generation.
 //!
@@ -16,7 +19,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    grounds::Site,
+    grounds::{Load, Site},
     problem::{Distances, Problem},
     reach::Reach,
 };
@@ -33,6 +36,10 @@ const WAITING_UEUR_H: u128 = 20_000;
 /// The penalty for a vCPU in a full cluster, micro-EUR per hour: its rent once more. It also applies per other slot of
 /// the service in that cluster, since they would fail together.
 const CROWDED_UEUR_H: u128 = 40_000;
+/// The least nominal size of a replica, thousandths of a vCPU: joining a sibling then costs 0.01 EUR/h.
+const NOMINAL_MILLI: u64 = 250;
+/// The memory that counts as one vCPU of nominal size: the ratio of general-purpose cloud machines.
+const NOMINAL_BYTES: u64 = 4 << 30;
 /// The pessimistic default for an unmeasured round trip.
 const UNMEASURED_US: u32 = 200_000;
 
@@ -127,6 +134,14 @@ pub(super) fn crowded(
         u128::from(cpu_milli) * CROWDED_UEUR_H * crowd / 1_000_000,
         rates.performance,
     )
+}
+
+/// The penalty of a new replica for each other one in its cluster, beyond [`crowded`]. It is at least 1, so that
+/// replicas part among equal clusters whatever the weights.
+pub(super) fn joining(needs: Load, rates: &Rates) -> u64 {
+    let nominal_milli = NOMINAL_MILLI.max(needs.memory / (NOMINAL_BYTES / 1000));
+    let short_milli = u128::from(nominal_milli.saturating_sub(needs.cpu_milli));
+    weigh(short_milli * CROWDED_UEUR_H / 1000, rates.performance).max(1)
 }
 
 pub(super) struct Traffic {

@@ -17,10 +17,11 @@ use super::{
     Parts, Reservation, View,
     grounds::{Grounds, Load, Site},
     layout::Layout,
-    objective::{Rates, Traffic, alone},
+    objective::{Rates, Traffic, alone, joining},
     reach::Reach,
 };
 use crate::{
+    feature::Feature,
     goal,
     name::{AppName, Name, ServiceName, Slot},
 };
@@ -51,6 +52,8 @@ pub(super) struct Service<'v> {
     /// `None` for one of another application: its slots stay where they are.
     pub(super) goal: Option<&'v goal::Service>,
     pub(super) needs: Load,
+    /// The penalty of a new slot for each other one in its cluster.
+    pub(super) joining: u64,
     /// The links from it and to it.
     pub(super) links: Vec<usize>,
     /// Per cluster; independent of trial placements.
@@ -191,6 +194,7 @@ impl<'v> Problem<'v> {
             let rtt_us = |from: &Name| self.view.rtt_us(from, cluster);
             alone(goal, site, &self.rates, rtt_us)
         };
+        let needs = Load::of(&goal.requests);
         let homes = |(slot, _): (&Slot, _)| {
             let is_home = |at: &usize| kb.volume_objection(slot, self.names[*at]).is_none();
             let homes = (0..self.sites.len()).filter(is_home);
@@ -199,7 +203,11 @@ impl<'v> Problem<'v> {
         Service {
             goal: Some(goal),
             homes: kb.volumes.range(name.slots()).map(homes).collect(),
-            needs: Load::of(&goal.requests),
+            needs,
+            joining: match kb.supports(Feature::Spread) {
+                true => joining(needs, &self.rates),
+                false => 0,
+            },
             links: Vec::new(),
             fits: self.names.iter().map(fit).collect(),
             alone: self.names.iter().zip(&self.sites).map(count).collect(),
@@ -215,6 +223,7 @@ impl<'v> Problem<'v> {
                 name: name.clone(),
                 goal: None,
                 needs: Load::default(),
+                joining: 0,
                 links: Vec::new(),
                 fits: Vec::new(),
                 homes: BTreeMap::new(),

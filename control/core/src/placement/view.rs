@@ -88,8 +88,9 @@ impl<'a> View<'a> {
         let links = kb.applications.get(&app).into_iter();
         let mut links = links.flat_map(|state| &state.spec.links);
         let mut near = BTreeSet::new();
-        // Only latency limits depend on the other slots' locations.
-        if links.any(|link| link.max_latency.is_some()) {
+        // Only latency limits and a demanded spread depend on the other slots' locations.
+        let is_spread = kb.goal(&slot.service).is_some_and(|it| it.spread.is_some());
+        if is_spread || links.any(|link| link.max_latency.is_some()) {
             is.note_around(kb, &app);
             near.extend(is.placed.values().flat_map(BTreeMap::values).cloned());
             near.insert(cluster.clone());

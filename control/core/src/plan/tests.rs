@@ -13,6 +13,7 @@ mod footprint;
 mod limits;
 mod lost;
 mod seeded;
+mod spread;
 mod stays;
 mod together;
 

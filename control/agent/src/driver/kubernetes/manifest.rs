@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use control_core::{
-    assignment::Run,
+    assignment::{NodeSpread, Run},
     goal::{
         Bytes, Cpu, Protocol, Writers,
         runtime::{ConfigFile, Probe, ProbeCheck, StopSignal},
@@ -20,6 +20,8 @@ use super::annotations::{ATTACH, NETWORKS};
 
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
+/// Labels the pods that must not share a node.
+const SPREAD_GROUP: &str = "weft.dev/spread-group";
 /// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub(super) const MANAGER: &str = "weft";
 /// The labels that select a service's pods.
@@ -181,6 +183,9 @@ impl Manifest {
         let mut template = json!({
             "metadata": { "labels": labels(service), "annotations": { key: value } }, "spec": spec
         });
+        if let Some(spread) = run.spread {
+            keep_apart(&mut template, run, spread);
+        }
         let version = fingerprint(template.to_string().as_bytes())[..10].to_owned();
         template["metadata"]["annotations"][VERSION] = json!(version);
         Ok(Self {
@@ -262,6 +267,19 @@ impl Contents {
             .push(json!({ "key": key, "path": own, "mode": mode }));
         json!({ "name": "files", "mountPath": path, "subPath": own, "readOnly": true })
     }
+}
+
+/// Gives each pod of the template a node of its own. Pods that replace them must be able to start beside them, so the
+/// group also depends on the settings that replace instances and that no pod shows.
+fn keep_apart(template: &mut Value, run: &Run, spread: NodeSpread) {
+    let settings = json!([template, run.ports, run.runtime, spread]).to_string();
+    template["metadata"]["labels"][SPREAD_GROUP] = json!(fingerprint(settings.as_bytes())[..10]);
+    let rule = json!({
+        "labelSelector": { "matchLabels": template["metadata"]["labels"] },
+        "topologyKey": "kubernetes.io/hostname",
+    });
+    template["spec"]["affinity"] =
+        json!({ "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [rule] } });
 }
 
 fn labels(service: &ServiceName) -> Map<String, Value> {

@@ -75,6 +75,7 @@ mod tests {
                 .into_iter()
                 .collect(),
             existing_volumes: Vec::new(),
+            spread: None,
         }
     }
 

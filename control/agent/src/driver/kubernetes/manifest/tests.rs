@@ -39,6 +39,7 @@ pub(in super::super) fn run() -> Run {
         runtime: Runtime::default(),
         secrets: BTreeMap::new(),
         existing_volumes: Vec::new(),
+        spread: None,
     }
 }
 
@@ -56,6 +57,23 @@ fn a_deployment_reads_as_if_a_person_had_written_it() {
     let deployment = manifest.deployment(&service(), 2);
     insta::assert_json_snapshot!(deployment);
     assert_eq!(manifest.secret(&service(), "uid"), None);
+}
+
+#[test]
+fn spread_pods_avoid_their_siblings_and_not_the_pods_that_they_replace() {
+    let [old, new] = [0, 1].map(|restarts| {
+        let spread = Some(NodeSpread { restarts });
+        of(&Run { spread, ..run() }).unwrap().template
+    });
+    let rules = &new["spec"]["affinity"]["podAntiAffinity"];
+    let rule = &rules["requiredDuringSchedulingIgnoredDuringExecution"][0];
+    assert_eq!(rule["topologyKey"], "kubernetes.io/hostname");
+    let avoided = &rule["labelSelector"]["matchLabels"];
+    assert_eq!(*avoided, new["metadata"]["labels"]);
+    assert_ne!(
+        avoided[SPREAD_GROUP],
+        old["metadata"]["labels"][SPREAD_GROUP]
+    );
 }
 
 #[test]
