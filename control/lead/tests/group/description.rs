@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeSet};
 use boon::{Compiler, Schemas};
 use bytes::Bytes;
 use control_api::{call::Frame, stream::FromAgent};
-use control_core::feature::LEVEL;
+use control_core::{feature::LEVEL, report::NodeReport};
 use http::Request;
 use serde_json::{Value, json};
 use weft_lead::dial::follow;
@@ -89,6 +89,7 @@ impl<'a> Checker<'a> {
     }
 
     fn fault(&self, fault: String) {
+        println!("{fault}");
         self.faults.borrow_mut().insert(fault);
     }
 
@@ -146,6 +147,16 @@ impl<'a> Checker<'a> {
         self.expect(200, request, body).await
     }
 
+    /// Repeats a request for as long as the state forbids it.
+    async fn eventually(&self, ask: (&str, &str)) {
+        wait_for(ask.1, LIMIT, async || {
+            let (status, text) = self.mesh.ask_with("user", "a", ask, "").await;
+            self.check(ask, status.as_u16(), &text);
+            status != 409
+        })
+        .await;
+    }
+
     /// Checks a watch up to its first bookmark, before which there must be an object.
     async fn watch(&self, kind: &str) {
         let uri = format!("/v1/watch/{kind}");
@@ -166,6 +177,13 @@ impl<'a> Checker<'a> {
         let faults = Vec::from_iter(self.faults.into_inner());
         assert!(faults.is_empty(), "{}", faults.join("\n"));
     }
+}
+
+fn changed(mut report: FromAgent, change: impl Fn(&mut NodeReport)) -> FromAgent {
+    if let FromAgent::Report(report) = &mut report {
+        report.nodes.values_mut().for_each(change);
+    }
+    report
 }
 
 /// Exercises the routes for the one instance of `shop/one`, which `agent` runs.
@@ -190,15 +208,16 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
 
     let (fog, _) = TestAgent::follow(api.mesh, "a", "fog", None).await.unwrap();
     fog.stay_alive();
-    fog.say(report(Vec::new())).await?;
-    let FromAgent::Report(mut measured) = report(agent.to_run().iter().map(running).collect())
-    else {
-        unreachable!("it is a report");
-    };
-    for node in measured.nodes.values_mut() {
-        node.rtt_us.extend([(1, 31_000), (2, 31_000)]);
-    }
-    agent.say(FromAgent::Report(measured)).await?;
+    fog.say(changed(report(Vec::new()), |node| {
+        node.public_key = "Zm9n".to_owned();
+    }))
+    .await?;
+    let runs = report(agent.to_run().iter().map(running).collect());
+    agent
+        .say(changed(runs, |node| {
+            node.rtt_us.extend([(1, 31_000), (2, 31_000)])
+        }))
+        .await?;
     wait_for("both reports", LIMIT, async || {
         let nodes = api.ok("GET /v1/nodes", "").await;
         nodes.contains("31000") && nodes.contains("fog")
@@ -262,13 +281,8 @@ async fn administer(api: &Checker<'_>) {
         api.ok(request, body).await;
     }
     api.expect(409, "DELETE /v1/clusters/edge", "").await;
-    wait_for("fog to be lost and empty", LIMIT, async || {
-        let ask = ("DELETE", "/v1/clusters/fog?abandon=true");
-        let (status, text) = api.mesh.ask_with("user", "a", ask, "").await;
-        api.check(ask, status.as_u16(), &text);
-        status == 200
-    })
-    .await;
+    api.eventually(("DELETE", "/v1/clusters/fog?abandon=true"))
+        .await;
     let backup = api.ok("GET /v1/backup", "").await;
     api.ok("POST /v1/restore", &backup).await;
     api.expect(410, "GET /v1/watch/nodes?from=0.1", "").await;
@@ -287,11 +301,11 @@ async fn every_route_answers_as_described() {
         use_application(&api, &mut agent).await?;
         administer(&api).await;
         api.ok("GET /v1/leads", "").await;
-        api.ok("POST /v1/leads/drain", "").await;
-        api.ok("POST /v1/leads/b/drain", "").await;
+        api.eventually(("POST", "/v1/leads/drain")).await;
+        api.eventually(("POST", "/v1/leads/b/drain")).await;
         let lead = json!({ "name": "d", "address": address });
         api.ok("POST /v1/leads", &lead.to_string()).await;
-        api.ok("DELETE /v1/leads/d", "").await;
+        api.eventually(("DELETE", "/v1/leads/d")).await;
         for operation in api.operations() {
             if !api.succeeded.borrow().contains(&operation) {
                 api.fault(format!("no request here succeeds with {operation:?}"));
