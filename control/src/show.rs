@@ -493,7 +493,9 @@ pub(crate) fn explained(answer: &Explained) -> String {
                 None => {}
             }
         }
-        text += if slot.now.is_empty() {
+        text += if slot.is_skipped {
+            "  the clusters were not evaluated for it: the answer is at its limit of size or time\n"
+        } else if slot.now.is_empty() {
             "  there is no cluster: weft get clusters\n"
         } else {
             "  now\n"

@@ -25,6 +25,9 @@ pub const KEY: &str = "idempotency-key";
 /// yet (RFC 7240, section 4.4).
 pub const LENIENT: &str = "handling=lenient";
 
+/// The key in [`PlacedSlot::pending`] of a slot for which no cluster was evaluated.
+pub const NOT_EVALUATED: &str = "*";
+
 /// The reason why a request failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
@@ -118,11 +121,11 @@ pub struct AppliedApplication {
     pub name: String,
     /// The effect on the application.
     pub result: ApplyResult,
-    /// Its generation; `None` in a dry run that would create it.
+    /// Its generation, or the one that a dry run predicts; null if it was deleted meanwhile.
     pub generation: Option<u64>,
     /// The placement of each slot; in a dry run, the predicted one.
     pub slots: Vec<PlacedSlot>,
-    /// Settings that were accepted but have no effect.
+    /// Settings that were accepted but have no effect, and what this response leaves out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -146,14 +149,15 @@ pub struct PlacedSlot {
     pub slot: String,
     /// The cluster that it is bound to; `None` while it is pending.
     pub cluster: Option<String>,
-    /// The placement decision, with the reason why each other cluster lost.
+    /// The placement decision, with the reason why each other cluster lost; null past the size limit of a response.
     #[schema(value_type = Option<Object>)]
     pub decision: Option<Decision>,
     /// There and now, without weights: `cost_ueur_h`, `carbon_mg_h`, and the mean round trip of its calls, `rtt_us`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub footprint: Option<Footprint>,
-    /// For a pending slot: the constraints that each cluster fails, with the numbers.
+    /// For a pending slot: the constraints that each cluster fails, with the numbers. The single key `*` means that
+    /// no cluster was evaluated, and says why.
     pub pending: BTreeMap<String, Vec<String>>,
 }
 
@@ -374,7 +378,7 @@ pub struct Changed {
 pub struct Explained {
     /// `namespace/application/service`.
     pub service: String,
-    /// One per slot.
+    /// One per slot. Past the limits of a response, `is_skipped` is true, `now` is empty and `decision` may be null.
     #[schema(value_type = Vec<Object>)]
     pub slots: Vec<Explanation>,
     /// The grounds that the decisions name, by their hash; null where no lead has them any more. Of many, the first ones.

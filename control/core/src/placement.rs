@@ -18,8 +18,9 @@ pub use self::{
     footprint::Footprint,
     grounds::{Grounds, Load, ReportAge, Site},
     objective::Parts,
+    outlook::{Outlook, Verdicts},
     search::{Answer, Task, place},
-    view::View,
+    view::{Interrupt, View},
 };
 
 mod filter;
@@ -27,6 +28,7 @@ mod footprint;
 pub mod grounds;
 mod layout;
 mod objective;
+mod outlook;
 mod problem;
 mod reach;
 mod search;
@@ -93,8 +95,11 @@ pub struct Explanation {
     pub stay: Option<Stay>,
     /// The decision that put it there, as it was made.
     pub decision: Option<Decision>,
-    /// The current verdict on each cluster. [`outlook`] fills it only for unplaced slots.
+    /// The current verdict on each cluster.
     pub now: BTreeMap<Name, Verdict>,
+    /// Whether the clusters were not evaluated for this slot, to keep a response small and quick.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_skipped: bool,
     /// Money, carbon and time now, in its own cluster and in the eligible ones of `now`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub footprints: BTreeMap<Name, Footprint>,
@@ -134,28 +139,24 @@ pub enum Verdict {
 /// Explains every slot of a service at `now_ms`; empty when there is no such service.
 #[must_use]
 pub fn explain(kb: &KnowledgeBase, service: &ServiceName, now_ms: u64) -> Vec<Explanation> {
-    explained(kb, [service.clone()], now_ms, |_| true)
-}
-
-/// Like [`explain`] for several services, but evaluates the clusters only for unplaced slots.
-#[must_use]
-pub fn outlook(
-    kb: &KnowledgeBase,
-    services: impl IntoIterator<Item = ServiceName>,
-    now_ms: u64,
-) -> Vec<Explanation> {
-    explained(kb, services, now_ms, |bound| bound.is_none())
+    let view = View::new(kb, now_ms);
+    explained(&view, &service.app(), [service.clone()], |_, evaluate| {
+        Some(evaluate())
+    })
 }
 
 /// One warning for each service of `app` with a placed slot that misses its links or its spread, as after an upgrade or a
 /// change of goals. Such a slot keeps running, and moves if it can.
 #[must_use]
 pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
-    let Some(state) = kb.applications.get(app) else {
+    let is = PlacementState::around(kb, now_ms, [app].into_iter());
+    breaches_in(&View::on_top_of(is, kb, now_ms), app)
+}
+
+fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
+    let Some(state) = view.kb.applications.get(app) else {
         return Vec::new();
     };
-    let is = PlacementState::around(kb, now_ms, [app].into_iter());
-    let view = View::on_top_of(is, kb, now_ms);
     let breach = |service: ServiceName| {
         // Slots of one service in one cluster fare alike.
         let slots = view.slots_of(&service).filter(|(_, it)| view.is_there(it));
@@ -170,7 +171,10 @@ pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
         })
     };
     let services = state.spec.services.keys().map(|name| app.service(name));
-    services.filter_map(breach).collect()
+    services
+        .take_while(|_| !view.is_interrupted())
+        .filter_map(breach)
+        .collect()
 }
 
 /// The reason why a slot stays even if another cluster would serve its goals better.
@@ -188,13 +192,16 @@ pub(crate) fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     }
 }
 
+/// Explains the slots of some services of `app`. `verdicts` decides for each slot whether to evaluate the clusters.
 fn explained(
-    kb: &KnowledgeBase,
+    view: &View<'_>,
+    app: &AppName,
     services: impl IntoIterator<Item = ServiceName>,
-    now_ms: u64,
-    is_compared: impl Fn(Option<&Name>) -> bool,
+    mut verdicts: impl FnMut(&Explanation, &dyn Fn() -> Verdicts) -> Option<Verdicts>,
 ) -> Vec<Explanation> {
-    let view = LazyCell::new(|| View::new(kb, now_ms));
+    let (kb, now_ms) = (view.kb, view.now_ms);
+    let problem = LazyCell::new(|| problem::Problem::of(view, app));
+    let layout = LazyCell::new(|| problem.layout());
     let mut all = Vec::new();
     for service in services {
         let (Some(goal), Some(state)) = (kb.goal(&service), kb.services.get(&service)) else {
@@ -203,23 +210,25 @@ fn explained(
         all.extend((0..goal.replicas).map(|instance| {
             let slot = service.slot(instance);
             let bound = view::place_of(kb, &slot);
-            Explanation {
+            let mut it = Explanation {
                 stay: stay(kb, &slot).filter(|_| bound.is_some()),
                 decision: state.decisions.get(&instance).cloned(),
-                now: match is_compared(bound) {
-                    true => with_end(view.verdicts(&slot), state, now_ms),
-                    false => BTreeMap::new(),
-                },
+                now: BTreeMap::new(),
+                is_skipped: false,
                 footprints: BTreeMap::new(),
                 bound: bound.cloned(),
                 slot,
-            }
+            };
+            let now = verdicts(&it, &|| {
+                with_end(layout.verdicts(view, &it.slot), state, now_ms)
+            });
+            it.is_skipped = now.is_none();
+            it.now = now.unwrap_or_default();
+            it
         }));
     }
     if !kb.clusters.is_empty() {
-        for slots in all.chunk_by_mut(|a, b| a.slot.service.app() == b.slot.service.app()) {
-            footprint::fill(&view, slots);
-        }
+        footprint::fill(&layout, &mut all);
     }
     all
 }

@@ -14,6 +14,7 @@ use crate::{
 pub use self::{
     cache::PlanCache,
     part::{Draft, Part},
+    preview::preview,
 };
 use self::{
     part::restless,
@@ -24,6 +25,7 @@ mod cache;
 mod company;
 mod moves;
 mod part;
+mod preview;
 #[cfg(test)]
 mod tests;
 mod wants;

@@ -134,12 +134,15 @@ impl View<'_> {
     /// Every hard constraint that `cluster` breaks for `slot`; empty means it may run there.
     #[must_use]
     pub fn refusals(&self, slot: &Slot, name: &Name, held: Reservation) -> Vec<Unfit> {
-        let Some(goal) = self.goal(slot) else {
+        let Some(goal) = self.goal(slot).filter(|_| !self.is_interrupted()) else {
             return vec![Unfit::Unknown];
         };
         let mut reasons = self.standing(slot, name, held);
         if matches!(reasons[..], [Unfit::Unknown | Unfit::Lost]) {
             return reasons;
+        }
+        if held == Reservation::New {
+            reasons.extend(self.missing_policies(slot));
         }
         reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
         self.constraints(goal, name, &mut reasons);
@@ -197,7 +200,6 @@ impl View<'_> {
                 reasons.push(Unfit::Refused(refused.reason.clone()));
             }
             reasons.extend(self.missing_secrets(slot));
-            reasons.extend(self.missing_policies(slot));
         }
         reasons
     }

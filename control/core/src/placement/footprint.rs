@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Explanation, Verdict, View,
+    Explanation, Verdict,
     layout::Layout,
     objective::{carbon_ug_h, rent_ueur_h},
-    problem::{Distances, Problem},
+    problem::Distances,
 };
 use crate::name::Name;
 
@@ -24,10 +24,8 @@ pub struct Footprint {
 }
 
 /// Fills in the footprints of one application's slots, for their current and their eligible clusters.
-pub(super) fn fill(view: &View<'_>, slots: &mut [Explanation]) {
-    let Some(first) = slots.first() else { return };
-    let problem = Problem::of(view, &first.slot.service.app());
-    let layout = problem.layout();
+pub(super) fn fill(layout: &Layout<'_>, slots: &mut [Explanation]) {
+    let problem = layout.problem;
     let mut known = BTreeMap::new();
     for slot in slots {
         let Some(number) = problem.number(&slot.slot) else {
@@ -39,7 +37,7 @@ pub(super) fn fill(view: &View<'_>, slots: &mut [Explanation]) {
             .filter(|(_, verdict)| matches!(verdict, Verdict::Eligible(_)));
         let footprint = |name: &Name| {
             let key = (number.service, problem.cluster(name)?);
-            let footprint = *known.entry(key).or_insert_with(|| of(&layout, key));
+            let footprint = *known.entry(key).or_insert_with(|| of(layout, key));
             Some((name.clone(), footprint?))
         };
         slot.footprints = eligible

@@ -280,45 +280,60 @@ impl<'p> Layout<'p> {
 
     /// Evaluates each cluster for the slot, with all other slots fixed. `view` is this layout by name.
     pub(super) fn verdicts(&self, view: &View<'_>, slot: &Slot) -> BTreeMap<Name, Verdict> {
-        let number = self.problem.number(slot);
-        let (mut without, mut named) = (self.clone(), view.clone());
-        named.unplace(slot);
-        let loose = number.map(|number| {
-            without.unplace(number);
-            without.loose(number)
-        });
+        self.clone().verdicts_in_place(&mut view.clone(), slot)
+    }
+
+    /// The same without copies, which are linear in the application. The slot is taken out of both and put back.
+    pub(super) fn verdicts_in_place(
+        &mut self,
+        view: &mut View<'_>,
+        slot: &Slot,
+    ) -> BTreeMap<Name, Verdict> {
+        let (number, here) = (self.problem.number(slot), view.at(slot).cloned());
+        view.unplace(slot);
+        let at = number.and_then(|number| self.unplace(number));
+        let loose = number.map(|number| self.loose(number));
         let names = view.grounds().clusters.keys();
-        names
+        let verdicts = names
             .enumerate()
             .map(|(cluster, name)| {
-                let reasons = named.refusals(slot, name, view.held(slot, name));
+                let reasons = view.refusals(slot, name, view.held(slot, name));
                 let verdict = match &loose {
                     Some(loose) if reasons.is_empty() => Verdict::Eligible(loose.parts(cluster)),
                     _ => Verdict::Refused(reasons.iter().map(ToString::to_string).collect()),
                 };
                 (name.clone(), verdict)
             })
-            .collect()
+            .collect();
+        if let Some((number, at)) = number.zip(at) {
+            self.place(number, at);
+        }
+        if let Some(here) = here {
+            view.place(slot, &here);
+        }
+        verdicts
     }
 
     /// The eligible runners-up.
     pub(super) fn nearest(
-        &self,
+        &mut self,
         slot: SlotNumber,
         held: impl Fn(usize) -> Reservation,
     ) -> BTreeMap<Name, Lost> {
         let here = self.parts(slot).total();
-        let mut without = self.clone();
-        let at = without.unplace(slot);
-        let loose = without.loose(slot);
+        let at = self.unplace(slot);
+        let loose = self.loose(slot);
         let clusters = (0..self.problem.sites.len()).filter(|cluster| Some(*cluster) != at);
         let mut dearer = Vec::new();
         for cluster in clusters {
-            if without.allows(slot, cluster, held(cluster)) {
+            if self.allows(slot, cluster, held(cluster)) {
                 let parts = loose.parts(cluster);
                 let by = parts.total().saturating_sub(here);
                 dearer.push((by, cluster, parts));
             }
+        }
+        if let Some(at) = at {
+            self.place(slot, at);
         }
         dearer.sort_unstable_by_key(|(by, cluster, _)| (*by, *cluster));
         let nearest = dearer.into_iter().take(NEAREST);

@@ -179,13 +179,15 @@ impl<'v> Problem<'v> {
     /// A service of the application's.
     fn own(&self, name: ServiceName, goal: &'v goal::Service) -> Service<'v> {
         let (kb, slot) = (self.view.kb, name.slot(0));
+        // Checked once and not per cluster, because it scans all links.
+        let has_policies = self.view.missing_policies(&slot).next().is_none();
         let fit = |cluster: &&Name| {
             let mut reasons = Vec::new();
             self.view.constraints(goal, cluster, &mut reasons);
             let stands = |held| self.view.standing(&slot, cluster, held).is_empty();
             match reasons.is_empty() {
                 false => Fit::Wrong,
-                true if stands(Reservation::New) => Fit::Takes,
+                true if has_policies && stands(Reservation::New) => Fit::Takes,
                 true if stands(Reservation::Already) => Fit::Keeps,
                 true => Fit::Right,
             }
@@ -217,7 +219,8 @@ impl<'v> Problem<'v> {
 
     /// The number of a service; one that is not the application's gets it now.
     fn service(&mut self, name: &ServiceName) -> usize {
-        let known = self.services.iter().position(|it| it.name == *name);
+        let other = || self.services.iter().position(|it| it.name == *name);
+        let known = self.own_number(name).or_else(other);
         known.unwrap_or_else(|| {
             self.services.push(Service {
                 name: name.clone(),
@@ -239,12 +242,19 @@ impl<'v> Problem<'v> {
 
     /// The number of a slot of the application's.
     pub(super) fn number(&self, slot: &Slot) -> Option<SlotNumber> {
-        let services = &mut self.services.iter();
-        let service = services.position(|it| it.name == slot.service && it.goal.is_some())?;
+        let service = self.own_number(&slot.service)?;
         Some(SlotNumber {
             service,
             instance: slot.instance,
         })
+    }
+
+    /// The application's own services come first, sorted by name.
+    fn own_number(&self, name: &ServiceName) -> Option<usize> {
+        let own = self.services.partition_point(|it| it.goal.is_some());
+        self.services[..own]
+            .binary_search_by(|it| it.name.cmp(name))
+            .ok()
     }
 
     pub(super) fn slot(&self, number: SlotNumber) -> Slot {

@@ -6,7 +6,7 @@
 //!
 //! The search works on numbers ([`Layout`]) and converts the result back to names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     Decision, FEW, Lost, Reservation, Verdict, View,
@@ -375,7 +375,7 @@ fn answer(
         ..Answer::default()
     };
     let order = numbered.order(problem);
-    let mut named = now.clone();
+    let (mut scratch, mut named) = (layout.clone(), now.clone());
     for slot in &order {
         named.unplace(&problem.slot(*slot));
     }
@@ -384,13 +384,13 @@ fn answer(
             named.place(&problem.slot(*slot), problem.name(cluster));
         }
     }
-    for number in order {
+    for number in order.into_iter().take_while(|_| !now.is_interrupted()) {
         let Some(cluster) = layout.at(number).map(|at| problem.name(at)) else {
             continue;
         };
         let slot = problem.slot(number);
-        let decide = || {
-            let mut others = others(layout, &named, number, &slot);
+        let mut decide = || {
+            let mut others = others(&mut scratch, &mut named, number, &slot);
             if let Some(left) = task.avoid.get(&slot) {
                 let why = "it is lost, or did not become ready, there".to_owned();
                 others.insert(left.clone(), Lost::Refused(vec![why]));
@@ -421,8 +421,8 @@ fn answer(
 
 /// The reasons why other clusters lost; of many, only the runners-up. `view` is `layout` by name.
 fn others(
-    layout: &Layout<'_>,
-    view: &View<'_>,
+    layout: &mut Layout<'_>,
+    view: &mut View<'_>,
     number: SlotNumber,
     slot: &Slot,
 ) -> BTreeMap<Name, Lost> {
@@ -436,7 +436,7 @@ fn others(
         return layout.nearest(number, held);
     }
     let here = layout.parts(number).total();
-    let verdicts = layout.verdicts(view, slot).into_iter();
+    let verdicts = layout.verdicts_in_place(view, slot).into_iter();
     verdicts
         .filter(|(name, _)| view.at(slot) != Some(name))
         .map(|(name, verdict)| {
@@ -454,13 +454,14 @@ fn others(
 
 /// Orders the binds so that each is valid after its predecessors (a near replica before a far one that relies on it).
 /// The rest come last and wait until a move makes room.
-fn in_turn(view: &mut View<'_>, mut binds: Vec<(Slot, Decision)>) -> Vec<(Slot, Decision)> {
+fn in_turn(view: &mut View<'_>, binds: Vec<(Slot, Decision)>) -> Vec<(Slot, Decision)> {
+    let mut binds = VecDeque::from(binds);
     let mut turn = Vec::new();
     while let Some(next) = binds.iter().position(|(slot, decision)| {
         let refusals = view.refusals(slot, &decision.cluster, Reservation::New);
         refusals.is_empty()
     }) {
-        let (slot, decision) = binds.remove(next);
+        let (slot, decision) = binds.remove(next).expect("it was just found");
         view.place(&slot, &decision.cluster);
         turn.push((slot, decision));
     }
@@ -477,6 +478,9 @@ impl Layout<'_> {
 
     /// The cheapest allowed cluster for an unplaced slot, or `prefer` if that is allowed.
     fn best(&self, slot: SlotNumber, task: &NumberedTask, prefer: Option<usize>) -> Option<usize> {
+        if self.problem.view.is_interrupted() {
+            return None;
+        }
         if let Some(prefer) = prefer.filter(|cluster| self.may_go(slot, *cluster, task)) {
             return Some(prefer);
         }

@@ -31,10 +31,14 @@ pub struct View<'a> {
     booked: BTreeMap<Name, Load>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
     forgotten: BTreeSet<Slot>,
+    interrupt: Option<Interrupt>,
 }
 
+/// Says whether a preview must end. Once true, it stays true.
+pub type Interrupt = Rc<dyn Fn() -> bool>;
+
 /// The actual locations of slots and the state of the clusters.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PlacementState {
     grounds: Arc<Grounds>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
@@ -72,7 +76,17 @@ impl<'a> View<'a> {
             booked: BTreeMap::new(),
             placed: BTreeMap::new(),
             forgotten: BTreeSet::new(),
+            interrupt: None,
         }
+    }
+
+    /// Once `interrupt` fires, nothing fits anywhere, so a search ends soon. Its result must then be discarded.
+    pub(crate) fn until(self, interrupt: Option<Interrupt>) -> Self {
+        Self { interrupt, ..self }
+    }
+
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.interrupt.as_ref().is_some_and(|fired| fired())
     }
 
     /// Log time.
@@ -86,12 +100,24 @@ impl<'a> View<'a> {
         let mut is = PlacementState::default();
         let app = slot.service.app();
         let links = kb.applications.get(&app).into_iter();
-        let mut links = links.flat_map(|state| &state.spec.links);
+        let links = links.flat_map(|state| &state.spec.links);
+        let limited = links.filter(|link| link.max_latency.is_some());
+        let own =
+            limited.filter(|link| link.from == slot.service.service || link.to == slot.service);
+        let mut services: BTreeSet<_> = own
+            .flat_map(|link| [app.service(&link.from), link.to.clone()])
+            .collect();
         let mut near = BTreeSet::new();
         // Only latency limits and a demanded spread depend on the other slots' locations.
         let is_spread = kb.goal(&slot.service).is_some_and(|it| it.spread.is_some());
-        if is_spread || links.any(|link| link.max_latency.is_some()) {
-            is.note_around(kb, &app);
+        if is_spread || !services.is_empty() {
+            services.insert(slot.service.clone());
+            // Each bind is checked under the replica's lock, so it must not read the whole application. A migration
+            // also tries its partners in other clusters of the application.
+            match kb.migrating(slot) {
+                None => is.note_services(kb, &services),
+                Some(_) => is.note_around(kb, &app),
+            }
             near.extend(is.placed.values().flat_map(BTreeMap::values).cloned());
             near.insert(cluster.clone());
         }
@@ -176,6 +202,9 @@ impl<'a> View<'a> {
     /// Evaluates each cluster for the slot, with all other slots fixed.
     #[must_use]
     pub fn verdicts(&self, slot: &Slot) -> BTreeMap<Name, Verdict> {
+        if self.is_interrupted() {
+            return BTreeMap::new();
+        }
         let problem = Problem::of(self, &slot.service.app());
         problem.layout().verdicts(self, slot)
     }
@@ -326,7 +355,11 @@ impl PlacementState {
         let (own, links) = (state.spec.services.keys(), &state.spec.links);
         let mut services: BTreeSet<ServiceName> = own.map(|name| app.service(name)).collect();
         services.extend(links.iter().map(|link| link.to.clone()));
-        for service in &services {
+        self.note_services(kb, &services);
+    }
+
+    fn note_services(&mut self, kb: &KnowledgeBase, services: &BTreeSet<ServiceName>) {
+        for service in services {
             let bound = kb.slots.range(service.slots()).map(|(slot, _)| slot);
             let planned = kb.moves.range(service.slots()).map(|(slot, _)| slot);
             for slot in bound.chain(planned) {

@@ -12,7 +12,7 @@ use crate::{
     base::{KnowledgeBase, LAST},
     command::Command,
     name::{AppName, Atom},
-    placement::{Decision, Grounds, PlacementState, View},
+    placement::{Decision, Grounds, Interrupt, PlacementState, View},
 };
 
 /// Slots per part: about one log entry's worth.
@@ -87,6 +87,15 @@ impl Draft {
     /// Places applications in turn, checking `is_enough` after each.
     #[must_use]
     pub fn place(self, is_enough: impl FnMut() -> bool) -> Part {
+        self.place_until(None, is_enough)
+    }
+
+    /// The result is void if `interrupt` has fired.
+    pub(super) fn place_until(
+        self,
+        interrupt: Option<Interrupt>,
+        is_enough: impl FnMut() -> bool,
+    ) -> Part {
         let Some((kb, places)) = self.copy else {
             return Part {
                 next: self.restless.next,
@@ -94,7 +103,7 @@ impl Draft {
                 ..Part::default()
             };
         };
-        let view = View::on_top_of(places, &kb, self.now_ms);
+        let view = View::on_top_of(places, &kb, self.now_ms).until(interrupt);
         self.restless.place(view, (&kb, &self.inputs), is_enough)
     }
 }

@@ -11,6 +11,7 @@ mod description;
 mod disk;
 mod issuer;
 mod joins;
+mod large;
 mod limits;
 mod listeners;
 mod log;

@@ -9,6 +9,7 @@ mod explain;
 mod leads;
 mod lists;
 mod migrations;
+mod outlook;
 mod quotas;
 mod rollouts;
 mod routes;
@@ -35,11 +36,17 @@ use weft_lead_leader::Lead;
 
 use crate::{
     idempotency::{Keys, Request},
+    jobs::Jobs,
     watches::{self, Watches},
 };
 
 /// Maximum wait for the local replica before a response.
 const FOLLOW: Duration = Duration::from_secs(3);
+
+/// Limit on concurrent jobs that parse, check or explain, each for about a second at most.
+const SHORT_JOBS: usize = 4;
+/// Limit on concurrent placements for dry runs. They queue apart, so that they delay no real change.
+const PREVIEWS: usize = 2;
 
 type Answer<T> = Result<Json<T>, Refusal>;
 type Shared = State<Arc<Lead>>;
@@ -52,6 +59,8 @@ pub struct Users {
     clusters: Arc<Clusters>,
     watches: Arc<Watches>,
     pub(crate) keys: Arc<Keys>,
+    jobs: Jobs,
+    previews: Jobs,
 }
 
 impl Users {
@@ -59,6 +68,8 @@ impl Users {
     pub fn new(lead: Arc<Lead>, clusters: Clusters, watches: Arc<Watches>) -> Self {
         let keys = Arc::new(Keys::new(lead.id, lead.time_of_day.now_ms()));
         Self {
+            jobs: Jobs::new(lead.workers.clone(), SHORT_JOBS),
+            previews: Jobs::new(lead.workers.clone(), PREVIEWS),
             lead,
             clusters: Arc::new(clusters),
             watches,

@@ -3,4 +3,5 @@
 
 pub mod api;
 mod idempotency;
+mod jobs;
 pub mod watches;

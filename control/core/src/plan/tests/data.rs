@@ -68,7 +68,7 @@ fn a_slot_waits_for_the_cluster_of_its_data_and_says_so() {
     world.apply(&goal(1, "maxLatency: 5ms")).unwrap();
     world.settle();
     assert_eq!(world.backends(WEB), ["cloud"]);
-    let waiting = placement::outlook(&world.kb, [service(DB)], world.now_ms).remove(0);
+    let waiting = placement::explain(&world.kb, &service(DB), world.now_ms).remove(0);
     assert_eq!(waiting.bound, None);
     let reason = refused(&waiting.now[&name("cloud")]);
     assert!(reason.contains("volume data is in edge"), "{reason}");

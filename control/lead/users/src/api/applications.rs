@@ -1,5 +1,7 @@
 //! Routes that apply goal files and delete applications.
 
+use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+
 use axum::{
     Json,
     extract::{
@@ -8,7 +10,7 @@ use axum::{
     },
 };
 use control_api::http::{
-    AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, Problem,
+    AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, PlacedSlot, Problem,
 };
 use control_core::{
     base::KnowledgeBase,
@@ -16,18 +18,31 @@ use control_core::{
     feature::Feature,
     goal::{self, Application as Goal},
     name::AppName,
-    placement,
-    plan::{self, Inputs},
+    placement::{Interrupt, Outlook},
+    plan,
 };
-use control_raft::{Done, ProposeError};
+use control_raft::Done;
+use tokio::time::{Instant, timeout};
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
-use weft_lead_leader::{Lead, ask::AskError};
+use weft_lead_leader::Lead;
 
-use super::{Answer, FOLLOW, Shared, bad_query, change, check_level, show};
-use crate::idempotency::{Key, Request};
+use super::{
+    Answer, FOLLOW, Shared, Users, bad_query, change, check_level,
+    outlook::{Budget, Planning},
+};
+use crate::{
+    idempotency::{Key, Request},
+    jobs::Cancellation,
+};
 
 /// The largest goal file, bytes: axum's default body limit.
 const GOALS: usize = 2 << 20;
+/// A dry run stops placing this long after its body arrived, queueing included. Listing the slots takes up to 1 s more.
+const PREVIEW_TIME: Duration = Duration::from_secs(3);
+/// The wait for a placement that was not ready with the commit, which has waited 1 s for it.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Goals = Arc<[Goal]>;
 
 /// Applies a goal file (YAML): all of its applications, or none.
 #[utoipa::path(post, path = "/v1/applications", params(ApplyQuery),
@@ -35,7 +50,7 @@ const GOALS: usize = 2 << 20;
     responses((status = 200, body = ApplyResponse),
         (status = 409, body = Problem)))]
 pub(super) async fn apply(
-    State(lead): Shared,
+    State(users): State<Users>,
     asking: Authorisation,
     key: Key,
     query: Result<Query<ApplyQuery>, QueryRejection>,
@@ -44,25 +59,41 @@ pub(super) async fn apply(
     let Query(query) = query.map_err(|error| bad_query(&error))?;
     let hint = "apply its applications as several files, or as a folder of them";
     let body = body.map_err(|error| Refusal::text(&error, GOALS, hint))?;
-    let goals = goal::parse(&body)?;
-    for goal in &goals {
-        asking.within(goal.name.namespace.as_str())?;
-        check_level(&lead, "fields of this goal file", goal.level())?;
-    }
-    let request = key.request(body.as_bytes());
+    let mut deadline = Instant::now() + PREVIEW_TIME;
+    let lead = users.lead.clone();
+    let checked = users.jobs.run(move |_| {
+        let goals = Goals::from(goal::parse(&body)?);
+        for goal in &*goals {
+            asking.within(goal.name.namespace.as_str())?;
+            check_level(&lead, "fields of this goal file", goal.level())?;
+        }
+        let needs_trial = query.dry_run || !is_clear(&lead, &goals);
+        Ok::<_, Refusal>((goals, key.request(body.as_bytes()), needs_trial))
+    });
+    let (goals, request, needs_trial) = checked.await??;
     let (mut recalled, mut trial) = (None, None);
-    if query.dry_run || !is_clear(&lead, &goals) {
-        lead.catch_up().await?;
-        recalled = request.recall(&lead, goals.len())?;
+    if needs_trial {
+        let asked = Instant::now();
+        users.lead.catch_up().await?;
+        // An election is not the goal file's fault.
+        deadline += asked.elapsed();
+        recalled = request.recall(&users.lead, goals.len())?;
         if recalled.is_none() {
-            trial = Some(Trial::run(&lead, &goals)?);
+            let (lead, goals) = (users.lead.clone(), goals.clone());
+            let tried = users.jobs.run(move |_| {
+                Trial::run(&lead, &goals).map(|trial| query.dry_run.then_some(trial))
+            });
+            trial = tried.await??;
         }
     }
-    let response = match trial.filter(|_| query.dry_run) {
-        Some(trial) => trial.preview(&lead, &goals).await?,
-        None => commit(&lead, &request, &goals, recalled).await?,
-    };
-    Ok(Json(response))
+    if let Some(trial) = trial {
+        let preview = move |cancellation| trial.preview(&goals, cancellation, deadline);
+        return users.previews.run(preview).await.map(Json);
+    }
+    let results = commit(&users.lead, &request, &goals, recalled).await?;
+    let lead = users.lead.clone();
+    let show = move |cancellation| committed(&lead, &goals, &results, Budget::new(cancellation));
+    users.jobs.run(show).await.map(Json)
 }
 
 /// A goal file applied to a copy of the Knowledge Base, so that all of it is accepted or none.
@@ -70,28 +101,56 @@ struct Trial {
     base: KnowledgeBase,
     results: Vec<ApplyResult>,
     now: u64,
+    /// The last real log entry in `base`.
+    index: u64,
 }
 
 impl Trial {
     fn run(lead: &Lead, goals: &[Goal]) -> Result<Self, Refusal> {
         let mut base = lead.replica.read(KnowledgeBase::sketch);
         let now = lead.clock.now_ms().max(base.log_time_ms);
+        let index = base.index;
         let results = goals.iter().map(|goal| result(&base, goal)).collect();
         let outcomes = try_out(&mut base, commands(goals), now).into_iter();
         let refusals = outcomes.filter_map(Outcome::err).map(Refusal::from);
-        Refusal::all(refusals.collect()).map_or(Ok(Self { base, results, now }), Err)
+        Refusal::all(refusals.collect()).map_or(
+            Ok(Self {
+                base,
+                results,
+                now,
+                index,
+            }),
+            Err,
+        )
     }
 
-    /// The response to a dry run. It plans the whole mesh, hence the worker pool.
-    async fn preview(self, lead: &Lead, goals: &[Goal]) -> Result<ApplyResponse, AskError> {
-        let (mut base, now) = (self.base, self.now);
-        let planned = lead.workers.work(move || {
-            let follow = plan::plan(&base, &Inputs::default(), now);
-            try_out(&mut base, follow, now);
-            base
-        });
-        let base = planned.await.ok_or(ProposeError::Stopped)?;
-        Ok(applied(&base, goals, &self.results, now, true))
+    /// The response to a dry run, with as much placed as `deadline` allows.
+    fn preview(
+        mut self,
+        goals: &[Goal],
+        cancellation: Cancellation,
+        deadline: Instant,
+    ) -> ApplyResponse {
+        let names: BTreeSet<_> = goals.iter().map(|goal| goal.name.clone()).collect();
+        let watched = cancellation.clone();
+        let interrupt: Interrupt = Rc::new(move || watched.is_due(deadline));
+        let unfinished = plan::preview(&mut self.base, names, self.now, &interrupt);
+        let mut budget = Budget::new(cancellation);
+        let application = |(goal, result): (&Goal, ApplyResult)| {
+            let planning = match unfinished.contains(&goal.name) {
+                true => Planning::Interrupted,
+                false => Planning::Finished,
+            };
+            let slots = budget.slots(goal, planning, || {
+                Outlook::of(&self.base, &goal.name, self.now)
+            });
+            applied(goal, result, generation(&self.base, goal), slots)
+        };
+        ApplyResponse {
+            applications: goals.iter().zip(self.results).map(application).collect(),
+            dry_run: true,
+            index: self.index,
+        }
     }
 }
 
@@ -112,7 +171,7 @@ async fn commit(
     request: &Request,
     goals: &[Goal],
     recalled: Option<Vec<Outcome>>,
-) -> Result<ApplyResponse, Refusal> {
+) -> Result<Vec<ApplyResult>, Refusal> {
     let index = lead.replica.applied();
     let (Done { index, outcomes }, shown) = match recalled {
         Some(outcomes) => (Done { index, outcomes }, None),
@@ -131,12 +190,37 @@ async fn commit(
     if let Some(refusal) = Refusal::all(refusals) {
         return Err(refusal);
     }
-    if let Err(error) = lead.await_plan(index, shown).await {
-        tracing::debug!(%error, "an answer does not show the plan");
+    let planned = timeout(PLAN_TIMEOUT, lead.await_plan(index, shown)).await;
+    if !matches!(planned, Ok(Ok(()))) {
+        tracing::debug!(?planned, "an answer does not show the plan");
         lead.replica.reach(index, FOLLOW).await;
     }
-    let show = |base: &_| applied(base, goals, &results, lead.clock.now_ms(), false);
-    Ok(lead.replica.read(show))
+    Ok(results)
+}
+
+/// The response to a real apply. The replica is locked only to copy one application at a time.
+fn committed(
+    lead: &Lead,
+    goals: &[Goal],
+    results: &[ApplyResult],
+    mut budget: Budget,
+) -> ApplyResponse {
+    let (index, now) = (lead.replica.read(|base| base.index), lead.clock.now_ms());
+    let application = |(goal, result): (&Goal, &ApplyResult)| {
+        let outlook = || lead.replica.read(|base| Outlook::of(base, &goal.name, now));
+        let slots = budget.slots(goal, Planning::Finished, outlook);
+        applied(
+            goal,
+            *result,
+            lead.replica.read(|base| generation(base, goal)),
+            slots,
+        )
+    };
+    ApplyResponse {
+        applications: goals.iter().zip(results).map(application).collect(),
+        dry_run: false,
+        index,
+    }
 }
 
 fn commands(goals: &[Goal]) -> Vec<Command> {
@@ -161,25 +245,22 @@ fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
     }
 }
 
+fn generation(base: &KnowledgeBase, goal: &Goal) -> Option<u64> {
+    base.applications.get(&goal.name).map(|app| app.generation)
+}
+
 fn applied(
-    base: &KnowledgeBase,
-    goals: &[Goal],
-    results: &[ApplyResult],
-    now_ms: u64,
-    dry_run: bool,
-) -> ApplyResponse {
-    let now = now_ms.max(base.log_time_ms);
-    let application = |(goal, result): (&Goal, &ApplyResult)| AppliedApplication {
+    goal: &Goal,
+    result: ApplyResult,
+    generation: Option<u64>,
+    (slots, omissions): (Vec<PlacedSlot>, Vec<String>),
+) -> AppliedApplication {
+    AppliedApplication {
         name: goal.name.to_string(),
-        result: *result,
-        generation: base.applications.get(&goal.name).map(|app| app.generation),
-        slots: show::placed(base, goal, now),
-        warnings: [goal.warnings(), placement::breaches(base, &goal.name, now)].concat(),
-    };
-    ApplyResponse {
-        applications: goals.iter().zip(results).map(application).collect(),
-        dry_run,
-        index: base.index,
+        result,
+        generation,
+        slots,
+        warnings: [goal.warnings(), omissions].concat(),
     }
 }
 

@@ -5,17 +5,17 @@ use axum::{
     extract::{Path, State},
 };
 use control_api::http::{Explained, Problem, ReadQuery};
-use control_core::{name::ServiceName, placement};
+use control_core::{name::ServiceName, placement::Outlook};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, read, rollouts};
+use super::{Answer, Read, Users, outlook::Budget, read, rollouts};
 
 /// Why a service is where it is, and what every cluster would mean for it now.
 #[utoipa::path(get, path = "/v1/explain/{namespace}/{application}/{service}",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
     responses((status = 200, body = Explained), (status = 404, body = Problem)))]
 pub(super) async fn explain(
-    State(lead): Shared,
+    State(Users { lead, jobs, .. }): State<Users>,
     Path((namespace, application, service)): Path<(String, String, String)>,
     query: Read,
 ) -> Answer<Explained> {
@@ -24,15 +24,29 @@ pub(super) async fn explain(
         .parse()
         .map_err(|error| Refusal::name("service", &text, &error))?;
     let now = lead.clock.now_ms();
-    let explained = read(&lead, query, |base, fresh| Explained {
-        slots: placement::explain(base, &name, now.max(base.log_time_ms)),
+    let copy = read(&lead, query, |base, fresh| {
+        (Outlook::of(base, &name.app(), now), base.index, fresh)
+    });
+    let Json((outlook, index, fresh)) = copy.await?;
+    let service = name.clone();
+    let slots = jobs.run(move |cancellation| {
+        let mut budget = Budget::new(cancellation);
+        let mut slots = outlook.explain([service], |_, evaluate| budget.spend(evaluate));
+        // Decisions have a budget of their own: they are cheap, and verdicts would leave nothing.
+        let mut budget = budget.renewed();
+        for slot in &mut slots {
+            slot.decision = slot.decision.take().and_then(|it| budget.spend(|| it));
+        }
+        slots
+    });
+    let mut explained = Explained {
+        slots: slots.await?,
         grounds: Default::default(),
-        service: text.clone(),
-        index: base.index,
+        service: text,
+        index,
         stale: fresh.stale,
         age_ms: fresh.age_ms,
-    });
-    let Json(mut explained) = explained.await?;
+    };
     if explained.slots.is_empty() {
         return Err(lead.replica.read(|base| rollouts::no_service(base, &name)));
     }

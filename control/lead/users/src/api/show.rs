@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 
 use control_api::{
     http::{
-        Application, Binding, Cluster, Member, Mesh, Migration, Node, PlacedSlot, Port, Service,
-        Status, Vip,
+        Application, Binding, Cluster, Member, Mesh, Migration, Node, Port, Service, Status, Vip,
     },
     watch::{Item, Kind},
 };
 use control_core::{
     base::{self, AppState, BindingState, ClusterState, KnowledgeBase},
     command::Reason,
-    goal::{Application as Goal, Protocol},
+    goal::Protocol,
     index::ObjectKey,
     migration::{self, State},
     name::{AppName, Atom, Name, ServiceName, Slot},
-    placement::{self, Verdict},
     plan::Failover,
     report::Phase,
 };
@@ -342,33 +340,6 @@ fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
         since_ms: migration.since_ms,
         state_since_ms: migration.state_since_ms,
         failure: Some(migration.failure.clone()).filter(|it| !it.is_empty()),
-    }
-}
-
-/// The placement of each slot of a goal, or the reasons that it is pending.
-pub(super) fn placed(base: &KnowledgeBase, goal: &Goal, now_ms: u64) -> Vec<PlacedSlot> {
-    let services = goal.services.keys();
-    let services = services.map(|service| goal.name.service(service));
-    let waits = |(cluster, verdict): (Name, Verdict)| (cluster.to_string(), waiting_for(verdict));
-    let slots = placement::outlook(base, services, now_ms).into_iter();
-    slots
-        .map(|slot| PlacedSlot {
-            slot: slot.slot.to_string(),
-            footprint: slot
-                .bound
-                .as_ref()
-                .and_then(|cluster| slot.footprints.get(cluster).copied()),
-            cluster: slot.bound.map(|cluster| cluster.to_string()),
-            decision: slot.decision,
-            pending: slot.now.into_iter().map(waits).collect(),
-        })
-        .collect()
-}
-
-fn waiting_for(verdict: Verdict) -> Vec<String> {
-    match verdict {
-        Verdict::Refused(reasons) => reasons,
-        Verdict::Eligible(_) => vec!["it is eligible, but not bound yet".to_owned()],
     }
 }
 
