@@ -88,7 +88,7 @@ impl<'a> App<'a> {
     /// The bindings that take traffic.
     pub(super) fn serving(&self, service: &str) -> Result<Vec<Value>> {
         let mut bindings = self.bindings(service)?;
-        bindings.retain(|it| it["state"] == "active" && it["phase"] == "ready");
+        bindings.retain(serves);
         Ok(bindings)
     }
 
@@ -171,6 +171,11 @@ impl Drop for App<'_> {
             .mesh
             .cli(&["delete", &format!("default/{}", self.name)]);
     }
+}
+
+/// Whether a binding takes traffic.
+pub(super) fn serves(binding: &Value) -> bool {
+    binding["state"] == "active" && binding["phase"] == "ready"
 }
 
 /// The different values of a field, as text.

@@ -5,7 +5,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 
 use super::{
-    app::{App, distinct},
+    app::{App, distinct, serves},
     ledger::{Dialect, Ledger},
     stage::{POLL_INTERVAL, Stage},
 };
@@ -67,10 +67,12 @@ pub(super) fn show(stage: Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks the leads' word, and the processes behind it.
+/// Checks the leads' word, and the processes behind it. A member with a second instance counts as down, because two
+/// processes cannot share its data.
 fn has_quorum(stage: Stage<'_>, app: &App<'_>) -> Result<()> {
-    let ready = distinct(&app.serving(MEMBER)?, "slot");
-    ensure!(ready.len() >= QUORUM, "only {ready:?} are ready");
+    let (serving, changing): (Vec<_>, Vec<_>) = app.bindings(MEMBER)?.into_iter().partition(serves);
+    let up = &distinct(&serving, "slot") - &distinct(&changing, "slot");
+    ensure!(up.len() >= QUORUM, "only {up:?} are up");
     let mut running = stage.mesh.processes()?;
     running.retain(|process| text(process, "command").starts_with("etcd --name"));
     let running = distinct(&running, "command");
