@@ -10,7 +10,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -21,7 +20,7 @@ use control_core::{
     report::{EndpointFact, InstanceId, Phase, Report},
 };
 use netmanager_api::{
-    conditions::{BackendLoad, Conditions, ConditionsFilter, NodeCoordinate, STALE},
+    conditions::{BackendLoad, Conditions, NodeCoordinate, STALE},
     table::Table,
 };
 use serde::{Deserialize, Serialize};
@@ -35,6 +34,7 @@ use crate::{
     policy::Policy,
     reconcile::{Action, Contact, Ledger, Orders, Verdict, View, may_start, reconcile},
     report::report,
+    tables::{NodeTables, known_state},
 };
 
 /// Time that an agent without stored state waits for its nodes before its first report. Its lead stream is up
@@ -70,6 +70,7 @@ pub struct RestoredState {
 #[derive(Debug)]
 pub struct Cluster {
     pub nodes: Nodes,
+    pub tables: NodeTables,
     pub policy: Policy,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
@@ -77,9 +78,6 @@ pub struct Cluster {
     orders: Option<Orders>,
     /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
-    tables: BTreeMap<String, Arc<Table>>,
-    /// The part of the mesh that each node's table refers to.
-    concerns: BTreeMap<String, ConditionsFilter>,
     loads: Loads,
     admissions: Admissions,
     /// The latest mesh-wide conditions from a lead, and their time of arrival.
@@ -112,15 +110,11 @@ impl Cluster {
         if !kept.charge.cut_off {
             kept.charge.contact = Contact::Settled;
         }
-        let concerns = kept.tables.iter();
-        let concerns = concerns
-            .map(|(node, table)| (node.clone(), ConditionsFilter::of(table)))
-            .collect();
-        let tables = kept.tables.into_iter();
+        let mut tables = NodeTables::default();
+        tables.accept(kept.tables);
         Self {
             // The driver may not have received every order before the restart.
             renewed: orders.iter().flat_map(Orders::keys).cloned().collect(),
-            concerns,
             loads: Loads::default(),
             admissions: Admissions::default(),
             heard: None,
@@ -129,9 +123,7 @@ impl Cluster {
             has_scheduler: false,
             orders,
             charge: kept.charge,
-            tables: tables
-                .map(|(node, table)| (node, Arc::new(table)))
-                .collect(),
+            tables,
             ledger: kept.ledger,
             seen: BTreeMap::new(),
             lease_ends: kept.lease_ends,
@@ -261,6 +253,7 @@ impl Cluster {
         }
         self.orders = Some(orders);
         self.charge.orders = Some(assignments);
+        self.tables.invalidate();
         true
     }
 
@@ -277,26 +270,6 @@ impl Cluster {
             }
         }
         gone
-    }
-
-    /// Accepts tables; returns the nodes whose table advanced.
-    pub fn tabled(&mut self, tables: BTreeMap<String, Table>) -> Vec<String> {
-        let mut changed = Vec::new();
-        for (node, table) in tables {
-            let have = self.tables.get(&node);
-            if have.is_none_or(|have| have.revision <= table.revision && **have != table) {
-                self.concerns
-                    .insert(node.clone(), ConditionsFilter::of(&table));
-                self.tables.insert(node.clone(), Arc::new(table));
-                changed.push(node);
-            }
-        }
-        changed
-    }
-
-    #[must_use]
-    pub fn table(&self, node: &str) -> Option<Arc<Table>> {
-        self.tables.get(node).cloned()
     }
 
     /// Stores the mesh-wide load and coordinates from a lead.
@@ -353,7 +326,7 @@ impl Cluster {
     /// stale.
     #[must_use]
     pub fn conditions(&self, node: &str, own: &Conditions, now: Instant) -> Conditions {
-        let Some(concern) = self.concerns.get(node) else {
+        let Some(concern) = self.tables.filter(node) else {
             return Conditions::default();
         };
         let heard = self.heard.as_ref();
@@ -376,7 +349,7 @@ impl Cluster {
     #[must_use]
     pub fn revision(&self) -> Option<(u64, u64)> {
         let orders = self.charge.orders.as_ref().map(|orders| orders.revision);
-        let tables = self.tables.values().map(|table| table.revision);
+        let tables = self.tables.unamended().values().map(|table| table.revision);
         let newest = tables
             .map(|revision| (revision.incarnation, revision.index))
             .max();
@@ -403,7 +376,7 @@ impl Cluster {
         }
     }
 
-    /// Reconciles through `driver` and returns the report to send.
+    /// Reconciles through `driver`, amends the tables and returns the report to send.
     pub fn step(&mut self, driver: &impl Driver, now: Instant) -> Report {
         let receiver = driver.statuses();
         let statuses = receiver.borrow().clone();
@@ -422,6 +395,8 @@ impl Cluster {
             if !verdict && *receiver.borrow() == statuses {
                 let mut report = report(&self.view(&statuses, now));
                 self.await_links(&mut report, now);
+                let state = known_state(&report, &statuses, &self.nodes);
+                self.tables.update(self.charge.orders.as_ref(), state);
                 return report;
             }
         }
@@ -439,7 +414,7 @@ impl Cluster {
                 .as_ref()
                 .and_then(|orders| orders.get(&instance.id));
             if let Some(Want::Run(run)) = order.map(|order| &order.want)
-                && let Some(table) = self.tables.get(&instance.node)
+                && let Some(table) = self.tables.unamended().get(&instance.node)
                 && let Some(node) = self.nodes.get(&instance.node)
                 && self
                     .admissions

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control_api::declared::Exports;
 use control_core::report::Report;
 use netmanager_api::{
     conditions::{Conditions, REPEAT},
@@ -86,6 +87,13 @@ async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
     std::future::pending().await
 }
 
+/// Waits until the scheduler's attached pods change; `None` if it has none.
+async fn pods_changed(exports: Option<&mut watch::Receiver<Option<Exports>>>) -> Option<Exports> {
+    let exports = exports?;
+    exports.changed().await.ok()?;
+    exports.borrow_and_update().clone()
+}
+
 impl<D: Driver> Engine<D> {
     /// Runs until `shutdown` or until all event senders are gone. Instances keep running.
     pub async fn run(mut self, shutdown: CancellationToken) {
@@ -93,6 +101,7 @@ impl<D: Driver> Engine<D> {
         let mut scheduler = self.driver.scheduler();
         let mut volumes = self.driver.volumes();
         self.cluster.has_scheduler = scheduler.is_some();
+        let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = interval(CONDITIONS);
@@ -110,6 +119,7 @@ impl<D: Driver> Engine<D> {
             statuses.mark_unchanged();
             let owed = self.cluster.charge().cut_off;
             let report = self.cluster.step(&self.driver, now);
+            self.send_tables(&streams);
             if self.cluster.charge().cut_off != owed {
                 self.store.keep_charge(self.cluster.charge());
             }
@@ -146,6 +156,7 @@ impl<D: Driver> Engine<D> {
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 () = changed(volumes.as_mut()) => {}
+                Some(pods) = pods_changed(exports.as_mut()) => self.cluster.tables.set_pods(pods),
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
                     // A connecting node may have been registered a moment ago.
@@ -159,6 +170,16 @@ impl<D: Driver> Engine<D> {
                         self.take(event, &mut streams);
                     }
                 }
+            }
+        }
+    }
+
+    /// Sends each connected node its table, if that is new to it.
+    fn send_tables(&self, streams: &BTreeMap<String, ToNode>) {
+        for (node, stream) in streams {
+            let table = self.cluster.tables.get(node);
+            if stream.tables.borrow().as_ref().map(Arc::as_ptr) != table.map(Arc::as_ptr) {
+                stream.tables.send_replace(table.cloned());
             }
         }
     }
@@ -218,14 +239,8 @@ impl<D: Driver> Engine<D> {
                 }
             }
             Event::Tabled(newer) => {
-                for node in self.cluster.tabled(newer) {
-                    let table = self.cluster.table(&node);
-                    if let Some(table) = &table {
-                        self.store.keep_table(&node, table);
-                    }
-                    if let Some(stream) = streams.get(&node) {
-                        stream.tables.send_replace(table);
-                    }
+                for (node, table) in self.cluster.tables.accept(newer) {
+                    self.store.keep_table(&node, &table);
                 }
             }
             Event::Conditions(conditions) => self.cluster.heard(conditions, now),
@@ -239,7 +254,6 @@ impl<D: Driver> Engine<D> {
                 conditions,
             } => {
                 tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node is here");
-                tables.send_replace(self.cluster.table(&node));
                 let conditions = ConditionsPublisher::new(conditions);
                 streams.insert(node.clone(), ToNode { tables, conditions });
                 if let Some(state) = self.cluster.nodes.get_mut(&node) {

@@ -4,6 +4,7 @@
 //!  leads <--- lead.rs ---.                      .--- node_server.rs <--- NetManagers
 //!                        +--> engine.rs <------'
 //!                        |    cluster.rs  state, no I/O: reconcile.rs, report.rs, nodes.rs, room.rs, load.rs, smooth.rs
+//!                        |    tables.rs   the leads' tables, amended with the cluster's own instances
 //!                        |    store.rs    persistent state; lease.rs: the deadline for single-writer instances
 //!                        '--> driver.rs   runs the instances
 //! ```
@@ -89,6 +90,7 @@ mod report_encoder;
 pub mod room;
 pub mod smooth;
 pub mod store;
+pub mod tables;
 
 /// Capacity of the engine's event queue.
 const EVENTS: usize = 256;

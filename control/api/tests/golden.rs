@@ -237,6 +237,7 @@ fn what_a_lead_says_has_a_golden_file() {
         id: id(epoch),
         want,
         grace_ms: 5000,
+        is_live: false,
     };
     golden(
         "to_agent_assignments",

@@ -26,6 +26,9 @@ pub struct Assignment {
     pub want: Want,
     /// Time between SIGTERM and SIGKILL.
     pub grace_ms: u64,
+    /// It is its slot's live instance, which takes new flows when it is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_live: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -83,6 +86,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
         id,
         want: Want::Stop,
         grace_ms: runtime.stop_grace_ms(),
+        is_live: false,
     };
     let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
     let owed = owed.map(|id| {
@@ -111,6 +115,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                     want: Want::Run(Box::new(run(kb, slot, *epoch, binding))),
                     id,
                     grace_ms: binding.template.runtime.stop_grace_ms(),
+                    is_live: binding.state == BindingState::Active,
                 });
             }
         }

@@ -78,6 +78,26 @@ pub struct ExportedPod {
     pub ports: Option<Vec<Port>>,
 }
 
+impl ExportedPod {
+    /// The pod as a backend on the node with this number, without ports of its own.
+    pub(crate) fn backend(&self, node: u32) -> Backend {
+        Backend {
+            // The numbers of endpoint and node name a pod for good.
+            instance: self.endpoint.addr6.to_bits() as u32,
+            epoch: u64::from(node),
+            node,
+            addr6: self.endpoint.addr6,
+            addr4: self.endpoint.addr4,
+            state: match self.is_ready {
+                true => BackendState::Ready,
+                false => BackendState::Draining,
+            },
+            unready: false,
+            ports: None,
+        }
+    }
+}
+
 /// One change of a cluster's declarations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -477,19 +497,12 @@ impl KnowledgeBase {
         let backend = |(cluster, pod): (&Name, &ExportedPod)| {
             let node = self.clusters.get(cluster)?.nodes.get(&pod.node)?.number;
             let ports = pod.ports.as_ref().unwrap_or(&parts[cluster].ports);
-            Some(Backend {
-                // The numbers of endpoint and node name a pod for good.
-                instance: pod.endpoint.addr6.to_bits() as u32,
-                epoch: u64::from(node),
-                node,
-                addr6: pod.endpoint.addr6,
-                addr4: pod.endpoint.addr4,
-                state: match pod.is_ready && !(is_served && self.is_lost(cluster)) {
-                    true => BackendState::Ready,
-                    false => BackendState::Draining,
-                },
-                ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
-            })
+            let mut backend = pod.backend(node);
+            if is_served && self.is_lost(cluster) {
+                backend.state = BackendState::Draining;
+            }
+            backend.ports = (Some(ports) != goal).then(|| unnamed_ports(ports));
+            Some(backend)
         };
         self.declared.pods(service).filter_map(backend).collect()
     }

@@ -1,9 +1,10 @@
 //! Table projection: derives one node's table from the Knowledge Base.
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
-//! probing. An unready or stopping one counts as draining. A node's table holds the services that its instances link
-//! to, or that are granted to it, and no other; and for each of them its callers, because a link, a grant and a
-//! namespace hold for one endpoint of a node and not for its neighbour.
+//! probing. An unready or stopping one counts as draining, and so does a starting one on the nodes of the replicas that
+//! call it. A node's table holds the services that its instances link to, or that are granted to it, and no other; and
+//! for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
+//! neighbour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,19 +13,21 @@ use std::{
 
 use ipnet::Ipv4Net;
 pub use netmanager_table::{Backend, BackendState, Revision, Table};
-use netmanager_table::{Callers, Mesh, Peer, Service, Vip};
+use netmanager_table::{Callers, Mesh, Peer, Port, Protocol, Service, Vip};
 
+pub use self::amend::{LocalPods, LocalState, amend};
 pub(crate) use self::ports::unnamed_ports;
 use crate::{
-    base::{self, Binding, BindingState, Cluster, KnowledgeBase, Node},
+    base::{self, BindingState, Cluster, KnowledgeBase, Node},
     feature::Feature,
-    goal::{Grantee, Protocol},
+    goal::Grantee,
     index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
     peers,
     report::Phase,
 };
 
+mod amend;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -87,10 +90,10 @@ impl RemoteRefs {
         };
         let peers = peers::of_cluster(kb, &index, cluster);
         let callers = index.within(cluster).into_iter();
-        let services = callable(kb, &index, cluster, callers).into_keys();
+        let services = callable(kb, &index, cluster, callers).into_iter();
         // A link's target may not exist.
-        let services = services.filter(|name| kb.goal(name).is_some());
-        let backends = services.flat_map(|name| backends(kb, &name));
+        let services = services.filter(|(name, _)| kb.goal(name).is_some());
+        let backends = services.flat_map(|(name, access)| backends(kb, &name, &access));
         let own = kb.clusters.get(cluster).into_iter();
         let own = own.flat_map(|it| it.nodes.values().map(|node| node.number));
         let own: BTreeSet<u32> = own.collect();
@@ -153,7 +156,7 @@ fn service(
         addr6: vip.addr6,
         addr4: vip.addr4.filter(|_| with4),
     };
-    let mut backends = backends(kb, name);
+    let mut backends = backends(kb, name, access);
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
     }
@@ -172,8 +175,11 @@ fn service(
 }
 
 /// The backends of a service, with the ports of those whose template has others than the goal.
-fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
+fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<Backend> {
     let goal = kb.goal(name).map(|goal| &goal.ports);
+    let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
+        && access.services.contains(name)
+        && kb.vips(name).iter().any(|vip| vip.instance.is_some());
     kb.slots
         .range(name.slots())
         .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, b)| (slot, *epoch, b)))
@@ -183,9 +189,17 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
                 .get(&binding.cluster)?
                 .nodes
                 .get(&binding.node)?;
-            let state = backend_state(kb, binding, node)?;
-            let endpoint = binding.endpoint.as_ref()?;
             let ports = &binding.template.ports;
+            let health = Health {
+                state: binding.state,
+                phase: binding.phase,
+                node_is_ready: node.not_ready_since_ms.is_none(),
+                keeps_connections: kb.supports(Feature::KeptConnections)
+                    && keeps_connections(&unnamed_ports(ports)),
+                is_called_by_replicas,
+            };
+            let state = health.backend_state()?;
+            let endpoint = binding.endpoint.as_ref()?;
             Some(Backend {
                 instance: slot.instance,
                 epoch,
@@ -193,6 +207,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
                 addr6: endpoint.addr6,
                 addr4: endpoint.addr4,
                 state,
+                unready: health.is_unready(),
                 ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
             })
         })
@@ -200,28 +215,47 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
         .collect()
 }
 
-/// `None` ends the instance's flows.
-fn backend_state(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> Option<BackendState> {
-    match (binding.phase, binding.state) {
-        (Phase::Ready, BindingState::Active) => Some(BackendState::Ready),
-        (Phase::Ready, BindingState::Probing) => Some(BackendState::Probing),
-        (Phase::Ready, BindingState::Draining { .. }) => Some(BackendState::Draining),
-        (Phase::NotReady, BindingState::Active | BindingState::Draining { .. })
-        | (Phase::Ready | Phase::NotReady, BindingState::Stopping) => {
-            keeps_connections(kb, binding, node).then_some(BackendState::Draining)
-        }
-        _ => None,
+/// The facts that decide how a table lists an instance.
+struct Health {
+    state: BindingState,
+    phase: Phase,
+    node_is_ready: bool,
+    keeps_connections: bool,
+    /// See [`Service::is_called_by_replicas`].
+    is_called_by_replicas: bool,
+}
+
+impl Health {
+    /// `None` ends the instance's flows.
+    fn backend_state(&self) -> Option<BackendState> {
+        let is_draining = match (self.phase, self.state) {
+            (Phase::Ready, BindingState::Active) => return Some(BackendState::Ready),
+            (Phase::Ready, BindingState::Probing) => return Some(BackendState::Probing),
+            (Phase::Ready, BindingState::Draining { .. }) => return Some(BackendState::Draining),
+            // The members of a quorum get ready only by talking to each other.
+            (Phase::Starting | Phase::NotReady, BindingState::Active)
+                if self.is_called_by_replicas =>
+            {
+                true
+            }
+            (Phase::NotReady, BindingState::Active | BindingState::Draining { .. })
+            | (Phase::Ready | Phase::NotReady, BindingState::Stopping) => self.keeps_connections,
+            _ => false,
+        };
+        // A lost node closes no connections.
+        (is_draining && self.node_is_ready).then_some(BackendState::Draining)
+    }
+
+    fn is_unready(&self) -> bool {
+        self.state == BindingState::Active && self.phase != Phase::Ready
     }
 }
 
 /// An unready instance may only be busy, and a stopping one needs its connections to finish its work. Once the process
-/// has died, its kernel closes them. That fails on a lost node. A UDP flow has no such end, so unless it follows, it
-/// would stay with a dead process.
-fn keeps_connections(kb: &KnowledgeBase, binding: &Binding, node: &Node) -> bool {
-    let mut ports = binding.template.ports.iter();
-    kb.supports(Feature::KeptConnections)
-        && node.not_ready_since_ms.is_none()
-        && ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
+/// has died, its kernel closes them. A UDP flow has no such end, so unless it follows, it would stay with a dead process.
+fn keeps_connections(ports: &[Port]) -> bool {
+    let mut ports = ports.iter();
+    ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
 }
 
 fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {

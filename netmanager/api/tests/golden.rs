@@ -75,6 +75,7 @@ fn the_table_is_written_as_before() {
         addr6: "fd12:3456:789a::2:0:7".parse().unwrap(),
         addr4: Some("10.16.0.39".parse().unwrap()),
         state,
+        unready: false,
         ports: None,
     };
     let table = Table {

@@ -77,8 +77,10 @@ struct ServiceAllocation {
     /// The numbers of the endpoints that may call it.
     callers: BTreeSet<u32>,
     targets: BTreeSet<TargetKey>,
-    /// The indexes of its backends, and whether it lists each as ready.
+    /// The indexes of its backends, and whether each takes new flows.
     backends: BTreeMap<u32, bool>,
+    /// The backends that take new flows only through their `instance` VIP.
+    unready: BTreeSet<u32>,
     /// Its policies' previous choices.
     chosen: PolicyState,
     /// Some entries did not fit, so it is replanned.

@@ -19,6 +19,7 @@ use super::*;
 use crate::policy::NetworkView;
 
 mod endpoints;
+mod unready;
 
 const CAPACITY: Capacity = Capacity {
     backends: 8,
@@ -48,6 +49,7 @@ fn backend(instance: u32, state: BackendState) -> table::Backend {
         addr6: Ipv6Addr::from_bits((0xfd12_3456_789a << 80) | (1 << 32) | u128::from(instance + 2)),
         addr4: Some(Ipv4Addr::new(10, 16, 0, 2 + instance as u8)),
         state,
+        unready: false,
         ports: None,
     }
 }

@@ -101,6 +101,15 @@ pub struct Service {
     pub callers: Option<Callers>,
 }
 
+impl Service {
+    /// Whether it has `instance` VIPs and one of its own replicas may call it from this node.
+    #[must_use]
+    pub fn is_called_by_replicas(&self) -> bool {
+        let mut callers = self.callers.iter().flat_map(|it| &it.services);
+        callers.any(|it| *it == self.name) && self.vips.iter().any(|it| it.instance.is_some())
+    }
+}
+
 /// The endpoints of one node that may call a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Callers {
@@ -195,6 +204,10 @@ pub struct Backend {
     pub addr4: Option<Ipv4Addr>,
     /// Whether new flows may pick it.
     pub state: BackendState,
+    /// It is draining only because it is not ready, and is still its slot's live instance. Where
+    /// [`Service::is_called_by_replicas`], its `instance` VIP leads to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unready: bool,
     /// The ports that it serves, where they are other ones than its service's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Port>>,

@@ -191,6 +191,7 @@ impl Pod {
             addr6: self.addr6,
             addr4: Some(self.addr4),
             state,
+            unready: false,
             ports: None,
         }
     }

@@ -484,6 +484,7 @@ impl Pod {
             addr6: self.reserved.addr6,
             addr4: self.reserved.addr4,
             state,
+            unready: false,
             ports: None,
         }
     }

@@ -79,6 +79,7 @@ impl Scene {
             id: id.clone(),
             want,
             grace_ms: 5000,
+            is_live: true,
         };
         self.orders.insert(id.clone(), order);
     }

@@ -10,6 +10,7 @@ mod join;
 #[path = "../../../lead/tests/group/log.rs"]
 mod log;
 mod node_messages;
+mod offline;
 mod renewal;
 mod volumes;
 
@@ -177,6 +178,7 @@ fn orders<const N: usize>(index: u64, list: [(InstanceId, Want); N]) -> ToAgent 
         id,
         want,
         grace_ms: 5000,
+        is_live: true,
     };
     ToAgent::Assignments(Assignments {
         revision: (0, index),

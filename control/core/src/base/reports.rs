@@ -231,8 +231,11 @@ impl KnowledgeBase {
             return;
         }
         self.settle();
+        let lists_starting = self.supports(Feature::PeerAddresses);
         let is_unready = |_: &Slot, _, it: &Binding| {
-            it.phase == Phase::NotReady || it.state == BindingState::Stopping
+            it.phase == Phase::NotReady
+                || it.state == BindingState::Stopping
+                || (lists_starting && it.phase == Phase::Starting)
         };
         for (slot, _) in self.bindings_in(cluster, is_unready) {
             self.touch_service(&slot.service, Touch::Backends);

@@ -54,14 +54,19 @@ pub(super) fn settle(goal: Vec<Port>, backends: &mut [Backend]) -> Vec<Port> {
     }
     for backend in backends {
         let own = backend.ports.take().unwrap_or_else(|| goal.clone());
-        let stands = |own: &Port| {
-            let as_said = |port: &Port| is_same(own, port) && own.target_port == port.target_port;
-            ports.iter().any(as_said)
-        };
-        let is_other = own.len() != ports.len() || !own.iter().all(stands);
-        backend.ports = is_other.then_some(own);
+        backend.ports = if_other(own, &ports);
     }
     ports
+}
+
+/// A backend's ports, if they differ from those of its service.
+pub(super) fn if_other(own: Vec<Port>, ports: &[Port]) -> Option<Vec<Port>> {
+    let stands = |own: &Port| {
+        let as_said = |port: &Port| is_same(own, port) && own.target_port == port.target_port;
+        ports.iter().any(as_said)
+    };
+    let is_other = own.len() != ports.len() || !own.iter().all(stands);
+    is_other.then_some(own)
 }
 
 /// Whether both are the same port of a VIP.

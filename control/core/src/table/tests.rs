@@ -354,3 +354,85 @@ fn a_stopping_instance_loses_its_connections_with_its_node() {
         assert_eq!(front_states(&world), states);
     }
 }
+
+const QUORUM: &str = "
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: db }
+spec:
+  services:
+    - name: member
+      command: [member]
+      replicas: 2
+      policies: [balanced, instance]
+      ports: [{ name: gossip, port: 7946, protocol: UDP }]
+      constraints: { tier: [cloud] }
+    - { name: client, command: [client], constraints: { tier: [edge] } }
+  links: [{ from: member, to: member }, { from: client, to: member }]
+";
+const MEMBER: &str = "default/db/member";
+
+/// A quorum whose members run and are not ready yet.
+fn with_starting_members(level: u32) -> World {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.agent("cloud").loads.insert(MEMBER.to_owned());
+    world.apply(QUORUM).unwrap();
+    world.run(4);
+    world
+}
+
+/// The slot and the state of each member in the table of `caller`, and whether its `instance` VIP takes it unready.
+fn members(world: &World, caller: &str) -> Vec<(u32, BackendState, bool)> {
+    let (cluster, node) = node_of(world, caller);
+    let table = project(&world.kb, &cluster, &node).unwrap();
+    let backends = table.services[0].backends.iter();
+    let member = |it: &Backend| (it.instance, it.state, it.unready);
+    backends.map(member).collect()
+}
+
+#[test]
+fn replicas_know_each_other_while_they_are_not_ready_and_other_callers_do_not() {
+    let mut world = with_starting_members(12);
+    let unready = [0, 1].map(|slot| (slot, BackendState::Draining, true));
+    assert_eq!(members(&world, MEMBER), unready);
+    assert_eq!(members(&world, "default/db/client"), []);
+    world.agent("cloud").loads.clear();
+    world.run(1);
+    let ready = [0, 1].map(|slot| (slot, BackendState::Ready, false));
+    assert_eq!(members(&world, MEMBER), ready);
+    world.agent("cloud").mute.insert(MEMBER.to_owned());
+    world.run(1);
+    assert_eq!(members(&world, MEMBER), unready);
+    assert_eq!(members(&world, "default/db/client"), []);
+    assert_eq!(members(&with_starting_members(11), MEMBER), []);
+}
+
+#[test]
+fn a_starting_replica_leaves_its_peers_tables_with_its_node() {
+    let mut world = with_starting_members(12);
+    let nodes = world.kb.slots.range(service(MEMBER).slots());
+    let nodes = nodes.flat_map(|(_, it)| it.values().map(|it| it.node.clone()));
+    // The first node is the landmark, whose loss marks all tables dirty.
+    let node = nodes.max().unwrap();
+    world.agent("cloud").cluster.node(&node).managed = false;
+    world.run(1);
+    assert_eq!(members(&world, MEMBER).len(), 1);
+}
+
+#[test]
+fn the_starting_copy_of_an_update_is_not_its_slots_address() {
+    let mut world = with_starting_members(12);
+    world.agent("cloud").loads.clear();
+    world.settle();
+    let agent = world.agent("cloud");
+    let running = agent.cluster.running.keys();
+    agent.loaded = running.map(|id| (id.service.clone(), id.epoch)).collect();
+    agent.loads.insert(MEMBER.to_owned());
+    let goal = QUORUM.replace("[member]", "[member, v2]");
+    world.apply(&goal).unwrap();
+    world.run(4);
+    assert!(world.running("cloud") > 2);
+    let ready = [0, 1].map(|slot| (slot, BackendState::Ready, false));
+    assert_eq!(members(&world, MEMBER), ready);
+}

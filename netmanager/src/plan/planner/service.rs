@@ -6,7 +6,7 @@ use std::{
 };
 
 use ebpf_common::layout::{self, Addr, BACKEND_TARGETS, VIP_CALLERS, VipKey};
-use netmanager_api::table::{self, Service};
+use netmanager_api::table::{self, Protocol, Service};
 
 use super::{
     Planner, ServiceAllocation,
@@ -22,6 +22,12 @@ use crate::{
 struct Entries {
     vips: BTreeSet<VipKey>,
     runs: BTreeSet<u32>,
+}
+
+/// Whether a service has UDP flows that another instance could take.
+fn balances_datagrams(service: &Service) -> bool {
+    service.ports.iter().any(|it| it.protocol == Protocol::Udp)
+        && service.vips.iter().any(|it| it.instance.is_none())
 }
 
 impl Planner {
@@ -42,15 +48,19 @@ impl Planner {
         shortage = shortage.or(short);
         let short = self.plan_callers(service, planned);
         shortage = shortage.or(short);
-        let (whole, others) = targets::by_candidates(service, candidates);
+        let with_unready = (!planned.unready.is_empty())
+            .then(|| targets::by_candidates(service, candidates.clone()));
+        candidates.retain(|(candidate, _)| !planned.unready.contains(&candidate.index));
+        let ready = targets::by_candidates(service, candidates);
         let mut wanted = Entries::default();
         for vip in &service.vips {
+            let (whole, others) = vip.instance.and(with_unready.as_ref()).unwrap_or(&ready);
             let mut chosen = std::mem::take(&mut planned.chosen);
             for choice in desired::families(vip, &whole.candidates, inputs, &mut chosen) {
-                let short = self.plan_address((service, vip), &whole, choice, planned, &mut wanted);
+                let short = self.plan_address((service, vip), whole, choice, planned, &mut wanted);
                 shortage = shortage.or(short);
             }
-            for some in &others {
+            for some in others {
                 // These reuse the others' policy state without changing it.
                 let mut chosen = chosen.clone();
                 for choice in desired::families(vip, &some.candidates, inputs, &mut chosen) {
@@ -133,6 +143,8 @@ impl Planner {
         let mut held: BTreeMap<u32, layout::Backend> = BTreeMap::new();
         let mut candidates = BTreeMap::new();
         let mut shortage = None;
+        let was_unready = std::mem::take(&mut planned.unready);
+        let takes_unready = service.is_called_by_replicas();
         for backend in &service.backends {
             let Some(mut entry) = desired::backend(backend) else {
                 continue;
@@ -156,6 +168,17 @@ impl Planner {
                 (None, Some(same)) => same.generation,
                 (None, None) => 1,
             };
+            if takes_unready && backend.unready && !held.contains_key(&index) {
+                // The kernel opens flows only to live backends.
+                entry.flags = layout::BACKEND_LIVE;
+                planned.unready.insert(index);
+                let was_ready =
+                    planned.backends.get(&index) == Some(&true) && !was_unready.contains(&index);
+                if was_ready && balances_datagrams(service) {
+                    // A UDP flow never leaves a live backend. A new generation ends its flows.
+                    entry.generation = entry.generation.wrapping_add(1).max(1);
+                }
+            }
             let is_ready = entry.flags & layout::BACKEND_LIVE != 0;
             if is_ready || !held.contains_key(&index) {
                 held.insert(index, entry);

@@ -71,9 +71,8 @@ impl Planner {
     ) -> Option<Shortage> {
         let mut shortage = None;
         let mut targets = BTreeSet::new();
-        let ready = service.backends.iter();
-        let ready = ready.filter(|backend| backend.state == BackendState::Ready);
-        for backend in ready {
+        let is_called = |it: &&Backend| it.state == BackendState::Ready || it.unready;
+        for backend in service.backends.iter().filter(is_called) {
             let (Some(own), Some(index)) =
                 (&backend.ports, self.index_of(desired::addr(backend.addr6)))
             else {

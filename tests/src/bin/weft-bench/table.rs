@@ -333,6 +333,7 @@ fn table(services: u32, backends: u32) -> Result<Table> {
                 u32::from_be_bytes([10, 16, 0, 0]) + 256 + number,
             )),
             state: BackendState::Ready,
+            unready: false,
             ports: None,
         }
     };

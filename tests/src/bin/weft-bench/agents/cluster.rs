@@ -136,6 +136,7 @@ mod tests {
                     id: id(*instance),
                     want: Want::Stop,
                     grace_ms: 1,
+                    is_live: false,
                 })
                 .collect(),
             ..Assignments::default()

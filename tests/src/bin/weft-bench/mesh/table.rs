@@ -74,6 +74,7 @@ pub(super) fn table(
         addr6: addresses.v6,
         addr4: Some(addresses.v4),
         state: BackendState::Ready,
+        unready: false,
         ports: None,
     };
     let port = |metric: Metric| Port {
