@@ -253,6 +253,11 @@ impl AgentHost {
         self.plant.lose_node(node, self.own_time(now + time));
     }
 
+    /// Makes the processes with volumes crash for a while.
+    pub(crate) fn crash_loop(&self, now: u64, time: u64) {
+        self.plant.crash_loop(self.own_time(now + time));
+    }
+
     fn stop_clocks(&self, now: u64) {
         self.clock.stop(now);
         self.own.stop(self.own_time(now));

@@ -148,7 +148,7 @@ impl Caller {
     }
 }
 
-/// A client that updates and migrates an application.
+/// A client that updates and migrates an application, and drains clusters.
 pub(crate) struct Owner {
     pub(crate) caller: Caller,
     pub(crate) clusters: usize,
@@ -162,25 +162,32 @@ impl Owner {
         while self.caller.wire.clock.now() < end {
             let pause = self.caller.random.within(500, 12_000);
             sleep(Duration::from_millis(pause)).await;
-            if self.caller.random.chance(400) {
-                version += 1;
-                self.apply(version).await;
-            } else {
-                self.migrate().await;
+            match self.caller.random.within(0, 10) {
+                0..4 => {
+                    version += 1;
+                    self.apply(version).await;
+                }
+                4..8 => self.migrate().await,
+                _ => self.drain().await,
             }
         }
     }
 
     async fn apply(&mut self, version: u64) -> bool {
         let replicas = self.caller.random.within(1, 4);
+        let members = self.caller.random.within(1, 3);
+        let volumes = "volumes: [{ name: data, mountPath: /data }]";
         let goal = format!(
             "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: shop }}\nspec:\n  services:\n\
              \x20   - {{ name: front, command: [x], replicas: {replicas}, env: {{ V: \"{version}\" }}, \
              requests: {{ cpu: 100m, memory: 64Mi }}, ports: [{{ name: http, port: 80 }}] }}\n\
              \x20   - {{ name: store, command: [x], writers: one, requests: {{ cpu: 100m, memory: 64Mi }}, \
              ports: [{{ name: http, port: 80 }}] }}\n\
-             \x20   - {{ name: ledger, command: [x], writers: one, ports: [{{ name: http, port: 80 }}] }}\n\
-             \x20 links:\n    - {{ from: front, to: store }}\n    - {{ from: store, to: front }}\n"
+             \x20   - {{ name: ledger, command: [x], writers: one, {volumes}, ports: [{{ name: http, port: 80 }}] }}\n\
+             \x20   - {{ name: quorum, command: [x], replicas: {members}, env: {{ V: \"{version}\" }}, {volumes}, \
+             policies: [balanced, instance], ports: [{{ name: http, port: 80 }}] }}\n\
+             \x20 links:\n    - {{ from: front, to: store }}\n    - {{ from: store, to: front }}\n\
+             \x20   - {{ from: quorum, to: quorum }}\n"
         );
         let request = request(Method::POST, "/v1/applications", goal);
         self.caller.ask("owner: apply", request).await.is_some()
@@ -188,11 +195,31 @@ impl Owner {
 
     async fn migrate(&mut self) {
         let random = &mut self.caller.random;
-        let service = *random.pick(&["front", "front", "store", "ledger"]);
+        let service = *random.pick(&["front", "front", "store", "store", "ledger", "quorum"]);
         let to = random.within(0, self.clusters as u64);
         let wish = format!(r#"{{"slot":"default/shop/{service}#0","to":"cluster{to}"}}"#);
         let request = wishing("/v1/migrations", wish);
         self.caller.ask("owner: migrate", request).await;
+    }
+
+    /// Drains a cluster for a while. The slots whose volumes are there wait for the end of that.
+    async fn drain(&mut self) {
+        let cluster = self.caller.random.within(0, self.clusters as u64);
+        let path = format!("/v1/clusters/cluster{cluster}/drain");
+        let ask = |method| request(method, &path, String::new());
+        self.caller.ask("owner: drain", ask(Method::POST)).await;
+        loop {
+            let pause = self.caller.random.within(500, 8_000);
+            sleep(Duration::from_millis(pause)).await;
+            if self
+                .caller
+                .ask("owner: undrain", ask(Method::DELETE))
+                .await
+                .is_some()
+            {
+                return;
+            }
+        }
     }
 }
 

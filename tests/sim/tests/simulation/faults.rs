@@ -50,6 +50,8 @@ pub(crate) enum AgentEvent {
     LoseNode(usize, u64),
     /// One of its instances ends by itself.
     CrashProcess(usize),
+    /// Its instances with volumes crash at every start for so long, milliseconds.
+    CrashLoop(u64),
 }
 
 /// A period of faults, milliseconds.
@@ -151,7 +153,7 @@ pub(crate) fn at_agents(
     span: &Span,
 ) -> Plan {
     let mut plan = Plan::new();
-    let kinds: Vec<u64> = (0..6).filter(|_| random.chance(500)).collect();
+    let kinds: Vec<u64> = (0..7).filter(|_| random.chance(500)).collect();
     let mut now = span.start;
     while now < span.end && !kinds.is_empty() {
         let mut at = |when: u64, event: Event| plan.entry(when).or_default().push(event);
@@ -173,6 +175,7 @@ pub(crate) fn at_agents(
                 let node = usize::try_from(random.within(0, 2)).expect("it is small");
                 agent(now, AgentEvent::LoseNode(node, until - now));
             }
+            5 => agent(now, AgentEvent::CrashLoop(until - now)),
             _ => {
                 let process = usize::try_from(random.within(0, 8)).expect("it is small");
                 agent(now, AgentEvent::CrashProcess(process));
@@ -255,6 +258,34 @@ fn lose(random: &mut Random, plan: &mut Plan, (leads, cluster): (usize, usize), 
     let mut at = |when, event| plan.entry(when).or_default().push(event);
     at(span.start, Event::Cut(ways.clone()));
     at(span.end, Event::Mend(ways));
+    if random.chance(600) {
+        disturb(random, plan, cluster, span);
+    }
+}
+
+/// Restarts the agent, the machine or some instances of a cluster that is cut off during `span`.
+fn disturb(random: &mut Random, plan: &mut Plan, cluster: usize, span: Span) {
+    let now = span.start + random.within(0, (span.end - span.start) / 3);
+    let until = (now + random.within(200, 4_000)).min(span.end);
+    let mut agent = |when, event| {
+        plan.entry(when)
+            .or_default()
+            .push(Event::Agent(cluster, event))
+    };
+    match random.within(0, 4) {
+        0 => agent(now, AgentEvent::Crash),
+        1 => agent(now, AgentEvent::CutPower),
+        // Instances that end on a node that is away are replaced on the other one.
+        2 => {
+            let node = usize::from(random.chance(500));
+            agent(now, AgentEvent::LoseNode(node, until - now));
+        }
+        _ => {}
+    }
+    for process in (0..4).filter(|_| random.chance(500)) {
+        agent(now, AgentEvent::CrashProcess(process));
+    }
+    agent(until, AgentEvent::Start);
 }
 
 /// Picks links to cut around `host`.

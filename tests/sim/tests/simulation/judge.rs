@@ -1,7 +1,9 @@
 //! Invariants between leads and clusters, checked at every step: single writer, stops before starts, make before break,
-//! and finally convergence to the goal files.
+//! volumes, each cluster's own backends, and finally convergence to the goal files.
 //!
 //! The checks use the actual processes and applied tables, and the newest Knowledge Base of any lead.
+
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +17,7 @@ use control_core::{
 };
 use netmanager_api::table::{BackendState, Table};
 
+use self::tables::TableChecker;
 use crate::{
     agent::AgentHost,
     host::{CLUSTERS, cluster_name},
@@ -38,7 +41,7 @@ pub(crate) struct LeadStability {
 #[derive(Debug)]
 struct ClusterOutage {
     since: u64,
-    /// Its slots, each with whether it has one writer and its epoch.
+    /// Its slots without volumes, each with whether it has one writer and its epoch.
     slots: BTreeMap<Slot, (bool, u64)>,
 }
 
@@ -60,6 +63,9 @@ pub(crate) struct ClusterChecker {
     index: Option<u64>,
     /// The clusters that are lost there.
     lost: BTreeSet<usize>,
+    /// The cluster in which each slot with a volume first ran.
+    volumes: BTreeMap<(String, u32), usize>,
+    tables: TableChecker,
     /// Number of times that a lost cluster returned.
     pub(crate) returns: u64,
 }
@@ -89,10 +95,11 @@ impl ClusterChecker {
                 let is_lost = |cluster: &usize| !is_ready(base, &cluster_name(*cluster));
                 self.lost = (0..CLUSTERS).filter(is_lost).collect();
                 self.make_before_break(now, agents, base)?;
+                self.tables.note(base);
             }
             self.bound_elsewhere(now, base, calm)?;
         }
-        Ok(())
+        self.tables.look(now, agents)
     }
 
     /// The instances that serve somewhere.
@@ -144,11 +151,25 @@ impl ClusterChecker {
                         self.returns += 1;
                         self.back.insert(agent.cluster, now);
                     }
+                    PlantEvent::StartedOnVolume(id) => self.with_its_volume(&id, agent.cluster)?,
                     PlantEvent::TooLate(_) => {}
                 }
             }
         }
         Ok(())
+    }
+
+    /// A slot starts only where its volume is. The simulated user never abandons data or deletes a volume.
+    fn with_its_volume(&mut self, id: &InstanceId, cluster: usize) -> Result<(), String> {
+        let slot = (id.service.clone(), id.instance);
+        let place = *self.volumes.entry(slot).or_insert(cluster);
+        if place == cluster {
+            return Ok(());
+        }
+        let (there, place) = (cluster_name(cluster), cluster_name(place));
+        Err(format!(
+            "{id:?} starts in {there}, and its volume is in {place}"
+        ))
     }
 
     /// The source of a move stops only when the target has served and every node in reach knows it.
@@ -222,7 +243,9 @@ impl ClusterChecker {
                 let (epoch, binding) = base.live(slot)?;
                 let here = binding.cluster.as_str() == name && base.migrating(slot).is_none();
                 let one = binding.template.writers == Writers::One;
-                here.then(|| (slot.clone(), (one, epoch)))
+                // A slot with a volume waits for its cluster.
+                let may_move = binding.template.runtime.volumes.is_empty();
+                (here && may_move).then(|| (slot.clone(), (one, epoch)))
             });
             bound.collect::<Vec<_>>()
         });

@@ -8,6 +8,7 @@
 //! Processes and nodes go on while the agent is away. The node fences a single writer when the stored lease expires.
 
 mod node;
+mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,6 @@ use control_core::{
     goal::Writers,
     report::InstanceId,
 };
-use netmanager_api::table::Table;
 use tokio::sync::{mpsc, watch};
 use weft_agent::{
     driver::{
@@ -32,6 +32,7 @@ use weft_agent::{
 };
 
 use self::node::{Node, NodeContext};
+pub(crate) use self::view::Attached;
 use crate::random::Random;
 
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +65,17 @@ struct Instance {
     stopping: bool,
 }
 
+impl Instance {
+    fn has_volume(&self) -> bool {
+        !self.run.runtime.volumes.is_empty()
+    }
+}
+
 /// Milliseconds within which a returning cluster must complete its pending stops.
 const CUT_OFF: u64 = 2_000;
+
+/// Milliseconds after which the agent's orders are on its disk.
+const STORED: u64 = 1_000;
 
 /// An event for the invariant checker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +86,8 @@ pub(crate) enum PlantEvent {
     TooLate(InstanceId),
     /// The cluster had been lost, and is back.
     Returned,
+    /// A process of an instance with a volume has started.
+    StartedOnVolume(InstanceId),
 }
 
 /// The agent's session with the leads.
@@ -93,13 +105,6 @@ struct Contact {
     was_lost: bool,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Running {
-    pub(crate) id: InstanceId,
-    pub(crate) has_one_writer: bool,
-    pub(crate) serves: bool,
-}
-
 #[derive(Debug)]
 struct Inner {
     /// Of the simulation's own start.
@@ -112,6 +117,10 @@ struct Inner {
     streams: u64,
     deeds: Vec<PlantEvent>,
     contact: Contact,
+    /// The instances that the orders call live, and since when.
+    live: BTreeMap<InstanceId, u64>,
+    /// Until this time, the processes with volumes end before they serve.
+    crashes_until: u64,
     has_changed: bool,
     /// Whether an agent is there, which keeps the instances.
     is_kept: bool,
@@ -135,6 +144,8 @@ impl Plant {
             streams: 0,
             deeds: Vec::new(),
             contact: Contact::default(),
+            live: BTreeMap::new(),
+            crashes_until: 0,
             has_changed: true,
             is_kept: false,
         };
@@ -182,7 +193,11 @@ impl Plant {
 
     /// A lead sent orders.
     pub(crate) fn ordered(&self, orders: &Assignments) {
-        let contact = &mut self.inner().contact;
+        let inner = &mut *self.inner();
+        let live = orders.list.iter().filter(|it| it.is_live);
+        let since = |id: &InstanceId| inner.live.get(id).copied().unwrap_or(inner.now);
+        inner.live = live.map(|it| (it.id.clone(), since(&it.id))).collect();
+        let contact = &mut inner.contact;
         let stops = orders.list.iter().filter(|it| it.want == Want::Stop);
         contact.last = stops.map(|it| it.id.clone()).collect();
         contact.stops.get_or_insert_with(|| contact.last.clone());
@@ -197,7 +212,8 @@ impl Plant {
     /// The agent ends: its keepers with it, and the streams of the nodes.
     pub(crate) fn leave(&self) {
         self.parted();
-        let mut inner = self.inner();
+        let inner = &mut *self.inner();
+        inner.live.retain(|_, since| *since + STORED <= inner.now);
         inner.is_kept = false;
         for node in inner.nodes.values_mut() {
             node.part();
@@ -237,35 +253,24 @@ impl Plant {
         }
     }
 
+    /// Makes the processes with volumes crash, now and at every start before `until`.
+    pub(crate) fn crash_loop(&self, until: u64) {
+        let inner = &mut *self.inner();
+        inner.crashes_until = until;
+        let instances = inner.instances.values_mut().filter(|it| it.has_volume());
+        for process in instances.filter_map(|it| it.process.as_mut()) {
+            process.ends_at = Some(inner.now);
+        }
+    }
+
     /// Whether other processes run, or answer, than when this was asked last.
     pub(crate) fn has_changed(&self) -> bool {
         std::mem::take(&mut self.inner().has_changed)
     }
 
-    pub(crate) fn running(&self) -> Vec<Running> {
-        let inner = self.inner();
-        let running = inner.instances.iter().filter_map(|(id, instance)| {
-            let process = instance.process?;
-            Some(Running {
-                id: id.clone(),
-                has_one_writer: instance.run.writers == Writers::One,
-                serves: process.answers_at <= inner.now && process.ends_at.is_none(),
-            })
-        });
-        running.collect()
-    }
-
     /// Takes the events since the last call.
     pub(crate) fn deeds(&self) -> Vec<PlantEvent> {
         std::mem::take(&mut self.inner().deeds)
-    }
-
-    /// The tables that its nodes have applied, by node.
-    pub(crate) fn tables(&self) -> BTreeMap<String, Arc<Table>> {
-        let inner = self.inner();
-        let nodes = inner.nodes.iter();
-        let tables = nodes.filter_map(|(name, node)| Some((name.clone(), node.table.clone()?)));
-        tables.collect()
     }
 
     /// Kills a node's single writers: its lease has expired.
@@ -436,10 +441,14 @@ impl Inner {
                 instance.lives += 1;
                 self.has_changed = true;
                 let takes = *self.random.pick(&[10, 200, 1_500]);
+                let crashes = instance.has_volume() && self.now < self.crashes_until;
                 instance.process = Some(Process {
                     answers_at: self.now + takes,
-                    ends_at: None,
+                    ends_at: crashes.then_some(self.now + takes / 2),
                 });
+                if instance.has_volume() {
+                    self.deeds.push(PlantEvent::StartedOnVolume(id.clone()));
+                }
                 Event::Started
             }
             PendingOperation::Detach => {

@@ -29,9 +29,9 @@ const CALM_AFTER: u64 = 500;
 /// timeout, and a joining lead retries after 8 s.
 const RECOVERY: u64 = 8_000;
 const SLOW_RECOVERY: u64 = 25_000;
-/// Deadline for converging to the goal files, milliseconds: a drain, a lease, a start, and a service's replicas in
-/// turn, each using its full 30 s to stop.
-const CONVERGENCE: u64 = 60_000 + 3 * 30_000;
+/// Deadline for converging to the goal files, milliseconds: a drain, a lease, a start, an update's first replica on
+/// trial, and a service's replicas in turn, each using its full 30 s to stop.
+const CONVERGENCE: u64 = 70_000 + 3 * 30_000;
 /// Interval between convergence checks, milliseconds.
 const LOOK: u64 = 200;
 /// Restart delay of a lead that exited, milliseconds.
@@ -490,6 +490,7 @@ impl Simulation {
             AgentEvent::Sleep(time) => agent.sleep(now + time),
             AgentEvent::LoseNode(node, time) => agent.lose_node(node, now, time),
             AgentEvent::CrashProcess(process) => agent.plant.crash_process(process),
+            AgentEvent::CrashLoop(time) => agent.crash_loop(now, time),
         }
     }
 

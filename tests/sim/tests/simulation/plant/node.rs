@@ -1,6 +1,6 @@
 //! A node of a simulated cluster: attaches, applies its tables, says so, and measures.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv6Addr, sync::Arc};
 
 use control_core::{model, report::InstanceId};
 use netmanager_api::{
@@ -80,6 +80,14 @@ impl Node {
 
     pub(super) fn detach(&mut self, id: &InstanceId) {
         self.model.endpoints.remove(id);
+    }
+
+    pub(super) fn address(&self, id: &InstanceId) -> Option<Ipv6Addr> {
+        self.model.address(id)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Its agent is no more.
