@@ -33,6 +33,7 @@ pub mod report;
 pub mod secret;
 pub mod security;
 pub mod table;
+pub mod text;
 pub mod volume;
 #[cfg(test)]
 mod world;
