@@ -179,10 +179,10 @@ impl Lead {
     }
 
     fn apply(&self, name: &str, size: usize) -> Result<(), String> {
-        let word = "x".repeat(size);
+        let half = "x".repeat(size / 2);
         let goal = format!(
             "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name} }}\n\
-             spec: {{ services: [{{ name: web, command: [/bin/true, {word}x] }}] }}\n"
+             spec: {{ services: [{{ name: web, command: [/bin/true, {half}x, {half}x] }}] }}\n"
         );
         fs::write(self.dir.path().join("goal.yaml"), goal).unwrap();
         let output = self.ask(&["apply", "-f", "goal.yaml"]);

@@ -59,6 +59,8 @@ features! {
     12 Spread "replicas spread by default; `spread`",
     12 LinkPolicies "a latency limit holds for the address that the caller gets; a link's `policy`",
     12 PeerAddresses "replicas reach each other's `instance` VIPs before they are ready",
+    12 RegionCase "`residency` matches a region in any case",
+    12 ScaleLimit "`weft scale` keeps an application within the limit on replicas",
 }
 
 impl KnowledgeBase {

@@ -4,12 +4,11 @@
 //!  YAML --serde-saphyr--> document (as written, with lines) --check--> Application (checked, with units)
 //! ```
 //!
-//! [`parse`] reports all errors of all documents at once, each with its path, line and a hint. Checks that need the
+//! [`parse`] reports the errors of all documents at once, each with its path, line and a hint. Checks that need the
 //! mesh's state (is a requested VIP free, does a grant's cluster exist) are left to the Knowledge Base.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::IpAddr,
 };
 
@@ -19,9 +18,12 @@ use serde::{Deserialize, Serialize};
 
 use self::{check::Check, document::Document};
 pub use self::{
+    errors::{ErrorList, GoalError, GoalErrors},
     runtime::{Restart, Runtime},
+    size::MAX_REPLICAS,
     unit::{Bandwidth, Bytes, Cpu, Latency},
     update::{Portion, UpdatePolicy},
+    yaml::{commas::split_arguments, decode},
 };
 use crate::{
     command::Refusal,
@@ -33,18 +35,20 @@ use crate::{
 mod check;
 pub mod crd;
 mod document;
+mod errors;
 pub mod runtime;
+pub mod size;
 #[cfg(test)]
 mod tests;
+pub mod time;
 pub mod unit;
 mod update;
+pub mod yaml;
 
 /// The only version there is.
 pub const API_VERSION: &str = "weft.dev/v1alpha1";
 /// The only kind there is.
 pub const KIND: &str = "MeshApplication";
-/// The most slots that one service may have.
-pub const MAX_REPLICAS: u32 = 1000;
 
 /// A checked application: a graph of services and the goals of its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -322,130 +326,29 @@ pub enum Grantee {
     HostsOf(Name),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
-pub struct GoalErrors(pub Vec<GoalError>);
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoalError {
-    /// The field, as in `spec.services[1].requests.cpu`; empty where the file could not be read so far.
-    pub path: String,
-    /// The line in the file, from 1; 0 where it is not known.
-    pub line: u64,
-    /// The problem, the offending value and a hint.
-    pub message: String,
-}
-
-impl fmt::Display for GoalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.line > 0 {
-            write!(f, "line {}: ", self.line)?;
-        }
-        if !self.path.is_empty() {
-            write!(f, "{}: ", self.path)?;
-        }
-        f.write_str(&self.message)
-    }
-}
-
-/// The applications of a goal file, one per document; every semantic error of every document at once.
-pub fn parse(yaml: &str) -> Result<Vec<Application>, GoalErrors> {
-    // Many services may share one anchor. Only the total expanded size matters, and that is bounded anyway.
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
-    };
-    let documents = serde_saphyr::from_multiple_with_options(yaml, options);
-    let documents: Vec<Document> = documents.map_err(|error| {
-        let line = error.location().map_or(0, |location| location.line());
-        GoalErrors(vec![GoalError {
-            path: String::new(),
-            line,
-            message: form(&error.without_snippet().to_string(), written(yaml, line)),
-        }])
-    })?;
+/// The applications of a goal file, one per document. It takes linear time, and refuses a file past a limit of [`size`].
+pub fn parse(text: &str) -> Result<Vec<Application>, GoalErrors> {
+    let documents: Vec<Document> = yaml::documents(text)?;
+    size::check(&documents)?;
     let mut check = Check::default();
-    let mut applications: Vec<Application> = Vec::new();
+    let (mut applications, mut names) = (Vec::new(), BTreeSet::new());
     for document in &documents {
         let Some(application) = check.document(document) else {
             continue;
         };
-        if applications
-            .iter()
-            .any(|other| other.name == application.name)
-        {
-            check.errors.push(GoalError {
-                path: "metadata.name".to_owned(),
-                line: document.metadata.name.referenced.line(),
-                message: format!(
-                    "{} is in this file twice: keep one document of it",
-                    application.name
-                ),
-            });
+        let name = &application.name;
+        if !names.insert(name.clone()) {
+            let message = format!("{name} is in this file twice: keep one document of it");
+            let line = document.metadata.name.referenced.line();
+            check.errors.push("metadata.name", line, &message);
         }
         applications.push(application);
     }
     if documents.is_empty() {
-        check.errors.push(GoalError {
-            path: String::new(),
-            line: 0,
-            message: "the file holds no document: write one of kind MeshApplication".to_owned(),
-        });
+        let message = "the file holds no document: write one of kind MeshApplication";
+        check.errors.push("", 0, message);
     }
-    if check.errors.is_empty() {
-        Ok(applications)
-    } else {
-        Err(GoalErrors(check.errors))
-    }
-}
-
-/// The text of a line, from 1; `None` where there is none or it is empty.
-fn written(yaml: &str, line: u64) -> Option<&str> {
-    let index = usize::try_from(line).ok()?.checked_sub(1)?;
-    let text = yaml.lines().nth(index)?.trim();
-    (!text.is_empty()).then_some(text)
-}
-
-/// Adds the offending text and a hint to the parser's message. Strips the location, which has its own field, and advice
-/// about parser options.
-fn form(message: &str, written: Option<&str>) -> String {
-    let line = message.lines().next().unwrap_or_default();
-    let line = line.strip_prefix("error: ").unwrap_or(line);
-    let end = [" at line ", ", set DuplicateKeyPolicy"]
-        .iter()
-        .filter_map(|tail| line.rfind(tail))
-        .min()
-        .unwrap_or(line.len());
-    let line = &line[..end];
-    let told = match line {
-        _ if written.is_some_and(|written| written.contains(":\u{a0}")) => {
-            "there is a no-break space in this line, as web pages and word processors write them: type a plain one".to_owned()
-        }
-        _ if written.is_some_and(|written| written.starts_with("```")) => {
-            "this line is of the page that the file was copied from: remove it".to_owned()
-        }
-        _ if line.starts_with("budget breached") || line.contains("alias replay limit") => {
-            "this is too much for one file, with all that its anchors stand for: write several"
-                .to_owned()
-        }
-        _ if line.starts_with("tabs disallowed") => {
-            "a tab is no indentation in YAML: write spaces".to_owned()
-        }
-        "invalid i64" => "this is no whole number: write one, as in 2".to_owned(),
-        _ if line.starts_with("cannot deserialize null into string") => {
-            "a text is expected here: write one, or \"\" for an empty one".to_owned()
-        }
-        "expected mapping start" => "fields are expected here: write them as key: value".to_owned(),
-        "expected sequence start" => {
-            "a list is expected here: write it as [a, b], or each item after a dash".to_owned()
-        }
-        _ if line.starts_with("missing field") => format!("{line}: add it"),
-        _ if line.starts_with("duplicate") => format!("{line}: keep one of them"),
-        _ => line.to_owned(),
-    };
-    match written.filter(|_| !line.starts_with("missing")) {
-        Some(written) => format!("{told}; it reads `{written}`"),
-        None => told,
-    }
+    check.errors.finish().map(|()| applications)
 }
 
 /// The JSON Schema of a goal file's document.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::{KnowledgeBase, Service};
 use crate::{
     command::{Applied, Outcome, Refusal},
+    feature::Feature,
     index::ObjectKey,
     migration::State,
     name::ServiceName,
@@ -47,7 +48,11 @@ impl KnowledgeBase {
         let known = self.applications.get(&name.app()).ok_or_else(unknown)?;
         let mut spec = known.spec.clone();
         let service = spec.services.get_mut(&name.service).ok_or_else(unknown)?;
+        let is_more = replicas > service.replicas;
         service.replicas = replicas;
+        if is_more && self.supports(Feature::ScaleLimit) {
+            spec.check_slots()?;
+        }
         self.apply_application(&spec)
     }
 }

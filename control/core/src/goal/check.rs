@@ -4,41 +4,42 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     net::IpAddr,
+    ops::RangeInclusive,
     str::FromStr,
 };
 
 use ebpf_common::addr::Policy;
 
 use super::{
-    API_VERSION, Application, Constraints, GoalError, Grant, Grantee, Ingress, KIND, Link,
-    MAX_REPLICAS, PolicyName, Port, Protocol, Requests, Service, Spread, Weights, Writers,
+    API_VERSION, Application, Constraints, ErrorList, Ingress, KIND, MAX_REPLICAS, PolicyName,
+    Port, Protocol, Requests, Service, Spread, Weights, Writers,
     document::{
-        ConstraintsDoc, Document, GrantDoc, LinkDoc, PortDoc, ServiceDoc, SpecDoc, Text,
-        WeightsDoc, Whole,
+        ConstraintsDoc, Document, PortDoc, ServiceDoc, SpecDoc, Text, Time, WeightsDoc, Whole,
     },
+    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS},
+    time,
 };
 use crate::{
-    name::{AppName, Name, ServiceName},
+    name::{AppName, Name},
     report::Tier,
 };
 
+mod calls;
+mod image;
 mod policy;
+mod process;
 mod runtime;
 mod update;
 
 /// Collects errors; a value that is wrong is left out and the check goes on.
 #[derive(Default)]
 pub(super) struct Check {
-    pub(super) errors: Vec<GoalError>,
+    pub(super) errors: ErrorList,
 }
 
 impl Check {
-    fn error(&mut self, path: &str, line: u64, message: impl Into<String>) {
-        self.errors.push(GoalError {
-            path: path.to_owned(),
-            line,
-            message: message.into(),
-        });
+    fn error(&mut self, path: &str, line: u64, message: impl AsRef<str>) {
+        self.errors.push(path, line, message.as_ref());
     }
 
     fn parse<T: FromStr<Err: Display>>(&mut self, path: &str, text: &Text) -> Option<T> {
@@ -52,7 +53,7 @@ impl Check {
         &mut self,
         path: &str,
         number: &Whole,
-        range: std::ops::RangeInclusive<i64>,
+        range: RangeInclusive<i64>,
     ) -> Option<T> {
         let (low, high) = (*range.start(), *range.end());
         let value = range
@@ -66,9 +67,23 @@ impl Check {
         value
     }
 
-    /// One of a few words.
+    fn seconds(&mut self, path: &str, time: &Time, range: RangeInclusive<u32>) -> Option<u32> {
+        let (text, low, high) = (&time.value.0, range.start(), range.end());
+        let seconds = time::seconds(text).map(|seconds| u32::try_from(seconds).ok());
+        let message = match seconds {
+            Ok(Some(seconds)) if range.contains(&seconds) => return Some(seconds),
+            Err(error) if !text.starts_with('-') => error.to_string(),
+            _ => format!("{text} is out of range: use {low} to {high} seconds"),
+        };
+        self.error(path, time.referenced.line(), message);
+        None
+    }
+
+    /// One of a few words, in any case.
     fn word<T: Copy>(&mut self, path: &str, text: &Text, words: &[(&str, T)]) -> Option<T> {
-        let found = words.iter().find(|(word, _)| *word == text.value);
+        let found = words
+            .iter()
+            .find(|(word, _)| word.eq_ignore_ascii_case(&text.value));
         if found.is_none() {
             let known: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
             let message = format!("{:?} is not known: use {}", text.value, known.join(", "));
@@ -178,28 +193,30 @@ impl Check {
             );
             self.error(&format!("{path}.replicas"), text.referenced.line(), message);
         }
-        for (name, _) in &document.env.0 {
-            self.variable(&format!("{path}.env"), &name.value, name.referenced.line());
-        }
+        let env = self.env(&format!("{path}.env"), document);
+        let image = document.image.as_ref();
+        let image = image.map(|text| self.image(&format!("{path}.image"), text));
+        let command = self.command(&format!("{path}.command"), &document.command, &env);
         // All are evaluated before the first `?`, so that one error does not hide another.
         let policies = self.policies(path, document);
         let vips = self.vips(path, document, &policies);
         let ports = self.ports(path, &document.ports);
         let requests = self.requests(path, document);
-        let constraints = self.constraints(&format!("{path}.constraints"), &document.constraints);
+        let constraints =
+            self.constraints(&format!("{path}.constraints"), line, &document.constraints);
         let ingress = self.ingress(path, document);
-        let runtime = self.runtime(path, document, (&ports, requests));
+        let runtime = self.runtime(path, document, (&ports, requests), &env);
         let update = self.update(path, document, (writers, &runtime));
         let domains = [("cluster", Spread::Cluster), ("node", Spread::Node)];
         let spread = document.spread.as_ref();
         let spread = spread.and_then(|text| self.word(&format!("{path}.spread"), text, &domains));
         Some(Service {
-            image: document.image.as_ref().map(|text| text.value.clone()),
-            command: document.command.iter().map(|t| t.value.clone()).collect(),
+            image,
+            command,
             ports,
             replicas: replicas?,
             requests: requests?,
-            env: document.env.values(),
+            env,
             writers: writers?,
             constraints,
             policies,
@@ -213,23 +230,9 @@ impl Check {
         })
     }
 
-    /// Checks the name of an environment variable.
-    fn variable(&mut self, path: &str, name: &str, line: u64) {
-        let well_formed = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
-            && !name.starts_with(|c: char| c.is_ascii_digit())
-            && !name.is_empty();
-        if !well_formed {
-            let message =
-                format!("{name:?} is not a name of a variable: use letters, digits and '_'");
-            self.error(path, line, message);
-        } else if name.starts_with("WEFT_") {
-            let message = format!("{name:?} is set by Weft: choose a name without WEFT_");
-            self.error(path, line, message);
-        }
-    }
-
     fn ports(&mut self, path: &str, documents: &[PortDoc]) -> Vec<Port> {
         let mut ports: Vec<Port> = Vec::new();
+        let (mut names, mut owners) = (BTreeSet::new(), BTreeMap::new());
         for (i, document) in documents.iter().enumerate() {
             let path = format!("{path}.ports[{i}]");
             let line = document.name.referenced.line();
@@ -259,20 +262,17 @@ impl Check {
                 let message = "only a UDP port can follow: a TCP connection is drained; leave it out or say protocol: UDP".to_owned();
                 self.error(&format!("{path}.follow"), follow.referenced.line(), message);
             }
-            if ports.iter().any(|other| other.name == name) {
+            if !names.insert(name.clone()) {
                 let message = format!(
                     "{name:?} names two ports: give each its own name",
                     name = name.as_str()
                 );
                 self.error(&format!("{path}.name"), line, message);
             }
-            if let Some(other) = ports
-                .iter()
-                .find(|o| (o.port, o.protocol) == (port, protocol))
-            {
+            if let Some(other) = owners.insert((port, protocol), name.clone()) {
                 let message = format!(
                     "port {port} is taken by port {:?}: choose another",
-                    other.name.as_str()
+                    other.as_str()
                 );
                 self.error(
                     &format!("{path}.port"),
@@ -313,7 +313,24 @@ impl Check {
         })
     }
 
-    fn constraints(&mut self, path: &str, document: &ConstraintsDoc) -> Constraints {
+    fn constraints(&mut self, path: &str, line: u64, document: &ConstraintsDoc) -> Constraints {
+        let labels = document
+            .labels
+            .iter()
+            .map(|(key, value)| key.len() + value.len());
+        let regions = document.residency.iter().map(|text| text.value.len());
+        for (field, amount, unit, most) in [
+            ("labels", document.labels.len(), "entries", MAX_LABELS),
+            ("labels", labels.sum(), "bytes", MAX_CONSTRAINT_BYTES),
+            ("residency", regions.sum(), "bytes", MAX_CONSTRAINT_BYTES),
+        ] {
+            if amount > most {
+                let message = format!(
+                    "has {amount} {unit}, and the limit is {most}: give the clusters that fit one label in common, and demand that"
+                );
+                self.error(&format!("{path}.{field}"), line, message);
+            }
+        }
         let tiers = [
             ("cloud", Tier::Cloud),
             ("fog", Tier::Fog),
@@ -398,80 +415,6 @@ impl Check {
         entries
     }
 
-    fn links(
-        &mut self,
-        app: &AppName,
-        documents: &[LinkDoc],
-        declared: &BTreeSet<&str>,
-    ) -> Vec<Link> {
-        let mut links: Vec<Link> = Vec::new();
-        for (i, document) in documents.iter().enumerate() {
-            let path = format!("spec.links[{i}]");
-            let Some(link) = self.link(&path, app, document, declared) else {
-                continue;
-            };
-            if links
-                .iter()
-                .any(|other| (&other.from, &other.to) == (&link.from, &link.to))
-            {
-                let message = format!("{} -> {} is declared twice: keep one", link.from, link.to);
-                self.error(&path, document.from.referenced.line(), message);
-            }
-            links.push(link);
-        }
-        links
-    }
-
-    fn link(
-        &mut self,
-        path: &str,
-        app: &AppName,
-        document: &LinkDoc,
-        declared: &BTreeSet<&str>,
-    ) -> Option<Link> {
-        let from = self.declared(&format!("{path}.from"), &document.from, declared);
-        let to = if document.to.value.contains('/') {
-            self.parse::<ServiceName>(&format!("{path}.to"), &document.to)
-        } else {
-            self.declared(&format!("{path}.to"), &document.to, declared)
-                .map(|name| app.service(&name))
-        };
-        let max_latency = document.max_latency.as_ref();
-        let max_latency = max_latency.map(|text| self.parse(&format!("{path}.maxLatency"), text));
-        let bandwidth = document.bandwidth.as_ref();
-        let bandwidth = bandwidth.map(|text| self.parse(&format!("{path}.bandwidth"), text));
-        let rate = match &document.rate {
-            Some(number) => self.whole(&format!("{path}.rate"), number, 0..=1_000_000_000),
-            None => Some(1),
-        };
-        let policy = document.policy.as_ref();
-        let policy = policy.and_then(|text| self.policy(&format!("{path}.policy"), text));
-        Some(Link {
-            policy,
-            from: from?,
-            to: to?,
-            max_latency: max_latency.flatten(),
-            bandwidth: bandwidth.flatten(),
-            rate: rate?,
-        })
-    }
-
-    /// The name of a service of this application.
-    fn declared(&mut self, path: &str, text: &Text, declared: &BTreeSet<&str>) -> Option<Name> {
-        if !declared.contains(text.value.as_str()) {
-            let known: Vec<&str> = declared.iter().copied().collect();
-            let message = format!(
-                "no service {:?}: there are {}",
-                text.value,
-                known.join(", ")
-            );
-            self.error(path, text.referenced.line(), message);
-            return None;
-        }
-        // A declared name that is no label was reported where it is declared.
-        text.value.parse().ok()
-    }
-
     fn weights(&mut self, document: Option<&WeightsDoc>) -> Option<Weights> {
         let Some(document) = document else {
             return Some(Weights::default());
@@ -535,33 +478,5 @@ impl Check {
             self.error(path, text.referenced.line(), message);
         }
         milli
-    }
-
-    fn grant(
-        &mut self,
-        path: &str,
-        document: &GrantDoc,
-        declared: &BTreeSet<&str>,
-    ) -> Option<Grant> {
-        let mut services = BTreeSet::new();
-        for text in document.service.iter().chain(&document.services) {
-            services.extend(self.declared(&format!("{path}.services"), text, declared));
-        }
-        let to = match (&document.to_namespace, &document.to_hosts_of) {
-            (Some(text), None) => {
-                Grantee::Namespace(self.parse(&format!("{path}.toNamespace"), text)?)
-            }
-            (None, Some(text)) => Grantee::HostsOf(self.parse(&format!("{path}.toHostsOf"), text)?),
-            (first, second) => {
-                let line = first
-                    .iter()
-                    .chain(second)
-                    .next()
-                    .map_or(0, |t| t.referenced.line());
-                self.error(path, line, "give exactly one of toNamespace and toHostsOf");
-                return None;
-            }
-        };
-        Some(Grant { services, to })
     }
 }

@@ -16,11 +16,12 @@ pub const VERSION: &str = "v1alpha1";
 pub const PLURAL: &str = "meshapplications";
 
 /// Second names of fields, which a generated schema leaves out.
-const ALIASES: [(&str, &str); 4] = [
+const ALIASES: [(&str, &str); 5] = [
     ("readiness", "readinessProbe"),
     ("liveness", "livenessProbe"),
     ("httpGet", "http"),
     ("tcpSocket", "tcp"),
+    ("restart", "restartPolicy"),
 ];
 
 /// The state of an application in the mesh.
@@ -156,6 +157,14 @@ fn loosen(schema: &mut Value, field: &str) {
     let Some(node) = schema.as_object_mut() else {
         return;
     };
+    if field == "env" && node.remove("additionalProperties").is_some() {
+        // A mapping or a list, which a structural schema can only say by naming no type.
+        node.remove("type");
+        node.insert(
+            "x-kubernetes-preserve-unknown-fields".to_owned(),
+            json!(true),
+        );
+    }
     if node.get("type").is_some_and(|it| it == "string") {
         node.remove("type");
         let extension = match field {
@@ -186,6 +195,22 @@ fn loosen(schema: &mut Value, field: &str) {
 mod tests {
     use super::*;
     use crate::goal::parse;
+
+    #[test]
+    fn the_definition_lets_every_spelling_through() {
+        let schema = &definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        let service =
+            &schema["properties"]["spec"]["properties"]["services"]["items"]["properties"];
+        for (field, extension) in [
+            ("env", "x-kubernetes-preserve-unknown-fields"),
+            ("startupSeconds", "x-kubernetes-int-or-string"),
+            ("restartPolicy", "x-kubernetes-int-or-string"),
+        ] {
+            let mut node = service[field].as_object().unwrap().clone();
+            node.remove("description");
+            assert_eq!(Value::from(node), json!({ extension: true }), "{field}");
+        }
+    }
 
     #[test]
     fn a_resource_means_what_its_goal_file_means() {

@@ -2,16 +2,18 @@
 //!
 //! Unknown fields are refused. The JSON Schema is made of these types, so that it and the parser agree.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 pub(super) use self::{
     runtime::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, VolumeDoc},
-    variables::Variables,
+    variables::{Value, Variable, Variables},
 };
+
+use super::yaml::Numeral;
 
 mod runtime;
 mod variables;
@@ -20,6 +22,22 @@ mod variables;
 pub(super) type Text = Spanned<String>;
 /// An integer with its source position.
 pub(super) type Whole = Spanned<i64>;
+/// Seconds, or a time with its unit, with its source position.
+pub(super) type Time = Spanned<Numeral>;
+
+impl JsonSchema for Numeral {
+    fn schema_name() -> Cow<'static, str> {
+        "Numeral".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": ["string", "integer"] })
+    }
+}
 
 /// A goal file's document: an application and what its owner wants of it.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -96,9 +114,9 @@ pub(super) struct ServiceDoc {
     /// Resources that one instance needs.
     #[serde(default)]
     pub(super) requests: RequestsDoc,
-    /// Environment of its instances.
+    /// Environment of its instances: `{ NAME: value }`, or a list of `NAME=value` or of `name` and `value`.
     #[serde(default)]
-    #[schemars(with = "BTreeMap<String, Option<String>>", extend("default" = {}))]
+    #[schemars(extend("default" = {}))]
     pub(super) env: Variables,
     /// `one`: never two copies of an instance at a time; `many` when it is left out.
     #[serde(default)]
@@ -131,12 +149,12 @@ pub(super) struct ServiceDoc {
     pub(super) liveness: Option<ProbeDoc>,
     /// The time that an instance may take to get ready; by default 60 s until it runs, and 600 s from then on.
     #[serde(default)]
-    #[schemars(with = "Option<u32>", extend("minimum" = 1, "maximum" = 86400))]
-    pub(super) startup_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 1, "maximum" = 86400))]
+    pub(super) startup_seconds: Option<Time>,
     /// From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease.
     #[serde(default)]
-    #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = 3600))]
-    pub(super) termination_grace_period_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 0, "maximum" = 3600))]
+    pub(super) termination_grace_period_seconds: Option<Time>,
     /// The signal that asks an instance to end; SIGTERM when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<super::runtime::StopSignal>")]
@@ -167,8 +185,8 @@ pub(super) struct ServiceDoc {
     pub(super) restart: Option<Text>,
     /// The time that each new instance of an update must stay ready. When it is left out: 10 for the first, 0 for the others.
     #[serde(default)]
-    #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = 86400))]
-    pub(super) min_ready_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 0, "maximum" = 86400))]
+    pub(super) min_ready_seconds: Option<Time>,
     /// Replicas that updates and moves may stop before their replacements are ready: `1`, `25%`.
     #[serde(default)]
     #[schemars(with = "Option<String>")]

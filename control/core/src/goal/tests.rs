@@ -1,6 +1,28 @@
 use super::*;
 
+mod limits;
+mod process;
 mod runtime;
+mod spelling;
+mod update;
+
+const HEAD: &str = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\n";
+
+/// A file with one service, whose `fields` begin on line 8.
+fn file(fields: &str) -> String {
+    format!(
+        "{HEAD}metadata: {{ name: shop }}\nspec:\n  services:\n    - name: s\n      image: a\n      {fields}\n"
+    )
+}
+
+fn service(fields: &str) -> Service {
+    let mut applications = parse(&file(fields)).unwrap_or_else(|errors| panic!("{errors}"));
+    applications[0].services.pop_first().unwrap().1
+}
+
+fn errors(fields: &str) -> String {
+    parse(&file(fields)).map(drop).unwrap_err().to_string()
+}
 
 const GOOD: &str = r#"
 apiVersion: weft.dev/v1alpha1

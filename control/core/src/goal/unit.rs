@@ -25,6 +25,15 @@ pub enum UnitError {
     },
 }
 
+impl UnitError {
+    /// The same error, naming the `whole` text of which a part was parsed.
+    pub(super) fn about(mut self, whole: &str) -> Self {
+        let (Self::Form { text, .. } | Self::Range { text, .. }) = &mut self;
+        whole.clone_into(text);
+        self
+    }
+}
+
 /// Processing power in thousandths of a vCPU: `250m`, `2`, `0.5`.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -56,17 +65,17 @@ pub struct Bandwidth(u64);
 /// A unit's name and how many of the smallest unit it is.
 type Scale = (&'static str, u64);
 
-struct Form {
-    what: &'static str,
-    example: &'static str,
-    scales: &'static [Scale],
-    max: u64,
+pub(super) struct Form {
+    pub(super) what: &'static str,
+    pub(super) example: &'static str,
+    pub(super) scales: &'static [Scale],
+    pub(super) max: u64,
     /// Part of the smallest unit counts as one more, and is not refused.
-    rounds_up: bool,
+    pub(super) rounds_up: bool,
 }
 
 /// `text` as a whole number of the smallest unit.
-fn parse(text: &str, form: &Form) -> Result<u64, UnitError> {
+pub(super) fn parse(text: &str, form: &Form) -> Result<u64, UnitError> {
     let Form { what, example, .. } = *form;
     let Form {
         scales,

@@ -102,3 +102,28 @@ fn who_names_no_service_or_too_many_replicas_is_refused() {
     assert!(matches!(refusal, Refusal::Invalid { .. }), "{refusal}");
     assert_eq!(world.one(scale(1)), Ok(Applied::Unchanged));
 }
+
+#[test]
+fn scaling_keeps_to_the_limit_on_replicas_once_all_leads_agree() {
+    use crate::{feature::Feature, world};
+
+    let mut application = goal::parse(SHOP).unwrap().remove(0);
+    let mut large = application.services[&name("front")].clone();
+    large.replicas = 999;
+    let names = (0..10).map(|n| name(&format!("s{n}")));
+    application
+        .services
+        .extend(names.map(|name| (name, large.clone())));
+    let mut kb = world::founded();
+    let mut apply = |level, command| {
+        kb.level = level;
+        world::apply(&mut kb, 1, command)
+    };
+    let level = Feature::ScaleLimit.level();
+    apply(level, Command::Apply(Box::new(application))).unwrap();
+    apply(level, scale(5)).unwrap();
+    let refusal = apply(level, scale(100)).unwrap_err().to_string();
+    assert!(refusal.contains("the limit is 10000"), "{refusal}");
+    apply(level - 1, scale(100)).unwrap();
+    apply(level, scale(99)).unwrap();
+}

@@ -23,7 +23,7 @@ impl Check {
             let (Some(text), Some(callee)) = (&link.policy, callee) else {
                 continue;
             };
-            let named = PolicyName::try_from(text.value.clone());
+            let named = PolicyName::try_from(text.value.to_ascii_lowercase());
             if named.is_ok_and(|policy| !callee.policies.contains(&policy)) {
                 let offered: Vec<_> = callee.policies.iter().map(ToString::to_string).collect();
                 let message = format!(

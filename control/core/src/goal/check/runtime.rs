@@ -1,33 +1,34 @@
 //! Validates the runtime settings of instances.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
 use crate::{
     goal::{
         Port, Requests, Restart, Runtime,
-        document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, VolumeDoc, Whole},
+        document::{
+            FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time, VolumeDoc, Whole,
+        },
         runtime::{
             ConfigFile, Limits, MAX_FILES, Probe, ProbeCheck, SecretUse, StopSignal, Volume,
         },
+        size::{MAX_FILE_NAME_BYTES, MAX_PATH_BYTES},
     },
     name::Name,
+    text::listed,
 };
 
 /// A day.
-const LONGEST: i64 = 86_400;
+const LONGEST: u32 = 86_400;
 /// Bounds the leads' wait for a fenced copy, seconds.
-const LONGEST_GRACE: i64 = 3_600;
+const LONGEST_GRACE: u32 = 3_600;
 /// Forbidden mount points.
 const RESERVED: [&str; 4] = ["/", "/proc", "/sys", "/dev"];
-/// Ours, then the spellings of Kubernetes and Compose.
-const RESTARTS: [(&str, Restart); 8] = [
+/// Ours, which are those of Kubernetes too, then those of Compose.
+const RESTARTS: [(&str, Restart); 5] = [
     ("always", Restart::Always),
     ("onFailure", Restart::OnFailure),
     ("never", Restart::Never),
-    ("Always", Restart::Always),
-    ("OnFailure", Restart::OnFailure),
-    ("Never", Restart::Never),
     ("on-failure", Restart::OnFailure),
     ("no", Restart::Never),
 ];
@@ -38,13 +39,14 @@ impl Check {
         path: &str,
         document: &ServiceDoc,
         (ports, requests): (&[Port], Option<Requests>),
+        env: &BTreeMap<String, String>,
     ) -> Runtime {
         let probe = |check: &mut Self, field: &str, document: &Option<ProbeDoc>| {
             let document = document.as_ref()?;
-            check.probe(&format!("{path}.{field}"), document, ports)
+            check.probe(&format!("{path}.{field}"), document, ports, env)
         };
-        let seconds = |check: &mut Self, field: &str, number: &Option<Whole>, range| {
-            check.whole(&format!("{path}.{field}"), number.as_ref()?, range)
+        let seconds = |check: &mut Self, field: &str, time: &Option<Time>, range| {
+            check.seconds(&format!("{path}.{field}"), time.as_ref()?, range)
         };
         let mut taken = BTreeMap::new();
         Runtime {
@@ -86,7 +88,13 @@ impl Check {
         }
     }
 
-    fn probe(&mut self, path: &str, document: &ProbeDoc, ports: &[Port]) -> Option<Probe> {
+    fn probe(
+        &mut self,
+        path: &str,
+        document: &ProbeDoc,
+        ports: &[Port],
+        env: &BTreeMap<String, String>,
+    ) -> Option<Probe> {
         let ProbeDoc {
             http_get,
             tcp_socket,
@@ -108,11 +116,11 @@ impl Check {
                 .probed_port(&format!("{path}.tcpSocket.port"), &tcp.port, ports)
                 .map(|port| ProbeCheck::Tcp { port }),
             (None, None, Some(exec)) => {
+                let field = format!("{path}.exec.command");
                 if exec.command.is_empty() {
-                    let field = format!("{path}.exec.command");
                     self.error(&field, 0, "is empty: name the program to run");
                 }
-                let command = exec.command.iter().map(|text| text.value.clone()).collect();
+                let command = self.command(&field, &exec.command, env);
                 Some(ProbeCheck::Exec { command })
             }
             _ => {
@@ -120,16 +128,19 @@ impl Check {
                 None
             }
         };
-        let mut number = |field: &str, number: &Option<Whole>, least: i64, usual: u32| match number
-        {
-            Some(number) => self.whole(&format!("{path}.{field}"), number, least..=LONGEST),
+        let mut seconds = |field: &str, time: &Option<Time>, least: u32, usual: u32| match time {
+            Some(time) => self.seconds(&format!("{path}.{field}"), time, least..=LONGEST),
             None => Some(usual),
         };
-        let initial_delay_s = number("initialDelaySeconds", &document.initial_delay_seconds, 0, 0);
-        let period_s = number("periodSeconds", &document.period_seconds, 1, 10);
-        let timeout_s = number("timeoutSeconds", &document.timeout_seconds, 1, 1);
-        let failure_threshold = number("failureThreshold", &document.failure_threshold, 1, 3);
-        let success_threshold = number("successThreshold", &document.success_threshold, 1, 1);
+        let initial_delay_s = seconds("initialDelaySeconds", &document.initial_delay_seconds, 0, 0);
+        let period_s = seconds("periodSeconds", &document.period_seconds, 1, 10);
+        let timeout_s = seconds("timeoutSeconds", &document.timeout_seconds, 1, 1);
+        let mut count = |field: &str, number: &Option<Whole>, usual: u32| match number {
+            Some(number) => self.whole(&format!("{path}.{field}"), number, 1..=LONGEST.into()),
+            None => Some(usual),
+        };
+        let failure_threshold = count("failureThreshold", &document.failure_threshold, 3);
+        let success_threshold = count("successThreshold", &document.success_threshold, 1);
         Some(Probe {
             check: check?,
             initial_delay_s: initial_delay_s?,
@@ -147,11 +158,11 @@ impl Check {
         }
         let number = text.value.parse().ok().filter(|port| *port > 0);
         if number.is_none() {
-            let names: Vec<&str> = ports.iter().map(|port| port.name.as_str()).collect();
+            let names = ports.iter().map(|port| port.name.as_str());
             let message = format!(
                 "{:?} is no port: use 1 to 65535 or the name of a declared one ({})",
                 text.value,
-                names.join(", ")
+                listed(names)
             );
             self.error(path, text.referenced.line(), message);
         }
@@ -174,14 +185,19 @@ impl Check {
 
     fn absolute(&mut self, path: &str, text: &Text) -> Option<String> {
         let parts = text.value.split('/');
-        let is_plain = text.value.starts_with('/')
-            && !text.value.contains('\0')
-            && parts.clone().all(|part| part != ".." && part != ".");
-        if !is_plain {
-            let message = format!(
-                "{:?} is not an absolute path: begin with '/', without '.' and '..'",
-                text.value
-            );
+        let is_plain =
+            text.value.starts_with('/') && parts.clone().all(|part| part != ".." && part != ".");
+        let is_too_long = text.value.len() > MAX_PATH_BYTES
+            || parts.clone().any(|part| part.len() > MAX_FILE_NAME_BYTES);
+        let problem = if !is_plain {
+            Some("is not an absolute path: begin with '/', without '.' and '..'".to_owned())
+        } else if text.value.contains('\0') {
+            Some("has a NUL, which no path can have: remove it".to_owned())
+        } else {
+            is_too_long.then(|| format!("is too long for Linux: use at most {MAX_PATH_BYTES} bytes, and {MAX_FILE_NAME_BYTES} between slashes"))
+        };
+        if let Some(problem) = problem {
+            let message = format!("{:?} {problem}", text.value);
             self.error(path, text.referenced.line(), message);
             return None;
         }
@@ -237,7 +253,7 @@ impl Check {
         documents: &[VolumeDoc],
         taken: &mut BTreeMap<String, String>,
     ) -> Vec<Volume> {
-        let mut volumes: Vec<Volume> = Vec::new();
+        let (mut volumes, mut names) = (Vec::new(), BTreeSet::new());
         for (i, document) in documents.iter().enumerate() {
             let path = format!("{path}.volumes[{i}]");
             let name: Option<Name> = self.parse(&format!("{path}.name"), &document.name);
@@ -247,7 +263,7 @@ impl Check {
             let (Some(name), Some(mount_path)) = (name, mount_path) else {
                 continue;
             };
-            if volumes.iter().any(|other| other.name == name) {
+            if !names.insert(name.clone()) {
                 let message = format!("{:?} names two volumes: give each its own", name.as_str());
                 let line = document.name.referenced.line();
                 self.error(&format!("{path}.name"), line, message);
@@ -321,7 +337,8 @@ impl Check {
         service: &ServiceDoc,
         taken: &mut BTreeMap<String, String>,
     ) -> Vec<SecretUse> {
-        let mut uses: Vec<SecretUse> = Vec::new();
+        let mut uses = Vec::new();
+        let mut variables: BTreeSet<_> = service.env.0.iter().map(|it| &it.name.value).collect();
         for (i, document) in service.secrets.iter().enumerate() {
             let path = format!("{path}.secrets[{i}]");
             let SecretDoc {
@@ -337,11 +354,7 @@ impl Check {
             if let Some(text) = env {
                 let field = format!("{path}.env");
                 self.variable(&field, &text.value, text.referenced.line());
-                let is_taken = service.env.has(&text.value)
-                    || uses
-                        .iter()
-                        .any(|other| other.env.as_ref() == Some(&text.value));
-                if is_taken {
+                if !variables.insert(&text.value) {
                     let message = format!("{:?} is set twice: keep one of them", text.value);
                     self.error(&field, text.referenced.line(), message);
                 }

@@ -20,7 +20,7 @@ impl Check {
         let max_surge = portion("maxSurge", &document.max_surge);
         let seconds = document.min_ready_seconds.as_ref();
         let min_ready_s =
-            seconds.and_then(|it| self.whole(&format!("{path}.minReadySeconds"), it, 0..=86_400));
+            seconds.and_then(|it| self.seconds(&format!("{path}.minReadySeconds"), it, 0..=86_400));
         let obstacle = if writers == Some(Writers::One) {
             Some("writers: one stops the old instance first")
         } else if runtime.has_exclusive_volume() {

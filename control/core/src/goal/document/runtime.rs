@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Text, Whole};
+use super::{Numeral, Text, Time, Whole};
 
 /// A repeated check: exactly one of `httpGet`, `tcpSocket` and `exec`.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -20,16 +20,16 @@ pub(in crate::goal) struct ProbeDoc {
     pub(in crate::goal) exec: Option<ExecDoc>,
     /// From the start of the process to the first check; 0 when it is left out.
     #[serde(default)]
-    #[schemars(with = "Option<u32>")]
-    pub(in crate::goal) initial_delay_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>")]
+    pub(in crate::goal) initial_delay_seconds: Option<Time>,
     /// From one check to the next, more often while it is not ready yet; 10 when it is left out.
     #[serde(default)]
-    #[schemars(with = "Option<u32>", extend("minimum" = 1))]
-    pub(in crate::goal) period_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 1))]
+    pub(in crate::goal) period_seconds: Option<Time>,
     /// The timeout of one check; 1 when it is left out.
     #[serde(default)]
-    #[schemars(with = "Option<u32>", extend("minimum" = 1))]
-    pub(in crate::goal) timeout_seconds: Option<Whole>,
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 1))]
+    pub(in crate::goal) timeout_seconds: Option<Time>,
     /// Failures in a row that count; 3 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]

@@ -45,9 +45,9 @@ fn takes(message: &Message<'_>) -> Fate {
 
 /// A goal file of [`LARGE`] bytes.
 fn large(name: &str) -> String {
-    let word = "x".repeat(LARGE);
+    let words = vec!["x".repeat(LARGE / 3); 3].join(", ");
     let goal = GOAL.replace("NAME", name);
-    goal.replace("/bin/true", &format!("/bin/true, {word}"))
+    goal.replace("/bin/true", &format!("/bin/true, {words}"))
 }
 
 impl Group {

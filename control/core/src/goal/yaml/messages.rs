@@ -1,0 +1,106 @@
+//! Turns the parser's errors into messages with the field, the offending text and a way out.
+
+use std::ops::ControlFlow;
+
+use serde_saphyr::Location;
+
+use super::walk::walk;
+use crate::{goal::GoalError, text::shortened};
+
+/// Characters of a line that are quoted.
+const QUOTED: usize = 120;
+/// Bytes of the parser's own message, which may list all fields of a service.
+const PROBLEM_BYTES: usize = 750;
+
+pub(super) fn explain(text: &str, error: &serde_saphyr::Error) -> GoalError {
+    let message = error.to_string();
+    let problem = problem(&message);
+    let location = error.location();
+    let written = location.and_then(|location| written(text, location));
+    let advice = advice(problem, written.as_deref().unwrap_or_default());
+    let advice = shortened(&advice, PROBLEM_BYTES);
+    let message = match written.filter(|_| !problem.starts_with("missing")) {
+        Some(written) => format!("{advice}; it reads `{written}`"),
+        None => advice.into_owned(),
+    };
+    let path = location.and_then(|location| field(text, location, problem));
+    let line = location.map_or(0, |location| location.line());
+    GoalError::new(&path.unwrap_or_default(), line, &message)
+}
+
+/// The parser's message without the location, which has its own field, and without advice about parser options.
+fn problem(message: &str) -> &str {
+    let line = message.lines().next().unwrap_or_default();
+    let line = line.strip_prefix("error: ").unwrap_or(line);
+    let tails = [" at line ", ", set DuplicateKeyPolicy"];
+    let end = tails.iter().filter_map(|tail| line.rfind(tail)).min();
+    &line[..end.unwrap_or(line.len())]
+}
+
+fn advice(problem: &str, written: &str) -> String {
+    let advice = match problem {
+        _ if written.contains(":\u{a0}") => {
+            "there is a no-break space in this line, as web pages and word processors write them: type a plain one"
+        }
+        _ if written.starts_with("```") => {
+            "this line is of the page that the file was copied from: remove it"
+        }
+        _ if problem.starts_with("budget breached") || problem.contains("alias replay limit") => {
+            "this is too much for one file, with all that its anchors stand for: write several"
+        }
+        _ if problem.starts_with("tabs disallowed") => {
+            "a tab is no indentation in YAML: write spaces"
+        }
+        "invalid i64" | "invalid u32" => "this is no whole number: write one, as in 2",
+        "invalid boolean" => "this is neither true nor false: write one of them",
+        _ if problem.starts_with("cannot deserialize null into string") => {
+            "a text is expected here: write one, or \"\" for an empty one"
+        }
+        "expected string scalar" => {
+            "a text is expected here: put it in quotes if it has brackets, braces or a colon"
+        }
+        _ if problem.starts_with("recursion limit") => {
+            "lists and mappings nest too deep: close the brackets, or quote what is meant as text"
+        }
+        "expected mapping start" => "fields are expected here: write them as key: value",
+        "expected sequence start" => {
+            "a list is expected here: write it as [a, b], or each item after a dash"
+        }
+        _ if problem.starts_with("missing field") => return format!("{problem}: add it"),
+        _ if problem.starts_with("duplicate") => return format!("{problem}: keep one of them"),
+        _ => problem,
+    };
+    advice.to_owned()
+}
+
+/// The line at a location, or the part of a long line around it; `None` where it is empty.
+fn written(text: &str, location: Location) -> Option<String> {
+    let index = usize::try_from(location.line()).ok()?.checked_sub(1)?;
+    let line = text.lines().nth(index)?;
+    if line.trim().chars().count() <= QUOTED {
+        return Some(line.trim().to_owned()).filter(|it| !it.is_empty());
+    }
+    let skipped = usize::try_from(location.column()).ok()?;
+    let skipped = skipped.saturating_sub(QUOTED / 3);
+    let mut rest = line.chars().skip(skipped);
+    let part: String = rest.by_ref().take(QUOTED).collect();
+    let dots = |is_cut| if is_cut { "..." } else { "" };
+    let (before, after) = (dots(skipped > 0), dots(rest.next().is_some()));
+    Some(format!("{before}{}{after}", part.trim()))
+}
+
+/// The field that begins at a location. A mapping without braces begins where its first key does.
+fn field(text: &str, location: Location, problem: &str) -> Option<String> {
+    let is_about_key = problem.starts_with("unknown field") || problem.starts_with("duplicate");
+    let wanted = (location.line(), location.column());
+    walk(text, |step| {
+        let here = (step.line(), step.span.start.col() as u64 + 1);
+        if here != wanted || !step.event.is_node() || is_about_key && !step.is_key() {
+            return ControlFlow::Continue(());
+        }
+        ControlFlow::Break(match problem.starts_with("missing") && step.is_key() {
+            true => step.parent_path(),
+            false => step.path(),
+        })
+    })
+}
