@@ -2,6 +2,7 @@
 
 use super::{ReportAge, Site, View};
 use crate::{
+    feature::Feature,
     goal::{self, Bytes, Cpu, Latency, PolicyName, Spread},
     name::{Name, ServiceName, Slot},
     report::{Phase, Tier},
@@ -239,7 +240,12 @@ impl View<'_> {
                 });
             }
         }
-        if !want.residency.is_empty() && !want.residency.contains(&site.region) {
+        // Only ASCII is folded: Unicode's tables differ between releases, and replicas must agree.
+        let is_here = |region: &String| match self.kb.supports(Feature::RegionCase) {
+            true => region.eq_ignore_ascii_case(&site.region),
+            false => *region == site.region,
+        };
+        if !want.residency.is_empty() && !want.residency.iter().any(is_here) {
             let need: Vec<&str> = want.residency.iter().map(String::as_str).collect();
             reasons.push(Unfit::Residency {
                 need: need.join(" or "),

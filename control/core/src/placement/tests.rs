@@ -20,6 +20,30 @@ fn a_decision_says_what_every_other_cluster_would_have_cost() {
 }
 
 #[test]
+fn a_region_matches_in_any_case_once_all_leads_agree() {
+    use crate::feature::Feature;
+
+    let mut world = World::new();
+    let constrained = "command: [stock]\n      constraints: { residency: [DE] }";
+    world
+        .apply(&SHOP.replace("command: [stock]", constrained))
+        .unwrap();
+    world.settle();
+    assert_eq!(world.kb.clusters[&name("cloud")].facts.region, "de");
+    let level = Feature::RegionCase.level();
+    for (level, is_refused) in [(level, false), (level - 1, true)] {
+        world.kb.level = level;
+        let view = View::new(&world.kb, world.now_ms);
+        let reasons = view.refusals(
+            &slot("default/shop/stock#0"),
+            &name("cloud"),
+            Reservation::Already,
+        );
+        assert_eq!(!reasons.is_empty(), is_refused, "{reasons:?}");
+    }
+}
+
+#[test]
 fn every_hard_constraint_is_refused_by_name_and_numbers() {
     let mut world = World::new();
     let needy = SHOP.replace(
