@@ -12,7 +12,7 @@
 //!        - { name: edge-1, netns: /run/netns/edge-1, cni_socket: /run/weft/edge-1.sock, cpu: 2, memory: 4Gi }
 //! ```
 //!
-//! In a Kubernetes cluster `driver: { kubernetes: {} }` is enough.
+//! In a Kubernetes cluster `driver: { kubernetes: {} }` is enough. `docs/agent-file.md` lists every field.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,8 @@ use std::{
 };
 
 use control_core::{
-    goal::{Bytes, Cpu, Requests},
+    goal::{Bytes, Cpu, ErrorList, GoalErrors, Requests, yaml},
+    name::NameError,
     report::ClusterFacts,
 };
 use netmanager_api::identity::is_label;
@@ -31,11 +32,14 @@ use serde::{Deserialize, Deserializer, de};
 
 use crate::policy::Policy;
 
+mod facts;
+
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The cluster's name; must be the one in the agent's certificate.
     pub cluster: String,
+    #[serde(with = "facts::WrittenFacts")]
     pub facts: ClusterFacts,
     /// The operator's limits on instances in this cluster.
     #[serde(default)]
@@ -162,21 +166,18 @@ pub enum ConfigError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{path}: {message}")]
-    Parse { path: PathBuf, message: String },
-    #[error("{path}: {field}: {problem}")]
-    Field {
-        path: PathBuf,
-        /// The path of the field.
-        field: String,
-        /// The invalid value and how to fix it.
-        problem: String,
-    },
+    #[error("{path}: {errors}")]
+    Invalid { path: PathBuf, errors: GoalErrors },
+}
+
+/// The text of the agent's file, in whichever encoding it was saved.
+pub(crate) fn read(path: &Path) -> std::io::Result<String> {
+    Ok(yaml::decode(&std::fs::read(path)?)?)
 }
 
 impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        let text = read(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;
@@ -184,18 +185,12 @@ impl Config {
     }
 
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let config: Self = serde_saphyr::from_str(text).map_err(|error| ConfigError::Parse {
+        let config = yaml::document::<Self>(text);
+        let config = config.and_then(|config| config.check(text).map(|()| config));
+        config.map_err(|errors| ConfigError::Invalid {
             path: path.to_owned(),
-            message: error.to_string(),
-        })?;
-        config
-            .check()
-            .map_err(|(field, problem)| ConfigError::Field {
-                path: path.to_owned(),
-                field,
-                problem,
-            })?;
-        Ok(config)
+            errors,
+        })
     }
 
     #[must_use]
@@ -213,40 +208,33 @@ impl Config {
             .collect()
     }
 
-    fn check(&self) -> Result<(), (String, String)> {
-        check_label("cluster".to_owned(), &self.cluster)?;
-        let mut names = BTreeSet::new();
-        for (index, node) in self.driver.nodes().iter().enumerate() {
-            let field = format!("driver.local.nodes[{index}].name");
-            check_label(field.clone(), &node.name)?;
-            if !names.insert(&node.name) {
-                return Err((
-                    field,
-                    format!("{:?} stands twice: name each node once", node.name),
-                ));
+    /// Checks the names; `text` has their lines.
+    fn check(&self, text: &str) -> Result<(), GoalErrors> {
+        let mut errors = ErrorList::default();
+        let mut report = |field: &str, problem: Option<String>| {
+            if let Some(problem) = problem {
+                errors.push(field, yaml::line_of(text, field), &problem);
             }
+        };
+        report("cluster", label_problem(&self.cluster));
+        let mut names = BTreeSet::new();
+        for (index, LocalNode { name, .. }) in self.driver.nodes().iter().enumerate() {
+            let problem = match names.insert(name) {
+                true => label_problem(name),
+                false => Some(format!("{name:?} stands twice: name each node once")),
+            };
+            report(&format!("driver.local.nodes[{index}].name"), problem);
         }
         if names.is_empty() && matches!(self.driver, DriverConfig::Local(_)) {
-            return Err((
-                "driver.local.nodes".to_owned(),
-                "there is none: a cluster needs at least one node".to_owned(),
-            ));
+            let problem = "there is none: a cluster needs at least one node";
+            report("driver.local.nodes", Some(problem.to_owned()));
         }
-        Ok(())
+        errors.finish()
     }
 }
 
-fn check_label(field: String, name: &str) -> Result<(), (String, String)> {
-    if is_label(name) {
-        Ok(())
-    } else {
-        Err((
-            field,
-            format!(
-                "{name:?} is not a name: use 1 to 63 of a-z, 0-9 and '-', first and last a letter or digit"
-            ),
-        ))
-    }
+fn label_problem(name: &str) -> Option<String> {
+    (!is_label(name)).then(|| NameError::Label(name.to_owned()).to_string())
 }
 
 /// A quantity as written, with or without quotes (`2`, `500m`, `4Gi`).
@@ -273,6 +261,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Map, Value, json};
+
     use super::*;
 
     const GOOD: &str = "
@@ -324,23 +314,150 @@ driver:
     }
 
     #[test]
-    fn an_error_names_the_file_the_field_and_the_value() {
-        for (right, wrong, needles) in [
-            ("cluster: edge", "cluster: Edge", ["cluster", "\"Edge\""]),
-            ("run_dir:", "rundir:", ["rundir", "run_dir"]),
-            ("cpu: 500m", "cpu: 500u", ["500u", "line 10"]),
+    fn an_error_names_the_file_the_line_the_field_the_value_and_the_way_out() {
+        for (right, wrong, place, needles) in [
+            (
+                "cluster: edge",
+                "cluster: Edge",
+                "2: cluster",
+                ["\"Edge\"", "use 1 to 63"],
+            ),
+            (
+                "run_dir:",
+                "rundir:",
+                "6: driver.local.rundir",
+                ["rundir", "run_dir"],
+            ),
+            (
+                "cpu: 500m",
+                "cpu: 500u",
+                "10: driver.local.nodes[1].cpu",
+                ["500u", "write 250m"],
+            ),
+            (
+                "gpus: 1",
+                "gpus: 1.5",
+                "10: driver.local.nodes[1].gpus",
+                ["1.5", "whole number"],
+            ),
             (
                 "name: edge-2",
                 "name: edge-1",
-                ["driver.local.nodes[1].name", "twice"],
+                "10: driver.local.nodes[1].name",
+                ["edge-1", "once"],
             ),
-            ("tier: edge", "tier: shore", ["shore", "cloud"]),
+            (
+                "tier: edge",
+                "tier: shore",
+                "3: facts.tier",
+                ["shore", "cloud"],
+            ),
+            (
+                "kwh: 120",
+                "kwh: -1",
+                "3: facts.carbon_g_kwh",
+                ["\"-1\"", "212.5"],
+            ),
+            (
+                "kwh: 120",
+                "kwh: 120g",
+                "3: facts.carbon_g_kwh",
+                ["120g", "without a unit"],
+            ),
+            (
+                "kwh: 120",
+                "kwh: 120,5",
+                "3: facts.carbon_g_kwh",
+                ["120,5", "comma"],
+            ),
+            (
+                ", carbon_g_kwh: 120",
+                "",
+                "3: facts",
+                ["carbon_g_kwh", "add it"],
+            ),
         ] {
             let error = parse(&GOOD.replace(right, wrong)).unwrap_err();
-            assert!(error.starts_with("agent.yaml: "), "{error}");
+            let begin = format!("agent.yaml: line {place}: ");
+            assert!(error.starts_with(&begin), "{begin}: {error}");
             for needle in needles {
                 assert!(error.contains(needle), "{needle:?} is not in: {error}");
             }
         }
+    }
+
+    #[test]
+    fn every_fact_takes_decimals() {
+        let facts = "facts: { tier: Edge, region: AT, cpu_price_ueur_h: 4e+04, memory_price_ueur_h: 1.4, \
+                     egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5 }";
+        let text = GOOD.replace(GOOD.lines().nth(2).unwrap(), facts);
+        let want = ClusterFacts {
+            memory_price_ueur_h: 1,
+            egress_price_ueur_gib: 8,
+            carbon_g_kwh: 213,
+            ..parse(GOOD).unwrap().facts
+        };
+        assert_eq!(parse(&text).unwrap().facts, want);
+    }
+
+    #[test]
+    fn a_file_may_be_utf_16() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let units = [0xfeff].into_iter().chain(GOOD.encode_utf16());
+        std::fs::write(&file, units.flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+        assert_eq!(Config::load(file.path()).unwrap(), parse(GOOD).unwrap());
+    }
+
+    /// The fields of the mapping at `pointer` and below, as the parser lists them when it meets an unknown one.
+    fn fields(example: &Value, pointer: &str, path: &str, found: &mut BTreeSet<String>) {
+        let mut probe = example.clone();
+        let known = match probe.pointer_mut(pointer) {
+            Some(Value::Array(_)) => {
+                return fields(
+                    example,
+                    &format!("{pointer}/0"),
+                    &format!("{path}[]"),
+                    found,
+                );
+            }
+            Some(Value::Object(mapping)) if !path.ends_with("labels") => {
+                *mapping = Map::from_iter([("?".to_owned(), json!(0))]);
+                let error = parse(&format!("{probe:#}")).unwrap_err();
+                let (_, known) = error.split_once("expected one of ").expect(&error);
+                known.split(';').next().unwrap().to_owned()
+            }
+            Some(_) => {
+                found.insert(path.trim_start_matches('.').to_owned());
+                return;
+            }
+            // Each example has one driver.
+            None if pointer.rsplit_once('/').unwrap().0 == "/driver" => return,
+            None => panic!("the examples lack {path}"),
+        };
+        for field in known.split(", ") {
+            fields(
+                example,
+                &format!("{pointer}/{field}"),
+                &format!("{path}.{field}"),
+                found,
+            );
+        }
+    }
+
+    #[test]
+    fn the_reference_page_has_a_row_for_every_field_and_its_examples_parse() {
+        let page = include_str!("../../../docs/agent-file.md");
+        let blocks = page.split("```yaml\n").skip(1);
+        let (mut example, mut found) = (Map::new(), BTreeSet::new());
+        for block in blocks.map(|it| it.split_once("```").unwrap().0) {
+            example.extend(serde_saphyr::from_str::<Map<_, _>>(block).unwrap());
+            let example = Value::Object(example.clone());
+            parse(&example.to_string()).unwrap();
+            fields(&example, "", "", &mut found);
+        }
+        let rows = page.lines().filter_map(|row| row.strip_prefix("| `"));
+        let rows: BTreeSet<_> = rows.map(|row| row.split('`').next().unwrap()).collect();
+        let found = found.iter().map(|path| path.trim_end_matches("[]"));
+        assert_eq!(rows, found.collect());
     }
 }

@@ -1,12 +1,15 @@
 //! Reloads the cluster's facts from the configuration file, because prices and carbon intensity vary over the day. All
 //! other settings need a restart.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use control_core::report::ClusterFacts;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{config::Config, lead::chain};
+use crate::{
+    config::{self, Config},
+    lead::chain,
+};
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,7 +30,7 @@ impl FactsFile {
         let (mut seen, mut judged) = (None, None);
         loop {
             sleep(POLL_INTERVAL).await;
-            let text = fs::read_to_string(&self.path).map_err(|error: io::Error| error.to_string());
+            let text = config::read(&self.path).map_err(|error| error.to_string());
             // Require two equal reads, to skip a file that is still being written.
             if seen.as_ref() == Some(&text) && judged.as_ref() != Some(&text) {
                 match text.clone().and_then(|text| self.parse(&text)) {

@@ -1,0 +1,64 @@
+//! The `facts` of the agent's file as people write them. Placement decides on integers, so decimals are rounded here.
+
+use std::collections::BTreeMap;
+
+use control_core::{
+    goal::yaml::Numeral,
+    report::{ClusterFacts, Tier},
+};
+use serde::{Deserialize, Deserializer, de};
+
+#[derive(Deserialize)]
+#[serde(remote = "ClusterFacts", deny_unknown_fields)]
+pub(super) struct WrittenFacts {
+    #[serde(deserialize_with = "tier")]
+    tier: Tier,
+    region: String,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "rounded")]
+    cpu_price_ueur_h: u64,
+    #[serde(default, deserialize_with = "rounded")]
+    memory_price_ueur_h: u64,
+    #[serde(default, deserialize_with = "rounded")]
+    egress_price_ueur_gib: u64,
+    #[serde(deserialize_with = "rounded")]
+    cpu_power_mw: u64,
+    #[serde(deserialize_with = "rounded")]
+    carbon_g_kwh: u64,
+    #[serde(default)]
+    prefixes: Vec<ipnet::IpNet>,
+}
+
+fn tier<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tier, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    match text.to_ascii_lowercase().as_str() {
+        "cloud" => Ok(Tier::Cloud),
+        "fog" => Ok(Tier::Fog),
+        "edge" => Ok(Tier::Edge),
+        _ => Err(de::Error::custom(format!(
+            "{text:?} is not known: use cloud, fog, edge"
+        ))),
+    }
+}
+
+fn rounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let Numeral(text) = Numeral::deserialize(deserializer)?;
+    if let Ok(whole) = text.parse() {
+        return Ok(whole);
+    }
+    let number = text.parse::<f64>().ok();
+    let Some(number) = number.filter(|it| (0.0..u64::MAX as f64).contains(it)) else {
+        return Err(de::Error::custom(format!(
+            "{text:?} is not a number of 0 or more: write it as in 212 or 212.5, without a unit"
+        )));
+    };
+    let whole = number.round() as u64;
+    if whole == 0 && number > 0.0 {
+        tracing::warn!(
+            number,
+            "a fact is rounded to 0: prices are in micro-EUR, power is in milliwatts"
+        );
+    }
+    Ok(whole)
+}
