@@ -84,7 +84,7 @@ pub(crate) struct Invite {
     /// The cluster.
     name: Name,
     /// The string's lifetime.
-    #[arg(long, value_name = "MINUTES", default_value_t = 15)]
+    #[arg(long, value_name = "MINUTES", default_value_t = 15, value_parser = control_core::goal::time::minutes)]
     minutes: u64,
     /// Invalidate the earlier join string instead of printing one.
     #[arg(long, conflicts_with_all = ["minutes", "out"])]

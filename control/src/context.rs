@@ -20,6 +20,7 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
+use control_core::goal::decode;
 use serde::{Deserialize, Serialize};
 
 /// Lead addresses and credentials.
@@ -79,7 +80,7 @@ impl Contexts {
         let Some(path) = path() else {
             return Ok(Self::default());
         };
-        let text = match fs::read_to_string(&path) {
+        let text = match fs::read(&path).and_then(|bytes| Ok(decode(&bytes)?)) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => return Err(error).context(format!("failed to read {}", path.display())),

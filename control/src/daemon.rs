@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use control_core::goal::Bytes;
+use control_core::goal::{Bytes, time};
 use tokio::{
     net::lookup_host,
     runtime::{Builder, Runtime},
@@ -218,22 +218,11 @@ async fn addresses(hosts: BTreeMap<String, String>, all: bool) -> BTreeMap<Strin
     found
 }
 
-/// `10s`, `250ms` or `2m`.
+/// A positive time with its unit, as in `250ms`, `10s` or `1h30m`.
 pub(crate) fn duration(text: &str) -> anyhow::Result<Duration> {
-    let split = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: u64 = number
-        .parse()
-        .context("expected a number and a unit, like 10s")?;
-    ensure!(number > 0, "it must be more than nothing");
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
-        _ => Err(anyhow!("unknown unit {unit:?}: use ms, s or m")),
-    }
+    let time = time::duration(text)?;
+    ensure!(!time.is_zero(), "it must be more than nothing");
+    Ok(time)
 }
 
 #[cfg(test)]
@@ -245,16 +234,8 @@ mod tests {
         assert_eq!(duration("250ms").unwrap(), Duration::from_millis(250));
         assert_eq!(duration("10s").unwrap(), Duration::from_secs(10));
         assert_eq!(duration("2m").unwrap(), Duration::from_secs(120));
-        for bad in [
-            "",
-            "10",
-            "s",
-            "1h",
-            "-1s",
-            "0s",
-            "1.5s",
-            "99999999999999999999s",
-        ] {
+        assert_eq!(duration("1h").unwrap(), Duration::from_secs(3_600));
+        for bad in ["", "10", "s", "-1s", "0s", "99999999999999999999s"] {
             assert!(duration(bad).is_err(), "{bad:?}");
         }
     }

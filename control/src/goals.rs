@@ -11,7 +11,10 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use control_api::http::{ApplyResponse, Changed};
-use control_core::{goal, name::AppName};
+use control_core::{
+    goal::{self, size::MAX_FILE_BYTES},
+    name::AppName,
+};
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs, is_undone},
@@ -48,6 +51,11 @@ impl Apply {
             is_one || self.once.key().is_none(),
             "--idempotency-key is one change's: apply the files one by one with a key each"
         );
+        for File { name, text } in &files {
+            for warning in goal::split_arguments(text) {
+                eprintln!("warning: {name}: {warning}");
+            }
+        }
         if !is_one && !self.dry_run {
             self.check(&files)?;
         }
@@ -123,17 +131,35 @@ struct File {
     text: String,
 }
 
+impl File {
+    fn read(name: String, source: io::Result<impl Read>) -> anyhow::Result<Self> {
+        // UTF-32 takes four bytes for one of UTF-8, and four for its byte order mark.
+        let most = 4 * MAX_FILE_BYTES + 4;
+        let mut bytes = Vec::new();
+        let read = source.and_then(|it| it.take(most as u64 + 1).read_to_end(&mut bytes));
+        read.with_context(|| format!("failed to read {name}"))?;
+        let text = (bytes.len() <= most)
+            .then(|| goal::decode(&bytes))
+            .transpose();
+        let text = text.with_context(|| format!("failed to read {name}"))?;
+        let text = text.filter(|text| text.len() <= MAX_FILE_BYTES);
+        let text = text.with_context(|| {
+            format!(
+                "{name} is larger than {} MiB: apply its applications as several files, or as a folder of them",
+                MAX_FILE_BYTES >> 20
+            )
+        })?;
+        Ok(Self { name, text })
+    }
+}
+
 /// Reads files, those of folders, and standard input.
 fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
     let mut files = Vec::new();
     for path in paths {
         let name = path.display();
         if path == Path::new("-") {
-            let mut text = String::new();
-            let read = io::stdin().read_to_string(&mut text);
-            read.context("failed to read standard input")?;
-            let name = "standard input".to_owned();
-            files.push(File { name, text });
+            files.push(File::read("standard input".to_owned(), Ok(io::stdin()))?);
             continue;
         }
         let found = match path.is_dir() {
@@ -145,10 +171,10 @@ fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
             "{name} holds no goal file: their names end in .yaml, .yml or .json"
         );
         for path in found {
-            let name = path.display().to_string();
-            let text = fs::read_to_string(&path);
-            let text = text.with_context(|| format!("failed to read {name}"))?;
-            files.push(File { name, text });
+            files.push(File::read(
+                path.display().to_string(),
+                fs::File::open(&path),
+            )?);
         }
     }
     Ok(files)
@@ -216,6 +242,14 @@ impl Delete {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_decoded_and_an_endless_one_is_refused() {
+        let file = File::read("f".to_owned(), Ok(&b"\xff\xfea\0:\0"[..])).unwrap();
+        assert_eq!(file.text, "a:");
+        let error = File::read("f".to_owned(), Ok(io::repeat(b'#'))).err();
+        assert!(error.unwrap().to_string().contains("larger than 2 MiB"));
+    }
 
     #[test]
     fn a_folder_is_its_goal_files_in_order() {

@@ -265,7 +265,9 @@ impl Token {
         let text = match self {
             Self::File(path) => {
                 check_secret_mode(path).with_context(bad)?;
-                fs::read_to_string(path).with_context(bad)?
+                control_core::goal::decode(&fs::read(path).with_context(bad)?)
+                    .ok()
+                    .with_context(bad)?
             }
             Self::Text(text) => text.clone(),
         };

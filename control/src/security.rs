@@ -63,7 +63,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "ACCESS")]
     access: Access,
     /// The token's lifetime.
-    #[arg(long, value_name = "DAYS", default_value_t = 30)]
+    #[arg(long, value_name = "DAYS", default_value_t = 30, value_parser = control_core::goal::time::days)]
     days: u64,
     /// The file to write the token to; it must not exist, and only its owner may read it.
     #[arg(long, value_name = "FILE")]

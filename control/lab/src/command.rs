@@ -117,6 +117,13 @@ pub struct LabSelector {
     lab: Option<String>,
 }
 
+fn lease(text: &str) -> Result<u64, String> {
+    match control_core::goal::time::seconds(text).map_err(|error| error.to_string())? {
+        seconds @ 1..=600 => Ok(seconds),
+        _ => Err("use 1 to 600 seconds".to_owned()),
+    }
+}
+
 /// The options of a new lab.
 #[derive(Clone, Debug, Args)]
 pub struct Up {
@@ -124,7 +131,7 @@ pub struct Up {
     #[arg(long = "delay")]
     delays: Vec<String>,
     /// Time that a cluster may be silent before its instances are placed elsewhere, seconds.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 3, value_parser = lease)]
     lease: u64,
     /// The owner process; the lab counts as dead once it exits.
     #[arg(long)]
@@ -133,7 +140,7 @@ pub struct Up {
     #[arg(long)]
     binaries: Option<PathBuf>,
     /// The timeout for the lab to become ready, seconds.
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, value_parser = control_core::goal::time::seconds)]
     within: u64,
     /// One JSON object.
     #[arg(long)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{
     Json,
-    extract::rejection::StringRejection,
+    extract::rejection::{BytesRejection, StringRejection},
     http::{
         StatusCode,
         header::{CONTENT_TYPE, RETRY_AFTER},
@@ -63,11 +63,22 @@ impl Refusal {
     /// The text of a request cannot be read; it may have `most` bytes.
     pub fn text(error: &StringRejection, most: usize, hint: &str) -> Self {
         match error.status() {
-            status @ StatusCode::PAYLOAD_TOO_LARGE => {
-                Self::new(status, format!("this is larger than {} MiB", most >> 20)).hint(hint)
-            }
+            StatusCode::PAYLOAD_TOO_LARGE => Self::too_large(most, hint),
             status => Self::new(status, error.body_text()).hint("send text in UTF-8"),
         }
+    }
+
+    /// The bytes of a request cannot be read; it may have `most`.
+    pub fn bytes(error: &BytesRejection, most: usize, hint: &str) -> Self {
+        match error.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => Self::too_large(most, hint),
+            status => Self::new(status, error.body_text()),
+        }
+    }
+
+    fn too_large(most: usize, hint: &str) -> Self {
+        let error = format!("this is larger than {} MiB", most >> 20);
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, error).hint(hint)
     }
 
     pub fn no_path(path: &str) -> Self {

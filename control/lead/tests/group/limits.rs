@@ -72,3 +72,15 @@ async fn who_guesses_tokens_is_told_to_wait() {
     assert_eq!(tokio::time::timeout(LIMIT, refused).await.unwrap(), 429);
     mesh.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_goal_file_may_be_sent_as_utf_16() {
+    let mesh = TestMesh::start(&["a"]).await;
+    mesh.leader().await;
+    let goal = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: wide }\n\
+                spec: { services: [{ name: web, command: [web] }] }\n";
+    let utf16: String = goal.chars().flat_map(|ascii| [ascii, '\0']).collect();
+    let (status, text) = mesh.ask("a", "POST", "/v1/applications", &utf16).await;
+    assert_eq!(status.as_u16(), 200, "{text}");
+    assert!(text.contains("default/wide"), "{text}");
+}

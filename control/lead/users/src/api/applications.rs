@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
 use axum::{
     Json,
+    body::Bytes,
     extract::{
         Path, Query, State,
-        rejection::{QueryRejection, StringRejection},
+        rejection::{BytesRejection, QueryRejection},
     },
 };
 use control_api::http::{
@@ -36,7 +37,7 @@ use crate::{
 };
 
 /// The largest goal file, bytes: axum's default body limit.
-const GOALS: usize = 2 << 20;
+const GOALS: usize = goal::size::MAX_FILE_BYTES;
 /// A dry run stops placing this long after its body arrived, queueing included. Listing the slots takes up to 1 s more.
 const PREVIEW_TIME: Duration = Duration::from_secs(3);
 /// The wait for a placement that was not ready with the commit, which has waited 1 s for it.
@@ -54,21 +55,21 @@ pub(super) async fn apply(
     asking: Authorisation,
     key: Key,
     query: Result<Query<ApplyQuery>, QueryRejection>,
-    body: Result<String, StringRejection>,
+    body: Result<Bytes, BytesRejection>,
 ) -> Answer<ApplyResponse> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
     let hint = "apply its applications as several files, or as a folder of them";
-    let body = body.map_err(|error| Refusal::text(&error, GOALS, hint))?;
+    let body = body.map_err(|error| Refusal::bytes(&error, GOALS, hint))?;
     let mut deadline = Instant::now() + PREVIEW_TIME;
     let lead = users.lead.clone();
     let checked = users.jobs.run(move |_| {
-        let goals = Goals::from(goal::parse(&body)?);
+        let goals = Goals::from(goal::parse(&goal::decode(&body)?)?);
         for goal in &*goals {
             asking.within(goal.name.namespace.as_str())?;
             check_level(&lead, "fields of this goal file", goal.level())?;
         }
         let needs_trial = query.dry_run || !is_clear(&lead, &goals);
-        Ok::<_, Refusal>((goals, key.request(body.as_bytes()), needs_trial))
+        Ok::<_, Refusal>((goals, key.request(&body), needs_trial))
     });
     let (goals, request, needs_trial) = checked.await??;
     let (mut recalled, mut trial) = (None, None);
