@@ -4,6 +4,10 @@
 //! unusable. Logs go to standard error, results to standard output.
 #![deny(unsafe_code)]
 
+// First, so that its macros replace the standard ones in all other modules.
+#[macro_use]
+mod terminal;
+
 mod agent;
 mod authority;
 mod backup;
@@ -31,7 +35,7 @@ mod watch;
 
 use std::{
     env,
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
     process::ExitCode,
 };
 
@@ -140,6 +144,7 @@ pub fn start_tracing(cli: &Cli) {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(has_colours())
+        .fmt_fields(terminal::PrintableFields)
         .with_writer(io::stderr)
         .init();
 }
@@ -155,8 +160,10 @@ const USELESS_DATA: u8 = 65;
 /// The change was accepted but did not complete.
 const WAIT_FAILED: u8 = 3;
 
+/// Prints the error that ends the program; returns its exit code.
 #[must_use]
-pub fn exit_code(error: &anyhow::Error) -> ExitCode {
+pub fn report(error: &anyhow::Error) -> ExitCode {
+    eprintln!("error: {error:#}");
     if error.is::<rollout::WaitFailed>() {
         return ExitCode::from(WAIT_FAILED);
     }
@@ -199,10 +206,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Completion { shell } => {
             let mut text = Vec::new();
             generate(shell, &mut Cli::command(), "weft", &mut text);
-            match io::stdout().write_all(&text) {
-                Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-                _ => Ok(()),
-            }
+            terminal::write(&String::from_utf8(text)?).map(drop)
         }
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes(kubernetes) => kubernetes.run(),

@@ -10,9 +10,6 @@ fn main() -> ExitCode {
     weft::start_tracing(&cli);
     match weft::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            weft::exit_code(&error)
-        }
+        Err(error) => weft::report(&error),
     }
 }

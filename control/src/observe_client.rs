@@ -9,7 +9,10 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
+use control_core::text::printable_json;
 use netmanager_api::observe::{DEFAULT_SOCKET, ObserveReply, Request};
+
+use crate::terminal::{self, Pipe};
 
 /// Connection and output options.
 #[derive(Debug, Args)]
@@ -28,7 +31,7 @@ impl ObserveClient {
         let stream = connect(&self.socket, request)?;
         let deadline = until.map(|until| Instant::now() + until);
         let mut lines = BufReader::new(DeadlineStream { stream, deadline });
-        tell(&mut lines, self.json, &mut io::stdout())
+        tell(&mut lines, self.json, terminal::write)
     }
 }
 
@@ -70,7 +73,11 @@ impl Read for DeadlineStream {
 }
 
 /// Prints the responses line by line.
-fn tell(lines: &mut impl BufRead, json: bool, out: &mut impl Write) -> anyhow::Result<()> {
+fn tell(
+    lines: &mut impl BufRead,
+    json: bool,
+    mut write: impl FnMut(&str) -> anyhow::Result<Pipe>,
+) -> anyhow::Result<()> {
     let mut line = String::new();
     loop {
         line.clear();
@@ -86,14 +93,12 @@ fn tell(lines: &mut impl BufRead, json: bool, out: &mut impl Write) -> anyhow::R
             bail!("{message}");
         }
         let text = if json {
-            line.trim_end().to_owned()
+            printable_json(line.trim_end()).into_owned()
         } else {
             said.to_string()
         };
-        match writeln!(out, "{text}").and_then(|()| out.flush()) {
-            // The reader closed the pipe.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-            written => written.context("failed to write the answer")?,
+        if write(&format!("{text}\n"))? == Pipe::Closed {
+            return Ok(());
         }
     }
 }
@@ -103,9 +108,12 @@ mod tests {
     use super::*;
 
     fn told(lines: &str, json: bool) -> anyhow::Result<String> {
-        let mut out = Vec::new();
-        tell(&mut lines.as_bytes(), json, &mut out)?;
-        Ok(String::from_utf8(out)?)
+        let mut out = String::new();
+        tell(&mut lines.as_bytes(), json, |text| {
+            out += text;
+            Ok(Pipe::Open)
+        })?;
+        Ok(out)
     }
 
     #[test]

@@ -1,17 +1,23 @@
 //! Formats control API responses as tables.
 
+mod apply;
 mod grounds;
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::fmt::Write;
 
 use comfy_table::{Table, presets};
 use control_api::http::{
-    Application, ApplyResponse, ApplyResult, AuditEntry, Binding, Cluster, Explained, Lead,
-    LeadAdded, LeadDisk, LeadState, List, Migration, Node, Quota, Revocation, Secret, Service,
-    Status, Token,
+    Application, AuditEntry, Binding, Cluster, Explained, Lead, LeadAdded, LeadDisk, LeadState,
+    List, Migration, Node, Quota, Revocation, Secret, Service, Status, Token,
 };
 use control_core::goal::Bytes;
 use control_core::placement::{Decision, Footprint, Lost, Parts, Verdict};
+use control_core::text::shortened;
+
+pub(crate) use self::apply::applied;
+
+/// Bytes of one line of a cell; `-o json` has all of it.
+const CELL_BYTES: usize = 500;
 
 /// A kind of thing that can be listed.
 pub(crate) trait Rows {
@@ -30,7 +36,11 @@ fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_header(header);
-    table.add_rows(rows);
+    let cell = |text: String| {
+        let lines = text.lines().map(|line| shortened(line, CELL_BYTES));
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(cell)));
     table.trim_fmt()
 }
 
@@ -374,44 +384,6 @@ pub(crate) fn lead_added(added: &LeadAdded) -> String {
     )
 }
 
-/// Formats the result of an apply: each slot's cluster, the objective's terms, and why other clusters lost.
-pub(crate) fn applied(answer: &ApplyResponse) -> String {
-    let mut text = String::new();
-    for application in &answer.applications {
-        let result = match application.result {
-            ApplyResult::Created => "created",
-            ApplyResult::Configured => "configured",
-            ApplyResult::Unchanged => "unchanged",
-        };
-        let dry = if answer.dry_run { " (dry run)" } else { "" };
-        text += &format!("{} {result}{dry}\n", application.name);
-        let rows = application.slots.iter().map(|slot| {
-            let (parts, why) = match (&slot.cluster, &slot.decision) {
-                (Some(_), Some(decision)) => (parts(&decision.parts), others(decision)),
-                (Some(_), None) => ("-".to_owned(), String::new()),
-                (None, _) => ("-".to_owned(), pending(&slot.pending)),
-            };
-            let cluster = slot.cluster.clone().unwrap_or_else(|| "pending".to_owned());
-            let [money, carbon, rtt] = footprint(slot.footprint.as_ref());
-            vec![slot.slot.clone(), cluster, money, carbon, rtt, parts, why]
-        });
-        text += &table(
-            &[
-                "SLOT",
-                "CLUSTER",
-                "EUR/h",
-                "gCO2e/h",
-                "RTT",
-                &format!("SCORE: {}", term_names(" ").to_uppercase()),
-                "OTHERS",
-            ],
-            rows,
-        );
-        text.push('\n');
-    }
-    text.trim_end().to_owned()
-}
-
 /// Micro-EUR as EUR.
 fn eur(micro: u64) -> String {
     format!("{}.{:06}", micro / 1_000_000, micro % 1_000_000)
@@ -444,16 +416,6 @@ fn others(decision: &Decision) -> String {
         Lost::Dearer { by, .. } => format!("{cluster}: score +{by}"),
     });
     lost.collect::<Vec<_>>().join("\n")
-}
-
-fn pending(clusters: &BTreeMap<String, Vec<String>>) -> String {
-    if clusters.is_empty() {
-        return "there is no cluster: weft get clusters".to_owned();
-    }
-    let reasons = clusters
-        .iter()
-        .map(|(cluster, reasons)| format!("{cluster}: {}", reasons.join(", ")));
-    reasons.collect::<Vec<_>>().join("\n")
 }
 
 /// Formats the output of `weft explain`.
@@ -570,18 +532,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_slot_says_why_for_each_cluster() {
-        let reasons = BTreeMap::from([
-            ("edge".to_owned(), vec!["cpu 500m > 200m free".to_owned()]),
-            (
-                "fog".to_owned(),
-                vec!["tier fog".to_owned(), "region de".to_owned()],
-            ),
-        ]);
-        assert_eq!(
-            pending(&reasons),
-            "edge: cpu 500m > 200m free\nfog: tier fog, region de"
-        );
-        assert!(pending(&BTreeMap::new()).contains("no cluster"));
+    fn a_long_cell_is_cut_short() {
+        let text = table(&["REASON"], [vec![format!("a{}z", "x".repeat(100_000))]]);
+        assert!(text.len() < 2 * CELL_BYTES && text.ends_with('z'), "{text}");
     }
 }

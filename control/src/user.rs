@@ -1,9 +1,7 @@
 //! `weft get`, `explain`, `migrate` and `status`.
 
-use std::io::{self, Write};
-
 use ::http::Method;
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
 use control_api::http::{self, Changed, List, MigrationRequest};
 use control_core::name::{Name, NameError, ServiceName, Slot};
@@ -13,6 +11,7 @@ use crate::{
     client::{ApiRequest, IdempotencyArgs, Leads},
     rollout::Wait,
     show::{self, Rows},
+    terminal,
     watch::{self, Form},
 };
 
@@ -48,21 +47,17 @@ impl Common {
     }
 
     /// Writes an answer as JSON, or as `text` makes it.
-    pub(crate) fn write<T: Serialize>(
+    pub(crate) fn write<T: Serialize + DeserializeOwned>(
         &self,
         answer: &T,
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         let text = match self.output {
-            Format::Json => serde_json::to_string_pretty(answer)?,
-            Format::Yaml => serde_saphyr::to_string(answer)?.trim_end().to_owned(),
-            Format::Table => text(answer),
+            Format::Json => terminal::json(answer)?,
+            Format::Yaml => terminal::yaml(answer)?,
+            Format::Table => text(&terminal::for_display(&serde_json::to_vec(answer)?)?),
         };
-        match writeln!(io::stdout(), "{text}") {
-            // The reader closed the pipe.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            written => written.context("failed to write the answer"),
-        }
+        terminal::write(&format!("{text}\n")).map(drop)
     }
 }
 

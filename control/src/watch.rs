@@ -2,11 +2,7 @@
 
 mod board;
 
-use std::{
-    io::{self, Write},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -14,6 +10,7 @@ use control_api::{
     http::Problem,
     watch::{Revision, WatchEvent},
 };
+use control_core::text::printable_json;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
@@ -23,6 +20,7 @@ use self::board::PrintedRows;
 use crate::{
     client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, explain, runtime},
     show::Rows,
+    terminal::{self, Pipe},
 };
 
 /// Idle timeout; a lead sends a line every five seconds.
@@ -97,14 +95,11 @@ struct Writer {
 }
 
 impl Writer {
-    fn write(text: &[u8]) -> anyhow::Result<WatchControl> {
-        let written = io::stdout().write_all(text);
-        match written.and_then(|()| io::stdout().flush()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(WatchControl::Enough),
-            written => written
-                .context("failed to write what was told")
-                .map(|()| WatchControl::More),
-        }
+    fn write(text: &str) -> anyhow::Result<WatchControl> {
+        Ok(match terminal::write(text)? {
+            Pipe::Open => WatchControl::More,
+            Pipe::Closed => WatchControl::Enough,
+        })
     }
 }
 
@@ -112,7 +107,7 @@ impl<T: Rows> Listener<T> for Writer {
     fn line(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
         match self.form {
             Form::Rows => Ok(WatchControl::More),
-            Form::Lines => Self::write(&[line, b"\n"].concat()),
+            Form::Lines => Self::write(&format!("{}\n", printable_json(str::from_utf8(line)?))),
         }
     }
 
@@ -122,7 +117,7 @@ impl<T: Rows> Listener<T> for Writer {
         is_all: bool,
     ) -> anyhow::Result<WatchControl> {
         match self.form {
-            Form::Rows => Self::write(self.board.rows(told, is_all).as_bytes()),
+            Form::Rows => Self::write(&self.board.rows(told, is_all)),
             Form::Lines => Ok(WatchControl::More),
         }
     }
@@ -246,7 +241,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
 
     /// Processes one event line.
     async fn hear(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
-        let event = serde_json::from_slice(line)
+        let event = terminal::for_display(line)
             .context("the lead's answer cannot be read: is it another version?")?;
         if let (WatchEvent::Put { key, .. } | WatchEvent::Delete { key }, Some(within)) =
             (&event, &self.within)

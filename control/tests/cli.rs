@@ -650,3 +650,19 @@ fn a_lead_raises_its_limit_of_descriptors_and_says_where_it_does_not_serve() {
     assert!(error.contains("may open 300 files"), "{error}");
     assert!(error.contains("LimitNOFILE"), "{error}");
 }
+
+#[test]
+fn control_characters_reach_neither_a_result_nor_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nasty, shown) = ("a\x1b[2J\r\u{202e}", r"a\u{1b}[2J\r\u{202e}");
+    let result = done(dir.path(), &["init", "--dir", nasty, "--mesh", "demo"]);
+    let leads = ["--lead", "127.0.0.1:1", "--credentials", "c"];
+    let missing = format!("{nasty}.yaml");
+    let (_, error) = refused(
+        dir.path(),
+        &[&["apply", "-f", &missing][..], &leads].concat(),
+    );
+    for text in [result, error] {
+        assert!(text.contains(shown) && !text.contains('\x1b'), "{text:?}");
+    }
+}
