@@ -22,4 +22,5 @@ pub mod preface;
 pub mod rates;
 pub mod rollout;
 pub mod stream;
+pub mod volume;
 pub mod watch;

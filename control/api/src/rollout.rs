@@ -15,12 +15,24 @@ pub struct Rollout {
     pub generation: u64,
     /// The desired number of instances.
     pub wanted: u32,
-    /// The number of instances that are ready and up to date.
+    /// The number of instances that are ready and up to date, or have completed with exit code 0.
     pub updated: u32,
     /// The other slots; of many the first 16, those that are stuck before the others.
     pub waiting: Vec<WaitingSlot>,
+    /// The instances of jobs that have run to their end; of many the first 16, the failed ones before the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completed: Vec<CompletedSlot>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
+}
+
+/// An instance of a job that has run to its end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CompletedSlot {
+    /// `namespace/application/service#instance`.
+    pub slot: String,
+    /// Its exit code, or 128 plus the signal that ended it; null if it was given up with its cluster.
+    pub exit_code: Option<i32>,
 }
 
 /// A slot that is not yet ready and up to date.
@@ -58,7 +70,7 @@ pub enum SlotState {
     Outdated,
     /// A new instance takes the place of the one that runs.
     Moving,
-    /// The new version did not become ready, and the older one goes on.
+    /// The new version failed, and the older one goes on or comes back.
     RolledBack,
 }
 
@@ -73,7 +85,7 @@ impl SlotState {
             Self::Stopped => "has stopped",
             Self::Outdated => "waits for its turn",
             Self::Moving => "is being replaced",
-            Self::RolledBack => "was rolled back: the older version goes on",
+            Self::RolledBack => "was rolled back to the older version",
         }
     }
 }
@@ -84,4 +96,33 @@ impl SlotState {
 pub struct ScaleRequest {
     /// The desired number of instances.
     pub replicas: u32,
+}
+
+/// A request to go back to an earlier version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RollbackRequest {
+    /// A revision of the service's history; by default the last other one that worked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+}
+
+/// One version of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceRevision {
+    /// Its number, from 1. A version that comes back keeps it.
+    pub revision: u64,
+    /// `current`, `updating`, `superseded` or `failed`.
+    pub state: String,
+    /// The time at which it last became current; null if that was before feature level 12.
+    pub since_ms: Option<u64>,
+    /// Its container image.
+    pub image: Option<String>,
+    /// Its program and arguments.
+    pub command: Vec<String>,
+    /// The fields in which it differs from the revision before; `restart` stands for `weft restart`.
+    pub changes: Vec<String>,
+    /// The reason why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }

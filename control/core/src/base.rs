@@ -17,7 +17,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-pub use self::{moves::PlannedMove, numbers::Numbers};
+pub use self::{jobs::Completion, moves::PlannedMove, numbers::Numbers};
 use crate::{
     backup,
     command::{Applied, Batch, Command, Outcome, Refusal},
@@ -34,10 +34,12 @@ use crate::{
     secret::Secrets,
     security::Security,
     table::Revision,
+    update::{FailedUpdates, Update, Versions},
     volume::VolumeRecord,
 };
 
 mod cluster;
+mod jobs;
 mod moves;
 mod numbers;
 mod reports;
@@ -47,6 +49,7 @@ mod services;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod volumes;
 
 /// The longest time that a draining binding keeps its flows.
@@ -117,6 +120,9 @@ pub struct KnowledgeBase {
     /// The copies of each slot's volumes; without empty entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
+    /// The services whose current version has yet to prove itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub updates: BTreeMap<ServiceName, Update>,
     /// Secondary indexes, derived from the other fields.
     #[serde(skip)]
     pub lookup: Index,
@@ -212,6 +218,17 @@ pub struct AppState {
     pub generation: u64,
     /// Log time of the last change of `spec`.
     pub changed_ms: u64,
+    /// The updates that were undone since the owner last changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Box<FailedUpdates>>,
+}
+
+impl AppState {
+    /// The specification as its owner gave it, before failed updates were undone.
+    #[must_use]
+    pub fn requested(&self) -> &Application {
+        self.failed.as_ref().map_or(&self.spec, |it| &it.requested)
+    }
 }
 
 /// The state of a service beyond its specification.
@@ -236,6 +253,11 @@ pub struct Service {
     /// The number of restarts that the owner has requested.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restarts: u64,
+    #[serde(default, skip_serializing_if = "Versions::is_default")]
+    pub versions: Versions,
+    /// The instances of a job that have run to their end with the current template.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub completed: BTreeMap<u32, Completion>,
 }
 
 /// A cluster's refusal of a service, with its back-off.
@@ -305,6 +327,17 @@ pub struct Binding {
     pub node: Atom,
     /// Its endpoint, once attached.
     pub endpoint: Option<EndpointFact>,
+}
+
+impl Binding {
+    /// Whether no process of it runs or will run.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Refused | Phase::Stopped | Phase::Completed
+        )
+    }
 }
 
 /// Whether a binding takes traffic.
@@ -405,6 +438,21 @@ impl KnowledgeBase {
                 self.session(cluster, *session)?;
                 self.report_volumes(cluster, volumes)
             }
+            Command::AbandonVolumes { cluster } => self.abandon_volumes(cluster),
+            Command::MoveWithoutData { slot, to } => self.move_without_data(slot, to),
+            Command::DeleteVolume {
+                slot,
+                name,
+                cluster,
+            } => self.delete_volume(slot, name.as_ref(), cluster.as_ref()),
+            Command::EndUpdate {
+                service,
+                version,
+                failure,
+            } => self.end_update(service, *version, failure.as_deref()),
+            Command::RollBack { service, version } => {
+                self.edit(&service.app(), |kb| kb.roll_back(service, *version))
+            }
             Command::Bind(bind) => self.bind(bind),
             Command::StartMigration(start) => self.start_migration(start),
             Command::AdvanceMigration {
@@ -419,6 +467,7 @@ impl KnowledgeBase {
                 if before < Feature::Base.level() {
                     self.count_epochs();
                 }
+                self.record_running_volumes();
                 // The level decides whether refused bindings use capacity.
                 self.lookup.touch_everything();
                 Ok(Applied::Changed)
@@ -514,6 +563,7 @@ impl KnowledgeBase {
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
+            updates: self.updates.clone(),
             lookup: Index::default(),
         }
     }
@@ -561,6 +611,10 @@ impl KnowledgeBase {
             let volumes = volumes.take_while(|(slot, _)| slot.service.is_of(app));
             let volumes = volumes.map(|(slot, it)| (slot.clone(), it.clone()));
             excerpt.volumes.extend(volumes);
+            let updates = self.updates.range(first.clone()..);
+            let updates = updates.take_while(|(name, _)| name.is_of(app));
+            let updates = updates.map(|(name, it)| (name.clone(), it.clone()));
+            excerpt.updates.extend(updates);
             let moves = self.planned(app);
             let moves = moves.map(|(slot, it)| (slot.clone(), it.clone()));
             excerpt.moves.extend(moves);
@@ -636,9 +690,9 @@ impl KnowledgeBase {
             .get(&service.service)
     }
 
-    /// Whether a binding uses capacity. Refused and stopped ones do not.
+    /// Whether a binding uses capacity. Refused, stopped and completed ones do not.
     pub(crate) fn takes_room(&self, binding: &Binding) -> bool {
-        !self.supports(Feature::Base) || !matches!(binding.phase, Phase::Refused | Phase::Stopped)
+        !self.supports(Feature::Base) || !binding.has_ended()
     }
 
     /// The cluster of each binding of an application, also of one that was deleted.
@@ -646,6 +700,21 @@ impl KnowledgeBase {
         let slots = self.slots.range(app.service(&Name::least()).slot(0)..);
         let slots = slots.take_while(|(slot, _)| slot.service.is_of(app));
         slots.flat_map(|(_, lives)| lives.values().map(|it| &it.cluster))
+    }
+
+    /// Whether the binding's agent and node are both connected, so that its phase is its own doing and a stop reaches it.
+    #[must_use]
+    pub fn is_in_touch(&self, binding: &Binding) -> bool {
+        let cluster = self.clusters.get(&binding.cluster);
+        let node = cluster.and_then(|cluster| cluster.nodes.get(&binding.node));
+        let answers = node.is_some_and(|node| node.not_ready_since_ms.is_none());
+        !self.is_lost(&binding.cluster) && (binding.node.is_empty() || answers)
+    }
+
+    /// Whether the binding is ready as far as anybody knows: the last report of a lost cluster does not count.
+    #[must_use]
+    pub fn is_ready(&self, binding: &Binding) -> bool {
+        binding.phase == Phase::Ready && !self.is_lost(&binding.cluster)
     }
 
     /// The slot's live binding, which takes new flows. There is at most one.

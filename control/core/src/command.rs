@@ -212,6 +212,34 @@ pub enum Command {
         session: u64,
         volumes: Vec<VolumeReport>,
     },
+    /// Drains a cluster and lets its slots leave without their volumes.
+    AbandonVolumes {
+        cluster: Name,
+    },
+    /// A user moves a slot and leaves its volumes behind. It takes the copies that are in `to`, or starts empty.
+    MoveWithoutData {
+        slot: Slot,
+        to: Name,
+    },
+    /// Deletes unused volumes of a slot.
+    DeleteVolume {
+        slot: Slot,
+        /// Only the volume of this name.
+        name: Option<Name>,
+        /// Only the copy in this cluster.
+        cluster: Option<Name>,
+    },
+    /// A version has proven itself, or has failed and is undone.
+    EndUpdate {
+        service: ServiceName,
+        version: u64,
+        failure: Option<String>,
+    },
+    /// A user goes back to an earlier version; by default the last one that worked.
+    RollBack {
+        service: ServiceName,
+        version: Option<u64>,
+    },
 }
 
 impl Command {
@@ -257,6 +285,11 @@ impl Command {
             | Self::DeleteSecret { .. }
             | Self::Restore(_)
             | Self::RestoreText(_)
+            | Self::AbandonVolumes { .. }
+            | Self::MoveWithoutData { .. }
+            | Self::DeleteVolume { .. }
+            | Self::EndUpdate { .. }
+            | Self::RollBack { .. }
             | Self::PlanMoves(_)
             | Self::DropMoves { .. } => true,
         }
@@ -330,6 +363,14 @@ impl Command {
                 namespace, name, ..
             } => format!("set secret {namespace}/{name}"),
             Self::DeleteSecret { namespace, name } => format!("delete secret {namespace}/{name}"),
+            Self::AbandonVolumes { cluster } => {
+                format!("drain cluster {cluster}, abandoning its data")
+            }
+            Self::MoveWithoutData { slot, to } => {
+                format!("move {slot} to {to}, abandoning its data")
+            }
+            Self::DeleteVolume { slot, .. } => format!("delete a volume of {slot}"),
+            Self::RollBack { service, .. } => format!("roll back {service}"),
             Self::Declare { declaration, .. } => declaration.what(),
             Self::Once(once) => once.command.what(),
             Self::Signed(signed) => signed.what.clone(),
@@ -372,6 +413,9 @@ pub struct StartMigration {
     pub reason: Reason,
     /// `None` if a user requested the move.
     pub decision: Option<Decision>,
+    /// Whether the source stops before the target starts, although the two could overlap.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_first: bool,
 }
 
 /// The decision that slots of one application move together.

@@ -344,7 +344,7 @@ impl KnowledgeBase {
         }
         self.check_unowned(name)?;
         match self.applications.get(name) {
-            Some(known) if known.spec != *spec => Err(conflict(format!(
+            Some(known) if known.requested() != spec => Err(conflict(format!(
                 "{name} is in the mesh with another spec: write the same one to take it over, or choose another name"
             ))),
             _ => Ok(()),

@@ -34,6 +34,7 @@ pub mod secret;
 pub mod security;
 pub mod table;
 pub mod text;
+pub mod update;
 pub mod volume;
 #[cfg(test)]
 mod world;

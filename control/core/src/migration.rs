@@ -38,6 +38,9 @@ pub const ACKNOWLEDGE_MS: u64 = 60_000;
 /// The start of [`Migration::failure`] when the target was ready but a latency-joined slot failed to move with it.
 pub(crate) const PARTNER_FAILED: &str = "what must be near it did not come";
 
+/// The start of [`Migration::failure`] when the target was given up with the rest of a failed update.
+pub(crate) const UPDATE_UNDONE: &str = "the update was undone";
+
 /// The last move of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
@@ -125,6 +128,14 @@ pub struct EventTime {
     pub now_ms: u64,
     /// The revision that a change made now has.
     pub revision: Revision,
+}
+
+impl Migration {
+    /// Whether it was rolled back with a failed update, which says nothing against the slot's next move.
+    #[must_use]
+    pub fn is_undone(&self) -> bool {
+        self.failure.starts_with(UPDATE_UNDONE)
+    }
 }
 
 impl State {

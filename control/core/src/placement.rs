@@ -93,6 +93,9 @@ pub struct Explanation {
     /// The reason why a slot stays even if another cluster would serve its goals better.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stay: Option<Stay>,
+    /// The reason why it waits for its data or its update, or how it has completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
     /// The decision that put it there, as it was made.
     pub decision: Option<Decision>,
     /// The current verdict on each cluster.
@@ -192,6 +195,14 @@ pub(crate) fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     }
 }
 
+/// A slot's completion, or its wait for its data.
+fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
+    match kb.completion(slot) {
+        Some(it) => Some(format!("it has completed in {}: it {it}", it.cluster)),
+        None => kb.data_wait(slot),
+    }
+}
+
 /// Explains the slots of some services of `app`. `verdicts` decides for each slot whether to evaluate the clusters.
 fn explained(
     view: &View<'_>,
@@ -211,6 +222,7 @@ fn explained(
             let slot = service.slot(instance);
             let bound = view::place_of(kb, &slot);
             let mut it = Explanation {
+                status: status(kb, &slot),
                 stay: stay(kb, &slot).filter(|_| bound.is_some()),
                 decision: state.decisions.get(&instance).cloned(),
                 now: BTreeMap::new(),
@@ -219,10 +231,15 @@ fn explained(
                 bound: bound.cloned(),
                 slot,
             };
+            let is_outdated = kb.live(&it.slot).is_some_and(|(_, live)| live.template != state.template);
             let now = verdicts(&it, &|| {
                 with_end(layout.verdicts(view, &it.slot), state, now_ms)
             });
             it.is_skipped = now.is_none();
+            if is_outdated && !it.is_skipped && it.status.is_none() && kb.migrating(&it.slot).is_none() {
+                let delay = crate::plan::update_delay(kb, view, &it.slot, now_ms);
+                it.status = delay.map(|delay| format!("its update waits: {delay}"));
+            }
             it.now = now.unwrap_or_default();
             it
         }));

@@ -3,18 +3,22 @@
 //! Proposing again what is already in flight changes nothing: every command names the session, generation or
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
 
+use std::collections::BTreeMap;
+
 use crate::{
     base::{ClusterState, KnowledgeBase, LAST},
     command::{Command, Reason, Refusal, StartMigration},
     migration::{self, Event, Migration, State},
-    name::{Name, Slot},
+    name::{AppName, Name, Slot},
     placement::{Reservation, View},
+    update::{Hold, Pace, Way},
 };
 
 pub use self::{
     cache::PlanCache,
     part::{Draft, Part},
     preview::preview,
+    updates::{Delay, update_delay},
 };
 use self::{
     part::restless,
@@ -28,6 +32,7 @@ mod part;
 mod preview;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod wants;
 
 /// The planner's settings.
@@ -95,11 +100,33 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Advances migrations and ends drains, in time proportional to their number.
+/// The slots of an application that the leader's next round would move, each with its target.
+#[must_use]
+pub fn next_moves(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> BTreeMap<Slot, Name> {
+    let (inputs, now_ms) = (Inputs::default(), now_ms.max(kb.log_time_ms).min(LAST));
+    let Some(state) = kb.applications.get(app) else {
+        return BTreeMap::new();
+    };
+    let (needs, _) = wants::wants((kb, &inputs, now_ms), (app, state));
+    if needs.is_at_rest() {
+        return BTreeMap::new();
+    }
+    let mut view = View::new(kb, now_ms);
+    let mut moves = BTreeMap::new();
+    for command in moves::place_application(&mut view, (kb, &inputs), (app, state), needs) {
+        if let Command::StartMigration(start) = command {
+            moves.insert(start.slot, start.to);
+        }
+    }
+    moves
+}
+
+/// Advances migrations, and ends drains and updates, in time proportional to their number.
 #[must_use]
 pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
     let mut commands = advance(kb, inputs, now_ms);
+    commands.extend(updates::verdicts(kb, inputs, now_ms));
     commands.extend(end_drains(kb, now_ms));
     commands
 }
@@ -111,6 +138,7 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
         .filter_map(|(slot, migration)| {
             let event = match migration::observe(kb, slot, migration, now_ms) {
                 Some(Event::TargetReady) => company::event(kb, slot, migration, now_ms),
+                Some(Event::Drained) => updates::release_source(kb, slot, migration, now_ms),
                 None if is_late(kb, inputs, slot, migration, now_ms) => Some(Event::TargetFailed),
                 event => event,
             }?;
@@ -204,6 +232,7 @@ pub fn request_move(
         });
     };
     let reasons = View::new(kb, now_ms).refusals(slot, to, Reservation::New);
+    let way = Pace::of(kb, &slot.service, now_ms).way(slot);
     if !reasons.is_empty() {
         return Err(Refusal::Ineligible {
             slot: slot.clone(),
@@ -211,7 +240,14 @@ pub fn request_move(
             reasons: reasons.iter().map(ToString::to_string).collect(),
         });
     }
+    if let Err(hold @ Hold::Unavailable { .. }) = way {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("cannot stop now: {hold}; wait, or raise maxUnavailable"),
+        });
+    }
     Ok(Command::StartMigration(Box::new(StartMigration {
+        stops_first: way == Ok(Way::StopFirst) && !kb.must_stop_first(slot),
         slot: slot.clone(),
         source,
         to: to.clone(),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{Binding, KnowledgeBase},
     feature::Feature,
+    goal::runtime::Volume,
     name::{Name, Slot},
 };
 
@@ -63,6 +64,22 @@ pub enum VolumeState {
 }
 
 impl VolumeRecord {
+    /// Whether it is the slot's data.
+    #[must_use]
+    pub fn is_home(&self) -> bool {
+        matches!(self.state, VolumeState::Current | VolumeState::Released)
+    }
+
+    /// Whether it is a copy of that volume of a goal.
+    pub(crate) fn is_of(&self, volume: &Volume) -> bool {
+        self.name == volume.name && self.host_path == volume.host_path
+    }
+
+    pub(crate) fn is_mounted_by(&self, binding: &Binding) -> bool {
+        let mut volumes = binding.template.runtime.local_volumes();
+        self.cluster == binding.cluster && volumes.any(|it| self.is_of(it))
+    }
+
     /// Whether it may hold files.
     fn may_hold_data(&self) -> bool {
         self.bytes.map_or(self.is_used, |bytes| bytes > 0)
@@ -104,20 +121,64 @@ impl KnowledgeBase {
         let records = self.volumes.get(slot)?;
         let template = &self.services.get(&slot.service)?.template;
         let mut volumes = template.runtime.local_volumes();
-        volumes.find_map(|volume| objection(records, &volume.name, cluster))
+        volumes.find_map(|volume| objection(records, volume, cluster))
     }
 
     /// The slot's own volumes that its instance must find in its cluster.
     pub(crate) fn existing_volumes(&self, slot: &Slot, binding: &Binding) -> Vec<Name> {
         let records = self.volumes_of(slot).iter();
-        let here = records.filter(|it| it.cluster == binding.cluster && it.host_path.is_none());
-        let is_mounted = |name: &Name| {
-            let mut volumes = binding.template.runtime.volumes.iter();
-            volumes.any(|it| it.name == *name && it.host_path.is_none())
-        };
-        here.filter(|it| it.is_used && is_mounted(&it.name))
+        let own = records.filter(|it| it.host_path.is_none() && it.is_mounted_by(binding));
+        own.filter(|it| it.is_used)
             .map(|it| it.name.clone())
             .collect()
+    }
+
+    /// A volume that the slot's next instance needs and that no user has abandoned.
+    #[must_use]
+    pub fn data_of(&self, slot: &Slot) -> Option<&VolumeRecord> {
+        let records = self.volumes.get(slot)?;
+        let runtime = &self.services.get(&slot.service)?.template.runtime;
+        let is_needed = |it: &VolumeRecord| runtime.local_volumes().any(|volume| it.is_of(volume));
+        let mut records = records.iter();
+        records.find(|it| it.state == VolumeState::Current && is_needed(it))
+    }
+
+    /// The reason why the slot's data keeps it from failing over or from leaving a drained cluster, with the way out.
+    #[must_use]
+    pub fn data_wait(&self, slot: &Slot) -> Option<String> {
+        let VolumeRecord { name, cluster, .. } = self.data_of(slot)?;
+        let is_unbound = self.live(slot).is_none() && self.migrating(slot).is_none();
+        let (state, which) = match self.clusters.get(cluster) {
+            None => ("waits for", ", which has left the mesh"),
+            Some(_) if self.is_lost(cluster) => ("waits for", ", which is lost"),
+            Some(it) if it.drained_since_ms.is_some() => ("stays with", ", which is drained"),
+            Some(_) if is_unbound => ("waits to start beside", ""),
+            Some(_) => return None,
+        };
+        let (service, instance) = (&slot.service, slot.instance);
+        Some(format!(
+            "it {state} its volume {name} in cluster {cluster}{which}; weft migrate {service}/{instance} --to CLUSTER --abandon-data starts it without"
+        ))
+    }
+
+    /// Whether the slot's data keeps it in `cluster`.
+    #[must_use]
+    pub fn is_tied(&self, slot: &Slot, cluster: &Name) -> bool {
+        self.data_of(slot).is_some_and(|it| it.cluster == *cluster)
+    }
+
+    /// Whether an instance has the copy mounted, or a slot of a goal will.
+    #[must_use]
+    pub fn is_volume_in_use(&self, slot: &Slot, record: &VolumeRecord) -> bool {
+        let goal = self
+            .goal(&slot.service)
+            .filter(|goal| slot.instance < goal.replicas);
+        let mut wanted = goal
+            .into_iter()
+            .flat_map(|goal| goal.runtime.local_volumes());
+        let mut bindings = self.slots.get(slot).into_iter().flat_map(|it| it.values());
+        record.is_home() && wanted.any(|it| record.is_of(it))
+            || bindings.any(|it| record.is_mounted_by(it))
     }
 
     /// The volumes that the agent of `cluster` must delete.
@@ -164,9 +225,10 @@ impl VolumeId {
     }
 }
 
-fn objection(records: &[VolumeRecord], name: &Name, cluster: &Name) -> Option<Objection> {
+fn objection(records: &[VolumeRecord], wanted: &Volume, cluster: &Name) -> Option<Objection> {
+    let name = &wanted.name;
     let volume = name.clone();
-    let copies = || records.iter().filter(|record| record.name == *name);
+    let copies = || records.iter().filter(|record| record.is_of(wanted));
     let in_state = |state| copies().filter(move |record| record.state == state);
     let only_in = |home: &VolumeRecord| {
         (home.cluster != *cluster).then(|| Objection::Elsewhere {

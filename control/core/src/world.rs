@@ -24,6 +24,8 @@ use crate::{
     table::{self, RemoteRefs, Revision, Table},
 };
 
+mod programs;
+
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
 pub(crate) const SHOP: &str = r#"
 apiVersion: weft.dev/v1alpha1
@@ -524,8 +526,9 @@ impl World {
         let runs = assignments.iter().map(|it| it.want != Want::Stop);
         assert!(runs.is_sorted(), "stops come first");
         assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
+        let kb = &self.kb;
         agent.cluster.follow(&assignments, |cluster, id, _| {
-            if agent.refuses.contains(&id.service) {
+            if agent.refuses.contains(&id.service) || programs::is_missing(kb, id) {
                 return Schedule::Refuse;
             }
             let alive = cluster.nodes.iter().filter(|(_, node)| node.alive);
@@ -573,6 +576,7 @@ impl World {
             if let Some(endpoint) = &mut it.endpoint {
                 endpoint.addr4 = agent.by4.contains(service).then_some([10, 1, 0, 1].into());
             }
+            programs::behave(&self.kb, it, self.now_ms);
         }
         Some(report)
     }

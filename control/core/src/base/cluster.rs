@@ -1,5 +1,6 @@
 //! Commands about the mesh, its clusters and their nodes.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ebpf_common::addr::{BLOCK4_LEN, BLOCK4_SIZE, Mesh4, Mesh6, Name4, Name6};
@@ -12,6 +13,7 @@ use crate::{
     index::ObjectKey,
     name::{Name, ServiceName, Slot},
     report::ClusterFacts,
+    report::Phase,
 };
 
 /// Valid leases: long enough for a busy network, short enough for a user to wait out.
@@ -157,7 +159,10 @@ impl KnowledgeBase {
             owed_grace_ms,
             nodes,
         };
-        self.clusters.insert(name.clone(), cluster);
+        let before = self.clusters.insert(name.clone(), cluster);
+        if before.is_none_or(|it| it.state != ClusterState::Ready) {
+            self.mark_instances_in(name);
+        }
         self.touch_exports(name);
         if is_other {
             // Its instances may get different addresses.
@@ -251,6 +256,7 @@ impl KnowledgeBase {
         self.touch_landmark(name);
         self.touch_exports(name);
         self.touch_unready(name);
+        self.mark_instances_in(name);
         self.lookup.touch_standing(self.index);
         self.mark(ObjectKey::Cluster(name.clone()));
         self.settle();
@@ -272,11 +278,19 @@ impl KnowledgeBase {
             .get_mut(name)
             .ok_or_else(|| Refusal::UnknownCluster(name.clone()))?;
         if cluster.drained_since_ms.is_some() == drain {
-            return Ok(Applied::Unchanged);
+            return Ok(match drain && self.end_jobs_in(name) {
+                true => Applied::Changed,
+                false => Applied::Unchanged,
+            });
         }
         cluster.drained_since_ms = drain.then_some(now);
         // Undraining cancels a pending leave.
         cluster.leaving_since_ms = None;
+        self.mark_instances_in(name);
+        match drain {
+            true => _ = self.end_jobs_in(name),
+            false => self.keep_volumes(name),
+        }
         self.mark(ObjectKey::Cluster(name.clone()));
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
@@ -294,6 +308,8 @@ impl KnowledgeBase {
         }
         cluster.leaving_since_ms = Some(now);
         cluster.drained_since_ms.get_or_insert(now);
+        self.end_jobs_in(name);
+        self.mark_instances_in(name);
         self.mark(ObjectKey::Cluster(name.clone()));
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
@@ -316,10 +332,17 @@ impl KnowledgeBase {
         let ClusterState::Lost { since_ms } = cluster.state else {
             return in_use("its agent is connected: stop the agent first".to_owned());
         };
-        if let Some((slot, _)) = self.bindings_in(name, |_, _, _| true).first() {
-            return in_use(format!(
-                "{slot} is bound there: wait until it is placed elsewhere"
-            ));
+        let is_due = |_: &Slot, _, it: &Binding| it.phase != Phase::Completed;
+        if let Some((slot, _)) = self.bindings_in(name, is_due).first() {
+            return in_use(if self.is_tied(slot, name) {
+                format!(
+                    "{slot} waits for its data there: if that is gone for good, run weft cluster drain {name} --abandon-data"
+                )
+            } else if self.live(slot).is_some_and(|(_, it)| it.runs_once()) {
+                format!("job {slot} may still run there: weft cluster drain {name} gives it up")
+            } else {
+                format!("{slot} is bound there: wait until it is placed elsewhere")
+            });
         }
         if let Some(owed) = self.owed_stops.get(name).filter(|_| !abandon) {
             let first = owed.first();
@@ -339,6 +362,11 @@ impl KnowledgeBase {
                 (fenced_ms - self.log_time_ms).div_ceil(1_000)
             ));
         }
+        for (slot, epoch) in self.bindings_in(name, |_, _, _| true) {
+            self.remove_binding(&slot, epoch);
+        }
+        self.mark_instances_in(name);
+        self.forget_volumes(name);
         if let Some(cluster) = self.clusters.remove(name) {
             for (node, mut gone) in cluster.nodes {
                 self.release_blocks(&mut gone);
@@ -350,6 +378,18 @@ impl KnowledgeBase {
         self.prune_declared();
         self.touch_everything();
         Ok(Applied::Changed)
+    }
+
+    /// Tells watches about the bindings and volumes in a cluster, whose state is part of what users see of them.
+    fn mark_instances_in(&mut self, name: &Name) {
+        self.settle();
+        for (slot, epoch) in self.bindings_in(name, |_, _, _| true) {
+            self.mark(ObjectKey::Binding(slot, epoch));
+        }
+        let applications = self.volumes_in(name).map(|(slot, _)| slot.service.app());
+        for application in applications.collect::<BTreeSet<_>>() {
+            self.mark(ObjectKey::Application(application));
+        }
     }
 
     /// Frees numbers whose quarantine is over, and removes long-absent nodes.

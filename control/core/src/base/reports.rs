@@ -379,6 +379,7 @@ impl KnowledgeBase {
         let is_refused = report.phase == Phase::Refused;
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
+        let before = is_news.then(|| binding.clone());
         if is_shown {
             let binding = Arc::make_mut(binding);
             if is_news {
@@ -389,11 +390,18 @@ impl KnowledgeBase {
             binding.endpoint.clone_from(&report.endpoint);
             binding.reason = (&*report.reason).into();
         }
-        if is_refused && (is_news || !self.supports(Feature::Base)) {
+        let is_obsolete = |it: &Arc<Binding>| !self.speaks_for_service(&slot.service, it);
+        let is_obsolete = before.as_ref().is_some_and(is_obsolete);
+        if is_refused && !is_obsolete && (is_news || !self.supports(Feature::Base)) {
             self.refused(cluster, &slot.service, &report.reason);
         }
         if changed {
             self.touch_service(&slot.service, Touch::Backends);
+        }
+        if let Some(before) = before {
+            self.note_volume_use(&slot, &before, report.phase);
+            self.note_job_end(&slot, &before, report);
+            self.judge_version(&slot, &before, report);
         }
         if is_shown {
             self.mark(ObjectKey::Binding(slot, id.epoch));

@@ -29,8 +29,16 @@ impl KnowledgeBase {
         let unknown = || Refusal::UnknownService(name.clone());
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let service = Arc::make_mut(service);
+        let before = service.template.clone();
         service.refused_by.clear();
         service.restarted(service.restarts.saturating_add(1));
+        if let Some(state) = self.applications.get(&name.app()).cloned() {
+            self.begin_version(name, before, &state.spec);
+        }
+        // A cluster that keeps the goal would apply the failed version again.
+        if !self.declared.owners.contains_key(&name.app()) {
+            self.forget_failures(&name.app());
+        }
         // A rolled-back migration would delay the next one.
         let rolled_back = self.migrations.range(name.slots());
         let rolled_back = rolled_back.filter(|(_, it)| it.state == State::RolledBack);

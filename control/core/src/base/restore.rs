@@ -82,6 +82,7 @@ impl KnowledgeBase {
             new.face(self);
             new.restore_declared(&self.declared);
         }
+        new.record_running_volumes();
         new.reincarnate();
         *self = new;
         Ok(Applied::Changed)
@@ -129,6 +130,8 @@ impl KnowledgeBase {
         self.moves.clear();
         self.owed_stops = present.owed_stops.clone();
         self.slots = present.slots.clone();
+        self.updates.clear();
+        self.merge_volumes(present);
         let wanted = |kb: &Self, slot: &Slot| {
             let goal = kb.goal(&slot.service);
             goal.is_some_and(|goal| slot.instance < goal.replicas)
@@ -157,6 +160,10 @@ impl KnowledgeBase {
             service.refused_by = refused_by.unwrap_or_default();
             // Restarts since the backup are not repeated.
             service.restarted(restarts.max(service.restarts));
+            // Nor are jobs.
+            if let Some(known) = known.filter(|it| it.template == service.template) {
+                service.completed.extend(known.completed.clone());
+            }
         }
     }
 

@@ -38,9 +38,16 @@ impl KnowledgeBase {
         spec.check()?;
         let known = self.applications.get(&spec.name);
         if known.is_some_and(|known| known.spec == *spec) {
+            self.forget_failures(&spec.name);
             return Ok(Applied::Unchanged);
         }
         self.check_quota(spec)?;
+        self.respecify(spec)
+    }
+
+    /// Gives an application a new generation with a checked specification.
+    pub(super) fn respecify(&mut self, spec: &Application) -> Outcome {
+        let known = self.applications.get(&spec.name);
         let generation = known.map_or(1, |known| known.generation.saturating_add(1));
         let (numbers, services) = self.numbered_all(spec)?;
         let gone: Vec<ServiceName> = known
@@ -54,14 +61,24 @@ impl KnowledgeBase {
         for service in gone {
             self.end_service(&service);
         }
+        let replaced = services.iter().filter_map(|(name, service)| {
+            let before = &self.services.get(name)?.template;
+            (!Arc::ptr_eq(before, &service.template)).then(|| (name.clone(), before.clone()))
+        });
+        let replaced: Vec<_> = replaced.collect();
         self.services.extend(services);
         let state = AppState {
             spec: spec.clone(),
             generation,
             changed_ms: self.log_time_ms,
+            failed: None,
         };
         self.forget_moves(&spec.name);
-        self.applications.insert(spec.name.clone(), Arc::new(state));
+        if let Some(before) = self.applications.insert(spec.name.clone(), Arc::new(state)) {
+            for (name, template) in replaced {
+                self.begin_version(&name, template, &before.spec);
+            }
+        }
         self.scale_down(spec);
         self.touch_application(&spec.name);
         self.mark(ObjectKey::Application(spec.name.clone()));
@@ -178,6 +195,11 @@ impl KnowledgeBase {
                     .collect()
             }),
             refused_by: BTreeMap::new(),
+            versions: known.map_or_else(|| self.first_version(), |it| it.versions.clone()),
+            completed: known.map_or_else(BTreeMap::new, |known| {
+                let kept = known.completed.range(..goal.replicas);
+                kept.map(|(slot, it)| (*slot, it.clone())).collect()
+            }),
             by_hand: known
                 .filter(|_| self.is_placed_by_the_same(name, spec))
                 .map_or_else(BTreeSet::new, |known| {
@@ -244,6 +266,7 @@ impl KnowledgeBase {
         };
         self.touch_service(name, Touch::Bindings);
         self.mark(ObjectKey::Service(name.clone()));
+        self.updates.remove(name);
         let rest = self.rest_of(name);
         self.numbers
             .services6
@@ -378,6 +401,11 @@ fn address6(space: Mesh6, policy: Policy, service: u32, instance: u32) -> std::n
 }
 
 fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Template {
+    let mut runtime = goal.runtime.clone();
+    // Stating the default replaces no instance.
+    for volume in &mut runtime.volumes {
+        volume.shared.take_if(|shared| *shared);
+    }
     Template {
         image: goal.image.clone(),
         command: goal.command.clone(),
@@ -391,8 +419,8 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
             .filter(|link| link.from == name.service)
             .map(|link| link.to.clone())
             .collect(),
-        runtime: goal.runtime.clone(),
         one_per_node: goal.spread == Some(goal::Spread::Node),
+        runtime,
         restarts: 0,
     }
 }

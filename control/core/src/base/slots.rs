@@ -29,6 +29,7 @@ impl KnowledgeBase {
         if self.migrating(slot).is_some() {
             return Err(Refusal::Migrating(slot.clone()));
         }
+        self.check_incomplete(slot)?;
         let live = self.live(slot);
         let current = live.map(|(epoch, _)| epoch);
         if current != bind.replaces {
@@ -75,7 +76,9 @@ impl KnowledgeBase {
             return;
         };
         let cluster = binding.cluster.clone();
-        let failed = matches!(binding.phase, Phase::NotReady | Phase::Starting);
+        let failed = matches!(binding.phase, Phase::NotReady | Phase::Starting)
+            && self.speaks_for_service(&slot.service, binding)
+            && !self.is_tied(slot, &cluster);
         if failed
             && !self.is_lost(&cluster)
             && let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut)
@@ -114,23 +117,29 @@ impl KnowledgeBase {
         if self.is_lost(&from) {
             return Err(Refusal::ClusterLost(from));
         }
-        let writers = self.writers(slot);
-        let held = self.held_by_move(slot, &start.to);
+        self.check_incomplete(slot)?;
+        let held = match start.stops_first && from == start.to {
+            true => Reservation::Already,
+            false => self.held_by_move(slot, &start.to),
+        };
         self.eligible(slot, &start.to, held)?;
         if start.reason == Reason::NotReady {
             self.bar_if_not_ready(slot, source);
         }
+        Ok(self.begin_migration(start, from))
+    }
+
+    /// Begins a migration that has passed its checks.
+    pub(super) fn begin_migration(&mut self, start: &StartMigration, from: Name) -> Applied {
+        let (slot, source) = (&start.slot, start.source);
         let target = self.next_epoch;
         self.next_epoch += 1;
-        let state = match writers {
-            Writers::Many => {
-                self.insert_binding(slot, target, &start.to, BindingState::Probing);
-                State::Starting
-            }
-            Writers::One => {
-                self.stop_binding(slot, source);
-                State::Stopping
-            }
+        let state = if start.stops_first || self.must_stop_first(slot) {
+            self.stop_binding(slot, source);
+            State::Stopping
+        } else {
+            self.insert_binding(slot, target, &start.to, BindingState::Probing);
+            State::Starting
         };
         let migration = Migration {
             source,
@@ -151,7 +160,7 @@ impl KnowledgeBase {
                 None => service.decisions.remove(&slot.instance),
             };
         }
-        Ok(Applied::Bound { epoch: target })
+        Applied::Bound { epoch: target }
     }
 
     pub(super) fn advance_migration(&mut self, slot: &Slot, target: u64, event: Event) -> Outcome {
@@ -188,8 +197,12 @@ impl KnowledgeBase {
             }
             _ => String::new(),
         };
+        let is_versions_fault = event == Event::TargetFailed && self.is_failed_trial(slot, target);
         let mut migration = migration.clone();
-        migration.failure = failure;
+        migration.failure = match is_versions_fault {
+            true => format!("{}: {failure}", migration::UPDATE_UNDONE),
+            false => failure.clone(),
+        };
         migration.state = state;
         migration.state_since_ms = self.log_time_ms;
         if let Some(action) = action {
@@ -200,7 +213,26 @@ impl KnowledgeBase {
         }
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
+        if is_versions_fault {
+            self.undo_update(&slot.service, &format!("{slot}: {failure}"));
+        }
         Ok(Applied::Changed)
+    }
+
+    /// Rolls a migration back, unless its source is stopping already.
+    pub(super) fn cancel_migration(&mut self, slot: &Slot, failure: &str) {
+        let running = self
+            .migrating(slot)
+            .filter(|it| it.state != State::Stopping);
+        let Some(mut migration) = running.cloned() else {
+            return;
+        };
+        migration.state = State::RolledBack;
+        migration.state_since_ms = self.log_time_ms;
+        failure.clone_into(&mut migration.failure);
+        self.act(slot, &migration, Action::RollBack);
+        self.migrations.insert(slot.clone(), migration);
+        self.mark(ObjectKey::Migration(slot.clone()));
     }
 
     /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.
@@ -272,7 +304,8 @@ impl KnowledgeBase {
             Action::BindTarget => {
                 // If the target can no longer take it, the slot becomes pending and is bound anew.
                 let bound = self.live(slot).is_some();
-                if !bound && self.eligible(slot, &migration.to, Reservation::New).is_ok() {
+                let is_due = !bound && self.completion(slot).is_none();
+                if is_due && self.eligible(slot, &migration.to, Reservation::New).is_ok() {
                     let (epoch, to) = (migration.target, &migration.to);
                     self.insert_binding(slot, epoch, to, BindingState::Active);
                 }
@@ -379,7 +412,7 @@ impl KnowledgeBase {
         let bindings = self.slots.get(slot).into_iter().flatten().map(|(_, b)| b);
         let bound = bindings
             .filter(|b| wanted || one(&b.template))
-            .filter(|b| !matches!(b.phase, Phase::Stopped | Phase::Refused))
+            .filter(|b| !b.has_ended())
             .map(|binding| {
                 let grace_ms = binding.template.runtime.fence_grace_ms();
                 until(&binding.cluster, &binding.node, Some(grace_ms))
@@ -436,16 +469,17 @@ impl KnowledgeBase {
         known.map(|known| &**known).ok_or_else(unknown)
     }
 
-    /// Whether two copies of a slot may run at once while it moves: not where the one that runs or the next has one writer.
-    fn writers(&self, slot: &Slot) -> Writers {
+    /// Whether a moving slot's two copies must not overlap: one of them has one writer, a volume of its own, or is a job.
+    pub(crate) fn must_stop_first(&self, slot: &Slot) -> bool {
         let live = self.live(slot).map(|(_, binding)| &binding.template);
         let next = self.services.get(&slot.service).map(|it| &it.template);
         let next = next.filter(|_| self.supports(Feature::JointMoves));
+        let shares_volume = self.supports(Feature::Volumes)
+            && live.is_some_and(|it| !it.runtime.volumes.is_empty())
+            && next.is_some_and(|it| it.runtime.has_exclusive_volume());
         let mut templates = live.into_iter().chain(next);
-        match templates.any(|template| template.writers == Writers::One) {
-            true => Writers::One,
-            false => Writers::Many,
-        }
+        shares_volume
+            || templates.any(|it| it.writers == Writers::One || !it.runtime.restart.is_always())
     }
 
     /// Whether a move needs new capacity in `to`. An instance that stops there before it restarts reuses its own.
@@ -454,7 +488,7 @@ impl KnowledgeBase {
         let (Some((_, live)), Some(next)) = (self.live(slot), next) else {
             return Reservation::New;
         };
-        let stops_first = self.supports(Feature::JointMoves) && self.writers(slot) == Writers::One;
+        let stops_first = self.supports(Feature::JointMoves) && self.must_stop_first(slot);
         let [has, needs] =
             [&live.template, &next.template].map(|template| Load::of(&template.requests));
         match stops_first && live.cluster == *to && has.covers(needs) {
@@ -465,7 +499,12 @@ impl KnowledgeBase {
 
     /// Checks that a slot may be bound in a cluster. The reservation for its planned move is ignored, and released on
     /// success.
-    fn eligible(&mut self, slot: &Slot, cluster: &Name, held: Reservation) -> Result<(), Refusal> {
+    pub(super) fn eligible(
+        &mut self,
+        slot: &Slot,
+        cluster: &Name,
+        held: Reservation,
+    ) -> Result<(), Refusal> {
         let planned = self.moves.remove(slot);
         let view = View::around(self, self.log_time_ms, slot, cluster);
         let reasons = view.refusals(slot, cluster, held);
@@ -509,6 +548,7 @@ impl KnowledgeBase {
     }
 
     pub(super) fn put_binding(&mut self, slot: &Slot, epoch: u64, binding: Binding) {
+        self.record_volumes(slot, &binding.cluster, &binding.template);
         let cluster = binding.cluster.clone();
         let bindings = self.slots.entry(slot.clone());
         // A slot seldom has two bindings.

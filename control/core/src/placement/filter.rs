@@ -145,6 +145,8 @@ impl View<'_> {
         if held == Reservation::New {
             reasons.extend(self.missing_policies(slot));
         }
+        // A slot that a drain leaves with its data must be able to start again there.
+        reasons.retain(|it| *it != Unfit::Drained || !self.kb.is_tied(slot, name));
         reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
         self.constraints(goal, name, &mut reasons);
         if held == Reservation::New {

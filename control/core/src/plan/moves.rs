@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Inputs,
-    wants::{PlacementNeeds, are_joined},
+    Inputs, updates,
+    wants::{PlacementNeeds, are_joined, drained_since},
 };
 use crate::{
     base::{AppState, KnowledgeBase, PlannedMove},
     command::{Bind, Command, PlanMoves, Reason, StartMigration},
     feature::Feature,
     migration::State,
-    name::{AppName, Name, Slot},
-    placement::{self, Answer, Decision, Reservation, Task, Verdict, View},
+    name::{AppName, Name, ServiceName, Slot},
+    placement::{self, Answer, Decision, Parts, Reservation, Task, View},
+    update::{Pace, Way},
 };
 
 /// The limit on concurrent moves of latency-joined slots, regardless of the budget.
@@ -22,7 +23,7 @@ pub(super) fn place_application(
     view: &mut View<'_>,
     (kb, inputs): (&KnowledgeBase, &Inputs),
     (app, state): (&AppName, &AppState),
-    wants: PlacementNeeds,
+    mut wants: PlacementNeeds,
 ) -> Vec<Command> {
     if let Some((slot, reason)) = failed(kb, app, &wants) {
         return vec![Command::DropMoves { slot, reason }];
@@ -33,11 +34,27 @@ pub(super) fn place_application(
         state,
         budget: inputs.moves.saturating_sub(wants.moving.len()),
         going: wants.moving.iter().cloned().collect(),
+        paces: BTreeMap::new(),
         commands: Vec::new(),
     };
+    wants
+        .task
+        .pending
+        .retain(|slot| !orders.bind_in_drained_home(slot));
     let FeasiblePlan {
         answer, is_group, ..
     } = orders.decide(app, &wants);
+    let now_ms = orders.view.now_ms();
+    let bound: BTreeSet<&Slot> = answer.binds.iter().map(|(slot, _)| slot).collect();
+    let mut unplaced = wants
+        .task
+        .pending
+        .iter()
+        .filter(|slot| !bound.contains(slot));
+    if let Some(undo) = unplaced.find_map(|slot| updates::give_way(kb, slot, now_ms)) {
+        orders.commands.push(undo);
+        return orders.commands;
+    }
     if is_group {
         orders.plan(app, &answer);
     }
@@ -53,6 +70,7 @@ pub(super) fn place_application(
             slot,
             reason,
             is_planned: is_group,
+            way: None,
         })
         .collect();
     let planned = kb.planned(app);
@@ -63,6 +81,7 @@ pub(super) fn place_application(
         to: planned.to.clone(),
         decision: Some(planned.decision.clone()),
         is_planned: true,
+        way: None,
     }));
     let has_planned = !wants.planned.is_empty();
     let obstacle = orders.begin(moves);
@@ -74,17 +93,7 @@ pub(super) fn place_application(
         return orders.commands;
     }
     for slot in wants.outdated {
-        if let Some(to) = update_target(orders.view, kb, &slot)
-            && !orders.going.contains(&slot)
-        {
-            orders.begin(vec![Move {
-                slot,
-                reason: Reason::Update,
-                to,
-                decision: None,
-                is_planned: false,
-            }]);
-        }
+        orders.update(slot);
     }
     orders.commands
 }
@@ -174,6 +183,8 @@ struct Move {
     decision: Option<Decision>,
     /// Whether it counts as being there already.
     is_planned: bool,
+    /// `None`: as its service's pace allows.
+    way: Option<Way>,
 }
 
 /// Collects the commands for one application.
@@ -185,10 +196,55 @@ struct CommandBuilder<'o, 'v> {
     budget: usize,
     /// Migrating slots.
     going: BTreeSet<Slot>,
+    paces: BTreeMap<ServiceName, Pace<'o>>,
     commands: Vec<Command>,
 }
 
-impl CommandBuilder<'_, '_> {
+impl<'o> CommandBuilder<'o, '_> {
+    fn pace(&mut self, service: &ServiceName) -> &mut Pace<'o> {
+        let (kb, now_ms) = (self.kb, self.view.now_ms());
+        let pace = self.paces.entry(service.clone());
+        pace.or_insert_with(|| Pace::of(kb, service, now_ms))
+    }
+
+    /// Binds a slot whose data is in a drained cluster, which the search never chooses. Returns true for such a slot.
+    fn bind_in_drained_home(&mut self, slot: &Slot) -> bool {
+        let home = self.kb.data_of(slot).map(|it| &it.cluster);
+        let Some(home) = home.filter(|home| drained_since(self.kb, home).is_some()) else {
+            return false;
+        };
+        let decision = Decision {
+            cluster: home.clone(),
+            parts: Parts::default(),
+            others: BTreeMap::new(),
+            objective: 0,
+            lower_bound: 0,
+            grounds: None,
+        };
+        self.bind(slot.clone(), decision, false);
+        true
+    }
+
+    /// Starts to replace an outdated slot, if it has its turn and a place.
+    fn update(&mut self, slot: Slot) {
+        if self.going.contains(&slot) || !self.has_turn(&slot) {
+            return;
+        }
+        let pace = self.pace(&slot.service).clone();
+        let target = updates::target(self.view, self.kb, &pace, &slot).ok();
+        // A move that ends frees room.
+        if let Some(target) = target.filter(|it| !it.is_last_resort || self.going.is_empty()) {
+            self.begin(vec![Move {
+                slot,
+                reason: Reason::Update,
+                to: target.cluster,
+                decision: None,
+                is_planned: false,
+                way: Some(target.way),
+            }]);
+        }
+    }
+
     fn decide(&self, app: &AppName, wants: &PlacementNeeds) -> FeasiblePlan {
         let task = &wants.task;
         if task.pending.is_empty() && task.movable.is_empty() && task.settled.is_empty() {
@@ -330,7 +386,12 @@ impl CommandBuilder<'_, '_> {
         if let Some((source, _)) = live
             && self.kb.fence_wait(&slot, self.view.now_ms()) > 0
         {
-            self.start(source, slot, (Reason::NotReady, to), Some(decision));
+            self.start(
+                (source, slot),
+                (Reason::NotReady, to),
+                Some(decision),
+                Way::StopFirst,
+            );
             return;
         }
         self.commands.push(Command::Bind(Box::new(Bind {
@@ -345,16 +406,18 @@ impl CommandBuilder<'_, '_> {
 
     fn start(
         &mut self,
-        source: u64,
-        slot: Slot,
+        (source, slot): (u64, Slot),
         (reason, to): (Reason, Name),
         decision: Option<Decision>,
+        way: Way,
     ) {
+        let stops_first = way == Way::StopFirst && self.kb.supports(Feature::Rollouts);
         self.commands
             .push(Command::StartMigration(Box::new(StartMigration {
                 source,
                 session: self.session(&to),
                 generation: self.state.generation,
+                stops_first,
                 reason,
                 decision,
                 slot,
@@ -370,12 +433,28 @@ impl CommandBuilder<'_, '_> {
             let mut waiting = Vec::new();
             let count = left.len();
             for it in left {
-                let Some((source, _)) = self.kb.live(&it.slot).filter(|_| self.has_turn(&it.slot))
+                let kb = self.kb;
+                let Some((source, binding)) = kb.live(&it.slot).filter(|_| self.has_turn(&it.slot))
                 else {
                     waiting.push(it);
                     continue;
                 };
-                let held = self.kb.held_by_move(&it.slot, &it.to);
+                let way = match it
+                    .way
+                    .map_or_else(|| self.pace(&it.slot.service).way(&it.slot), Ok)
+                {
+                    Ok(way) => way,
+                    Err(hold) => {
+                        obstacle.get_or_insert((it.slot.clone(), hold.to_string()));
+                        waiting.push(it);
+                        continue;
+                    }
+                };
+                let is_in_place = way == Way::StopFirst && binding.cluster == it.to;
+                let held = match is_in_place && kb.supports(Feature::Rollouts) {
+                    true => Reservation::Already,
+                    false => kb.held_by_move(&it.slot, &it.to),
+                };
                 let reason = self.obstacles((&it.slot, &it.to), held, it.is_planned);
                 if !reason.is_empty() {
                     obstacle.get_or_insert((it.slot.clone(), reason));
@@ -384,7 +463,8 @@ impl CommandBuilder<'_, '_> {
                 }
                 self.budget = self.budget.saturating_sub(1);
                 self.going.insert(it.slot.clone());
-                self.start(source, it.slot, (it.reason, it.to), it.decision);
+                self.pace(&it.slot.service).take(&it.slot, way);
+                self.start((source, it.slot), (it.reason, it.to), it.decision, way);
             }
             if waiting.len() == count || waiting.is_empty() {
                 return obstacle;
@@ -394,30 +474,11 @@ impl CommandBuilder<'_, '_> {
     }
 
     /// Whether a slot may start moving now. Latency-joined slots move together.
-    fn has_turn(&self, slot: &Slot) -> bool {
+    fn has_turn(&mut self, slot: &Slot) -> bool {
+        if self.pace(&slot.service).is_explicit() {
+            return true;
+        }
         let is_joined = |other: &Slot| are_joined(&self.state.spec, &slot.service, &other.service);
         self.budget > 0 || self.going.len() < JOINED && self.going.iter().any(is_joined)
     }
-}
-
-/// The cluster for a slot's new version: the current one if both copies fit, else the cheapest with room. A slot that
-/// must stay and has no room gets `None` and waits.
-fn update_target(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot) -> Option<Name> {
-    let here = &kb.live(slot)?.1.cluster;
-    let held = kb.held_by_move(slot, here);
-    if view.refusals(slot, here, held).is_empty() {
-        return Some(here.clone());
-    }
-    if placement::stay(kb, slot).is_some() {
-        return None;
-    }
-    view.verdicts(slot)
-        .into_iter()
-        .filter(|(name, _)| name != here)
-        .filter_map(|(name, verdict)| match verdict {
-            Verdict::Eligible(parts) => Some((parts.total(), name)),
-            Verdict::Refused(_) => None,
-        })
-        .min()
-        .map(|(_, name)| name)
 }

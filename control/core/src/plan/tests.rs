@@ -11,11 +11,33 @@ use crate::{
 mod data;
 mod footprint;
 mod limits;
+mod jobs;
 mod lost;
 mod seeded;
 mod spread;
 mod stays;
 mod together;
+mod updates;
+mod volumes;
+
+/// A goal file with one service, `default/app/a`, that costs least in the cloud.
+fn single(fields: &str) -> String {
+    format!(
+        "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app }}\nspec:\n  weights: {{ cost: 1 }}\n  \
+         services: [{{ name: a, ports: [{{ name: p, port: 80 }}], {fields} }}]\n"
+    )
+}
+
+/// The service of [`single`].
+const A: &str = "default/app/a";
+
+/// A mesh in which [`single`] runs.
+fn running(fields: &str) -> World {
+    let mut world = newest();
+    world.apply(&single(fields)).unwrap();
+    world.settle();
+    world
+}
 
 /// Three clusters at the highest feature level.
 fn newest() -> World {

@@ -1,6 +1,6 @@
 //! Finds the slots of an application that need binding, moving or updating.
 
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet};
 
 use super::{COOL_DOWN_MS, Inputs, STARTING_MS, is_given_up};
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     name::{AppName, Name, ServiceName, Slot},
     placement::{self, Task},
     report::Phase,
+    update::Pace,
 };
 
 /// The allowed location for a failed binding's replacement.
@@ -77,7 +78,11 @@ pub(super) fn wants(
     let joined = joined(&state.spec);
     for (name, goal) in &state.spec.services {
         let service = app.service(name);
+        let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
         for slot in (0..goal.replicas).map(|instance| service.slot(instance)) {
+            if kb.completion(&slot).is_some() {
+                continue;
+            }
             if kb.migrating(&slot).is_some() {
                 (wants.ages, until_ms) = (true, now_ms);
                 wants.moving.push(slot);
@@ -96,13 +101,15 @@ pub(super) fn wants(
             match broken((kb, inputs, now_ms), &slot, binding) {
                 // Its cluster is unreachable, so it cannot migrate.
                 None if kb.is_lost(&binding.cluster) => {}
+                // Its turn comes with time, or with a change of another slot.
+                None if pace.way(&slot).is_err() => until_ms = now_ms,
                 None => {
                     let is_joined = joined.contains(name);
                     let goal = (state, is_joined);
                     wants.add_running((kb, inputs, now_ms), goal, (slot, binding));
                 }
                 // One writer: stop a reachable copy first, otherwise wait for fencing.
-                Some(_) if !fenced && !stops_when_asked(kb, binding) => until_ms = now_ms,
+                Some(_) if !fenced && !kb.is_in_touch(binding) => until_ms = now_ms,
                 Some(RebindScope::Anywhere) => _ = wants.task.pending.insert(slot),
                 Some(RebindScope::Elsewhere) => {
                     let avoid = binding.cluster.clone();
@@ -148,6 +155,10 @@ impl PlacementNeeds {
             binding.since_ms < state.changed_ms || binding.generation < state.generation;
         let stays = placement::stay(kb, &slot).is_some();
         let has_one_writer = binding.template.writers == Writers::One;
+        // A job runs to its end where it is.
+        if binding.is_job() || kb.is_tied(&slot, &binding.cluster) {
+            return;
+        }
         let is_drained = is_drained(kb, binding);
         self.must_move |= is_drained;
         if binding.phase != Phase::Ready || just_rolled_back {
@@ -180,14 +191,21 @@ fn broken(
     slot: &Slot,
     binding: &Binding,
 ) -> Option<RebindScope> {
+    // Its data is here, or it must not run a second time: it is waited for.
+    let must_stay = kb.is_tied(slot, &binding.cluster)
+        || binding.runs_once() && !binding.has_ended() && kb.is_current(&slot.service, binding);
+    if must_stay && (kb.is_lost(&binding.cluster) || !binding.has_ended()) {
+        return None;
+    }
     if kb.is_lost(&binding.cluster) {
         return is_given_up(kb, inputs.failover, &binding.cluster)
             .then_some(RebindScope::Elsewhere);
     }
     let since_ms = now_ms.saturating_sub(binding.phase_since_ms);
     match binding.phase {
-        Phase::Ready | Phase::Completed => None,
-        Phase::Stopped => Some(RebindScope::Anywhere),
+        Phase::Ready => None,
+        // A job that completed with an earlier template runs again.
+        Phase::Stopped | Phase::Completed => Some(RebindScope::Anywhere),
         Phase::Refused => {
             let service = kb.services.get(&slot.service);
             let refused = service.and_then(|service| service.refused_by.get(&binding.cluster));
@@ -196,6 +214,8 @@ fn broken(
                 false => Some(RebindScope::Anywhere),
             }
         }
+        // The verdict on its update decides.
+        Phase::NotReady | Phase::Starting if is_on_trial(kb, slot, binding) => None,
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
             (since_ms >= limit_ms).then_some(RebindScope::Elsewhere)
@@ -219,9 +239,12 @@ pub(super) fn start_limit_ms(inputs: &Inputs, binding: &Binding) -> u64 {
 
 /// The time for which a once-ready instance may be unready. One that fails its own probe for a while, like a busy
 /// database, still has warm data, so it gets as long as a start unless its node is away.
-fn not_ready_limit_ms((kb, inputs): (&KnowledgeBase, &Inputs), binding: &Binding) -> u64 {
+pub(super) fn not_ready_limit_ms(
+    (kb, inputs): (&KnowledgeBase, &Inputs),
+    binding: &Binding,
+) -> u64 {
     let runtime = &binding.template.runtime;
-    if runtime.readiness.is_none() || !stops_when_asked(kb, binding) {
+    if runtime.readiness.is_none() || !kb.is_in_touch(binding) {
         return inputs.not_ready_ms;
     }
     runtime
@@ -229,12 +252,10 @@ fn not_ready_limit_ms((kb, inputs): (&KnowledgeBase, &Inputs), binding: &Binding
         .map_or(STARTING_MS, |seconds| u64::from(seconds) * 1_000)
 }
 
-/// Whether a stop would reach the instance: its agent and its node are both connected.
-fn stops_when_asked(kb: &KnowledgeBase, binding: &Binding) -> bool {
-    let cluster = kb.clusters.get(&binding.cluster);
-    let node = cluster.and_then(|cluster| cluster.nodes.get(&binding.node));
-    let answers = node.is_some_and(|node| node.not_ready_since_ms.is_none());
-    !kb.is_lost(&binding.cluster) && (binding.node.is_empty() || answers)
+/// Whether the instance runs a version on trial, and its phase is its own doing.
+fn is_on_trial(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    let name = &slot.service;
+    kb.updates.contains_key(name) && kb.is_current(name, binding) && kb.is_in_touch(binding)
 }
 
 /// The time (ms) until which a slot's needs hold if nothing changes: the rest time of a healthy instance, or the
@@ -252,7 +273,6 @@ fn calm_until(
         return now_ms;
     }
     let end_ms = match binding.phase {
-        Phase::Completed => u64::MAX,
         Phase::Ready if binding.template.writers == Writers::One => u64::MAX,
         Phase::Ready => rests_until_ms((kb, inputs), slot, binding),
         // Until its cluster is back, or failover goes on.
@@ -265,7 +285,7 @@ fn calm_until(
             let limit_ms = start_limit_ms(inputs, binding);
             binding.phase_since_ms.saturating_add(limit_ms)
         }
-        Phase::Stopped | Phase::Refused => return now_ms,
+        Phase::Stopped | Phase::Refused | Phase::Completed => return now_ms,
     };
     let migration = kb.migrations.get(slot);
     let rolled_back = migration.filter(|it| it.state == State::RolledBack);
@@ -315,6 +335,7 @@ fn just_rolled_back(kb: &KnowledgeBase, slot: &Slot, state: &AppState, now_ms: u
         migration.state == State::RolledBack
             && !kb.is_lost(&migration.to)
             && !goes_on(migration)
+            && !migration.is_undone()
             && migration.state_since_ms >= state.changed_ms.max(drained_ms)
             && now_ms.saturating_sub(migration.state_since_ms) < COOL_DOWN_MS
     })

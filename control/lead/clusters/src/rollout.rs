@@ -1,95 +1,236 @@
 //! The progress of an application's rollout, for the control API and for goals that clusters declare.
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
-use control_api::rollout::{NAMED, Rollout, SlotState, WaitingSlot};
+use control_api::rollout::{CompletedSlot, NAMED, Rollout, SlotState, WaitingSlot};
 use control_core::{
     base::{AppState, Binding, KnowledgeBase},
     migration::State as Step,
     name::{AppName, Slot},
-    placement::{Verdict, View},
+    placement::{Reservation, Unfit, Verdict, View},
+    plan::{self, Delay},
     report::Phase,
+    update::{Hold, Pace},
 };
 
+/// The progress as the Knowledge Base records it.
 pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Rollout> {
     let app = base.applications.get(name)?;
-    let mut waiting = Vec::new();
+    let (mut waiting, mut completed) = (Vec::new(), Vec::new());
     let mut wanted = 0;
     for (service, goal) in &app.spec.services {
         let service = name.service(service);
+        let pace = Pace::of(base, &service, now_ms);
         wanted += goal.replicas;
-        let slots = (0..goal.replicas).map(|instance| service.slot(instance));
-        waiting.extend(slots.filter_map(|slot| Some((wait(base, app, &slot)?, slot))));
+        for slot in (0..goal.replicas).map(|instance| service.slot(instance)) {
+            completed.extend(base.completion(&slot).map(|it| CompletedSlot {
+                slot: slot.to_string(),
+                exit_code: it.exit_code,
+            }));
+            waiting.extend(wait((base, app, now_ms), &pace, &slot).map(|wait| (wait, slot)));
+        }
     }
     let updated = wanted - u32::try_from(waiting.len()).unwrap_or(wanted);
     // Stuck slots first; slots that only wait for their turn last.
-    waiting.sort_by_key(|(wait, _)| (!wait.is_stuck, wait.state == SlotState::Outdated));
+    let order = |wait: &WaitingSlot| (!wait.is_stuck, wait.state == SlotState::Outdated);
+    waiting.sort_by_key(|(wait, _)| order(wait));
     waiting.truncate(NAMED);
-    let mut verdicts = None;
-    for (wait, slot) in &mut waiting {
-        if matches!(
-            wait.state,
-            SlotState::Pending | SlotState::Refused | SlotState::Outdated
-        ) {
-            let view = verdicts.get_or_insert_with(|| View::new(base, now_ms));
-            look_around(wait, view.verdicts(slot));
+    let view = LazyCell::new(|| View::new(base, now_ms));
+    for (wait, slot) in waiting.iter_mut().filter(|(wait, _)| !wait.is_stuck) {
+        let is_lost = base
+            .live(slot)
+            .is_some_and(|(_, it)| base.is_lost(&it.cluster));
+        match wait.state {
+            SlotState::Outdated => {
+                delayed(wait, base, plan::update_delay(base, &view, slot, now_ms))
+            }
+            SlotState::Pending | SlotState::Refused => look_around(wait, view.verdicts(slot)),
+            SlotState::NotReady if is_lost => look_around(wait, view.verdicts(slot)),
+            _ => {}
         }
     }
+    waiting.sort_by_key(|(wait, _)| order(wait));
+    completed.sort_by_key(|it| it.exit_code == Some(0));
+    completed.truncate(NAMED);
     Some(Rollout {
         name: name.to_string(),
         generation: app.generation,
         wanted,
         updated,
         waiting: waiting.into_iter().map(|(wait, _)| wait).collect(),
+        completed,
         index: base.index,
     })
 }
 
-/// The reason that a slot is not done; `None` if it is ready and up to date.
-fn wait(base: &KnowledgeBase, app: &AppState, slot: &Slot) -> Option<WaitingSlot> {
-    let service = base.services.get(&slot.service)?;
-    let live = base.live(slot).map(|(_, binding)| binding);
-    let is_current = |binding: &Binding| binding.template == service.template;
-    let say = |state, binding: Option<&Binding>| WaitingSlot {
+/// Adds to a rollout that looks complete the moves that the leader is about to begin, and the slots that run against
+/// their constraints with nowhere to go. It runs placement.
+pub fn look_ahead(rollout: &mut Rollout, base: &KnowledgeBase, name: &AppName, now_ms: u64) {
+    let Some(app) = base
+        .applications
+        .get(name)
+        .filter(|_| rollout.waiting.is_empty())
+    else {
+        return;
+    };
+    let mut moves = plan::next_moves(base, name, now_ms);
+    let view = View::new(base, now_ms);
+    let services = app.spec.services.iter();
+    let slots = services.flat_map(|(service, goal)| {
+        (0..goal.replicas).map(move |instance| name.service(service).slot(instance))
+    });
+    for slot in slots {
+        let Some((_, live)) = base.live(&slot).filter(|(_, it)| !it.has_ended()) else {
+            continue;
+        };
+        let wait = if let Some(to) = moves.remove(&slot) {
+            WaitingSlot {
+                cluster: Some(to.to_string()),
+                ..say(&slot, SlotState::Moving, None)
+            }
+        } else {
+            let reasons = view.refusals(&slot, &live.cluster, Reservation::Already);
+            let is_broken = |it: &&Unfit| !matches!(it, Unfit::Drained | Unfit::Unmeasured { .. });
+            let reasons: Vec<_> = reasons
+                .iter()
+                .filter(is_broken)
+                .map(Unfit::to_string)
+                .collect();
+            if reasons.is_empty() {
+                continue;
+            }
+            WaitingSlot {
+                reason: format!("it runs against its goals: {}", reasons.join(", ")),
+                is_stuck: !is_moving(base, name),
+                ..say(&slot, SlotState::Outdated, Some(live))
+            }
+        };
+        rollout.updated = rollout.updated.saturating_sub(1);
+        if rollout.waiting.len() < NAMED {
+            rollout.waiting.push(wait);
+        }
+    }
+}
+
+/// Whether a slot of the application migrates.
+fn is_moving(base: &KnowledgeBase, name: &AppName) -> bool {
+    let mut migrations = base.migrations.iter();
+    migrations.any(|(slot, it)| it.state.is_running() && slot.service.is_of(name))
+}
+
+fn say(slot: &Slot, state: SlotState, binding: Option<&Binding>) -> WaitingSlot {
+    WaitingSlot {
         slot: slot.to_string(),
         state,
         cluster: binding.map(|binding| binding.cluster.to_string()),
         reason: binding.map_or_else(String::new, |binding| binding.reason.to_string()),
         is_stuck: false,
+    }
+}
+
+/// The reason that a slot is not done; `None` if it is available, up to date and where it belongs.
+fn wait(
+    (base, app, now_ms): (&KnowledgeBase, &AppState, u64),
+    pace: &Pace<'_>,
+    slot: &Slot,
+) -> Option<WaitingSlot> {
+    let service = base.services.get(&slot.service)?;
+    let live = base.live(slot).map(|(_, binding)| binding);
+    let stuck = |state, reason: String| WaitingSlot {
+        reason,
+        is_stuck: true,
+        ..say(slot, state, live)
     };
-    if let Some(live) = live.filter(|live| is_current(live)) {
-        return match live.phase {
-            Phase::Ready | Phase::Completed => None,
-            Phase::Starting => Some(say(SlotState::Starting, Some(live))),
-            Phase::NotReady => Some(say(SlotState::NotReady, Some(live))),
-            Phase::Refused => Some(say(SlotState::Refused, Some(live))),
-            Phase::Stopped => Some(say(SlotState::Stopped, Some(live))),
-        };
+    let failed = app.failed.as_ref();
+    if let Some(reason) = failed.and_then(|it| it.reasons.get(&slot.service.service)) {
+        return Some(stuck(SlotState::RolledBack, reason.clone()));
+    }
+    if let Some(completion) = base.completion(slot) {
+        let has_failed = completion.exit_code != Some(0);
+        return has_failed.then(|| stuck(SlotState::Stopped, completion.to_string()));
+    }
+    if let Some(live) = live.filter(|it| base.is_lost(&it.cluster)) {
+        return Some(match base.data_wait(slot) {
+            Some(reason) => stuck(SlotState::NotReady, reason),
+            None => WaitingSlot {
+                is_stuck: live.runs_once(),
+                ..stuck(
+                    SlotState::NotReady,
+                    format!("cluster {} is lost", live.cluster),
+                )
+            },
+        });
     }
     let migration = base.migrations.get(slot);
-    let bindings = base.slots.get(slot);
-    match migration {
-        Some(migration) if migration.state.is_running() => {
-            let target = bindings.and_then(|it| it.get(&migration.target));
-            let mut wait = say(SlotState::Moving, target.map(|it| &**it));
-            wait.cluster = Some(migration.to.to_string());
-            Some(wait)
-        }
-        Some(migration)
-            if migration.state == Step::RolledBack
-                && migration.state_since_ms >= app.changed_ms =>
-        {
-            let refused = service.refused_by.get(&migration.to);
-            Some(WaitingSlot {
-                cluster: Some(migration.to.to_string()),
-                reason: refused.map_or_else(String::new, |refused| refused.reason.clone()),
-                is_stuck: true,
-                ..say(SlotState::RolledBack, None)
-            })
-        }
-        _ if live.is_some() => Some(say(SlotState::Outdated, live)),
-        _ => Some(say(SlotState::Pending, None)),
+    // Once every node has repointed, the source only finishes its connections.
+    let moving = base.migrating(slot).filter(|it| match it.state {
+        Step::Starting | Step::Repointing { .. } => true,
+        _ => live.is_none(),
+    });
+    if let Some(migration) = moving {
+        let target = base
+            .slots
+            .get(slot)
+            .and_then(|it| it.get(&migration.target));
+        return Some(WaitingSlot {
+            cluster: Some(migration.to.to_string()),
+            ..say(slot, SlotState::Moving, target.map(|it| &**it))
+        });
     }
+    if let Some(planned) = base.moves.get(slot).filter(|_| live.is_some()) {
+        return Some(WaitingSlot {
+            cluster: Some(planned.to.to_string()),
+            ..say(slot, SlotState::Moving, None)
+        });
+    }
+    if let Some(live) = live.filter(|live| live.template == service.template) {
+        let starting = |reason| WaitingSlot {
+            reason,
+            ..say(slot, SlotState::Starting, Some(live))
+        };
+        return Some(match live.phase {
+            Phase::Ready if live.is_job() => starting("it has not completed yet".to_owned()),
+            Phase::Ready if pace.is_available(&slot.service, live, now_ms) => return None,
+            Phase::Ready => starting(format!(
+                "it must stay ready for {} s",
+                pace.soak_ms() / 1_000
+            )),
+            Phase::Starting => say(slot, SlotState::Starting, Some(live)),
+            Phase::NotReady => say(slot, SlotState::NotReady, Some(live)),
+            Phase::Refused => say(slot, SlotState::Refused, Some(live)),
+            Phase::Stopped | Phase::Completed => say(slot, SlotState::Stopped, Some(live)),
+        });
+    }
+    Some(match migration {
+        Some(it)
+            if it.state == Step::RolledBack
+                && it.state_since_ms >= app.changed_ms
+                && !it.is_undone() =>
+        {
+            let refused = service.refused_by.get(&it.to);
+            let reason = refused.map_or(&it.failure, |refused| &refused.reason);
+            WaitingSlot {
+                cluster: Some(it.to.to_string()),
+                ..stuck(SlotState::RolledBack, reason.clone())
+            }
+        }
+        _ if live.is_some() => say(slot, SlotState::Outdated, live),
+        _ => say(slot, SlotState::Pending, None),
+    })
+}
+
+/// Gives an outdated slot the reason for its delay. It is stuck unless another slot's progress ends that.
+fn delayed(wait: &mut WaitingSlot, base: &KnowledgeBase, delay: Option<Delay>) {
+    let Some(delay) = delay else {
+        return;
+    };
+    wait.reason = delay.to_string();
+    let is_at_rest = || {
+        wait.slot
+            .parse()
+            .is_ok_and(|slot: Slot| !is_moving(base, &slot.service.app()))
+    };
+    wait.is_stuck = matches!(delay, Delay::Unfit(_) | Delay::Held(Hold::NoRoom)) && is_at_rest();
 }
 
 /// Marks a slot as stuck, with the reasons, if no cluster can take it.

@@ -253,6 +253,8 @@ impl Census {
             "not_ready",
             "refused",
             "stopped",
+            "completed",
+            "unknown",
         ];
         let mut census = Self {
             clusters: states.map(|state| (state, 0)).into(),
@@ -267,6 +269,7 @@ impl Census {
         }
         for binding in base.slots.values().flat_map(SlotBindings::values) {
             let phase = match binding.phase {
+                _ if base.is_lost(&binding.cluster) && !binding.has_ended() => "unknown",
                 Phase::Starting => "starting",
                 Phase::Ready => "ready",
                 Phase::NotReady => "not_ready",
@@ -279,8 +282,12 @@ impl Census {
         let goals = base.applications.values();
         let goals = goals.flat_map(|state| state.spec.services.values());
         let wanted: u64 = goals.map(|goal| u64::from(goal.replicas)).sum();
-        let bound = base.slots.keys().filter(|slot| base.live(slot).is_some());
-        let pending = wanted.saturating_sub(bound.count() as u64);
+        let bound = base
+            .slots
+            .keys()
+            .filter(|slot| base.live(slot).is_some() && base.completion(slot).is_none());
+        let completed: usize = base.services.values().map(|it| it.completed.len()).sum();
+        let pending = wanted.saturating_sub((bound.count() + completed) as u64);
         census.instances.insert("pending", pending);
         census
     }

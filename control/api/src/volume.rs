@@ -1,0 +1,44 @@
+//! Volumes: the places of slots' data.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// The copy of a slot's volume in one cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Volume {
+    /// `namespace/application/service#instance`.
+    pub slot: String,
+    /// Its name in the goal file.
+    pub name: String,
+    /// The cluster whose host has it.
+    pub cluster: String,
+    /// Space on disk, measured about once a minute; null for a `hostPath`, and while its agent does not list it.
+    pub bytes: Option<u64>,
+    /// `in_use`, `unused`, `abandoned` or `deleting`.
+    pub state: String,
+    /// Whether its slot starts nowhere else.
+    pub keeps_slot: bool,
+    /// The host's directory, for a volume with `shared: false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_path: Option<String>,
+}
+
+/// Selects among a slot's volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct VolumeQuery {
+    /// Only the volume of this name.
+    pub name: Option<String>,
+    /// Only the copy in this cluster; needed if several have one.
+    pub cluster: Option<String>,
+}
+
+/// Options for draining a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct DrainQuery {
+    /// Slots with volumes there leave too, and start empty.
+    pub abandon_data: bool,
+}
