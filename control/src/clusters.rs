@@ -15,8 +15,9 @@ use control_api::{
         Status,
     },
     join::JoinString,
+    volume::Volume,
 };
-use control_core::name::Name;
+use control_core::{feature::Feature, name::Name};
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs},
@@ -39,7 +40,7 @@ pub(crate) enum Clusters {
     List(ListClusters),
     /// Prints a single-use string with which another machine joins as this cluster (weft agent join).
     JoinString(Invite),
-    /// Drains a cluster: it gets no new instances, and its instances move to other clusters, make before break.
+    /// Drains a cluster: it gets no new instances, and its instances move to other clusters, except those with volumes there.
     Drain(Drain),
     /// Returns a drained cluster to service.
     Undrain(Undrain),
@@ -175,6 +176,9 @@ pub(crate) struct Drain {
     /// Wait up to this long for the cluster to be empty.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
+    /// Move the slots that have volumes there too. They start empty.
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -184,7 +188,12 @@ pub(crate) struct Drain {
 impl Drain {
     fn run(self) -> anyhow::Result<()> {
         let name = &self.name;
-        let path = format!("/v1/clusters/{name}/drain");
+        let query = if self.abandon_data {
+            "?abandon_data=true"
+        } else {
+            ""
+        };
+        let path = format!("/v1/clusters/{name}/drain{query}");
         let ask = ApiRequest {
             method: Method::POST,
             key: self.once.key(),
@@ -192,6 +201,10 @@ impl Drain {
         };
         let changed: Changed = self.common.leads.ask(&ask)?;
         let Some(wait) = self.wait else {
+            let tied = tied_slots(&self.common, name)?;
+            if !tied.is_empty() {
+                eprintln!("warning: {}", stay_with_data(name, &tied));
+            }
             return self.common.write(&changed, |_| {
                 format!("cluster {name} is drained: weft cluster list says what still runs there")
             });
@@ -208,6 +221,11 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
     loop {
         let cluster = find(common, name)?;
         let cluster = cluster.with_context(|| format!("cluster {name} was forgotten meanwhile"))?;
+        let tied = tied_slots(common, name)?;
+        // Only a user's word moves the rest.
+        if !tied.is_empty() && (cluster.bindings as usize <= tied.len() || Instant::now() >= end) {
+            bail!("{}", stay_with_data(name, &tied));
+        }
         if cluster.bindings == 0 {
             return Ok(());
         }
@@ -219,6 +237,39 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
     }
 }
 
+/// The slots that their volumes keep in a cluster.
+fn tied_slots(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
+    let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
+    if status.level < Feature::Volumes.level() {
+        return Ok(Vec::new());
+    }
+    let volumes: List<Volume> = common.leads.ask(&ApiRequest::get("/v1/volumes"))?;
+    let here = volumes
+        .items
+        .into_iter()
+        .filter(|it| it.keeps_slot && it.cluster == name.as_str());
+    let mut slots: Vec<String> = here.map(|it| it.slot).collect();
+    slots.dedup();
+    Ok(slots)
+}
+
+fn stay_with_data(name: &Name, slots: &[String]) -> String {
+    let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
+    format!(
+        "these stay in cluster {name} with their volumes: {}; weft cluster drain {name} --abandon-data starts them empty elsewhere",
+        some_of(&slots)
+    )
+}
+
+/// The first few slots, and the number of the others.
+fn some_of(slots: &[&str]) -> String {
+    let named = slots[..slots.len().min(NAMED)].join(", ");
+    match slots.len().saturating_sub(NAMED) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
 /// Describes the instances that remain in a cluster.
 fn stuck(name: &Name, wait: Duration, bindings: &[Binding]) -> String {
     let slots: Vec<_> = bindings
@@ -226,13 +277,9 @@ fn stuck(name: &Name, wait: Duration, bindings: &[Binding]) -> String {
         .filter(|it| it.cluster == name.as_str())
         .map(|it| it.slot.as_str())
         .collect();
-    let more = match slots.len().saturating_sub(NAMED) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let named = slots[..slots.len().min(NAMED)].join(", ");
+    let named = some_of(&slots);
     format!(
-        "{} instances are still in cluster {name} after {wait:?} ({named}{more}): weft explain says where each may go; make \
+        "{} instances are still in cluster {name} after {wait:?} ({named}): weft explain says where each may go; make \
          room there, or delete them",
         slots.len()
     )
@@ -256,6 +303,9 @@ pub(crate) struct Leave {
     /// gone.
     #[arg(long)]
     abandon: bool,
+    /// Move the slots that have volumes there too. They start empty.
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -270,6 +320,9 @@ impl Leave {
             )
         };
         self.change(Method::POST, "/leave")?;
+        if self.abandon_data {
+            self.change(Method::POST, "/drain?abandon_data=true")?;
+        }
         wait_until_empty(common, name, self.wait).with_context(again)?;
         self.revoke().with_context(again)?;
         self.wait_until_lost().with_context(again)?;
@@ -383,6 +436,7 @@ mod tests {
             node: String::new(),
             state: String::new(),
             phase: String::new(),
+            exit_code: None,
             reason: String::new(),
             generation: 1,
             addr6: None,

@@ -19,6 +19,7 @@ mod daemon;
 mod flows;
 mod goals;
 mod heap;
+mod history;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod leads;
@@ -31,6 +32,7 @@ mod security;
 mod show;
 mod trace;
 mod user;
+mod volume;
 mod watch;
 
 use std::{
@@ -99,6 +101,13 @@ enum Command {
     Migrate(user::Migrate),
     /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
+    /// Lists the versions of a service.
+    History(history::History),
+    /// Updates a service to an earlier version.
+    Rollback(history::Rollback),
+    /// Deletes volumes; weft get volumes lists them.
+    #[command(subcommand)]
+    Volume(volume::Volumes),
     /// Sets a service's number of replicas.
     Scale(rollout::Scale),
     /// Shows the logs of a service's instances.
@@ -194,6 +203,9 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Delete(delete) => delete.run(),
         Command::Migrate(migrate) => migrate.run(),
         Command::Restart(restart) => restart.run(),
+        Command::History(history) => history.run(),
+        Command::Rollback(rollback) => rollback.run(),
+        Command::Volume(volume) => volume.run(),
         Command::Scale(scale) => scale.run(),
         Command::Logs(logs) => logs.run(),
         Command::Exec(exec) => exec.run(),

@@ -5,7 +5,7 @@ use std::{fmt::Write, time::Duration};
 use ::http::Method;
 use clap::Args;
 use control_api::{
-    http::{Application, Changed, Explained, Migration},
+    http::{Application, Binding, Changed, Explained, Migration},
     rollout::{Rollout, ScaleRequest, SlotState, WaitingSlot},
 };
 use control_core::{
@@ -70,16 +70,23 @@ impl Wait {
             slot,
             to,
             state: String::new(),
+            target: 0,
         };
         let heard = runtime()?.block_on(async {
-            let heard = listen::<Migration, _>(leads, "migrations", &mut arrival);
+            let heard = async {
+                listen::<Migration, _>(leads, "migrations", &mut arrival).await?;
+                // A slot that stopped first is only bound when its migration is done.
+                "waiting for an instance".clone_into(&mut arrival.state);
+                listen::<Binding, _>(leads, "bindings", &mut arrival).await
+            };
             timeout(self.timeout, heard).await
         });
         match heard {
             Ok(heard) => heard,
             Err(_) => {
                 let (limit, state) = (self.timeout, arrival.state);
-                let why = format!("{slot} is not in {to} after {limit:?}: the move is {state}");
+                let why =
+                    format!("{slot} is not ready in {to} after {limit:?}: the move is {state}");
                 Err(WaitFailed(why).into())
             }
         }
@@ -119,7 +126,16 @@ impl RolloutProgress {
         self.is_done = rollout.waiting.is_empty();
         let is_stuck = rollout.waiting.iter().any(|slot| slot.is_stuck);
         let mut ends = rollout.waiting.iter();
-        let is_over = ends.any(|slot| slot.state == SlotState::RolledBack);
+        let mut jobs = rollout.completed.iter();
+        let is_over = ends.any(|slot| slot.state == SlotState::RolledBack)
+            || jobs.any(|it| it.exit_code != Some(0));
+        for job in rollout
+            .completed
+            .iter()
+            .filter(|it| it.exit_code == Some(0) && self.is_done)
+        {
+            eprintln!("{} exited with code 0", job.slot);
+        }
         let since = is_stuck.then(|| self.stuck.unwrap_or(now));
         self.stuck = since;
         let waits = since.is_some_and(|since| now.duration_since(since) < PATIENCE);
@@ -140,7 +156,12 @@ fn progress(rollout: &Rollout) -> String {
     let (name, updated, wanted) = (&rollout.name, rollout.updated, rollout.wanted);
     let first = rollout.waiting.first().map(line);
     let first = first.map_or_else(String::new, |first| format!("; {first}"));
-    format!("{name}: {updated} of {wanted} instances are ready{first}")
+    let done = if rollout.completed.is_empty() {
+        ""
+    } else {
+        " or have completed"
+    };
+    format!("{name}: {updated} of {wanted} instances are ready{done}{first}")
 }
 
 fn line(slot: &WaitingSlot) -> String {
@@ -211,6 +232,8 @@ struct Move<'a> {
     slot: &'a Slot,
     to: &'a Name,
     state: String,
+    /// The epoch that it goes to.
+    target: u64,
 }
 
 impl Move<'_> {
@@ -246,12 +269,9 @@ impl Listener<Migration> for Move<'_> {
             let why = format!("{slot} does not move to {to} any more: weft get migrations");
             return Err(WaitFailed(why).into());
         };
-        self.state = news.state;
+        (self.state, self.target) = (news.state, news.target);
         match &*self.state {
-            "done" => {
-                eprintln!("{slot} runs in {to}");
-                Ok(WatchControl::Enough)
-            }
+            "done" => Ok(WatchControl::Enough),
             "rolled_back" => {
                 let why = self.why().await;
                 let from = news.from;
@@ -263,6 +283,45 @@ impl Listener<Migration> for Move<'_> {
                 Ok(WatchControl::More)
             }
         }
+    }
+}
+
+impl Listener<Binding> for Move<'_> {
+    async fn step(
+        &mut self,
+        told: Vec<(String, Option<Binding>)>,
+        _: bool,
+    ) -> anyhow::Result<WatchControl> {
+        let (slot, to) = (self.slot.to_string(), self.to);
+        let bindings = told.into_iter().filter_map(|(_, binding)| binding);
+        let new = bindings
+            .filter(|it| it.slot == slot && it.epoch >= self.target && it.state == "active");
+        let Some(binding) = new.max_by_key(|it| it.epoch) else {
+            return Ok(WatchControl::More);
+        };
+        let Binding {
+            cluster,
+            phase,
+            reason,
+            ..
+        } = &binding;
+        let failure = match &**phase {
+            _ if cluster != to.as_str() => {
+                format!("{slot} did not become ready in {to}, and is in {cluster} now")
+            }
+            "refused" => format!("{to} refused {slot}: {reason}"),
+            "ready" | "completed" => {
+                eprintln!("{slot} runs in {to}");
+                return Ok(WatchControl::Enough);
+            }
+            _ => {
+                self.state =
+                    format!("waiting for its instance ({phase}: {reason})").replace(": )", ")");
+                eprintln!("{slot} moves to {to}: {}", self.state);
+                return Ok(WatchControl::More);
+            }
+        };
+        Err(WaitFailed(failure).into())
     }
 }
 

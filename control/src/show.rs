@@ -72,6 +72,15 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
+/// Ready instances of those that should run, and completed jobs.
+fn readiness(ready: u32, completed: u32, wanted: u32) -> String {
+    let running = format!("{ready}/{}", wanted.saturating_sub(completed));
+    match completed {
+        0 => running,
+        _ => format!("{running}, {completed} completed"),
+    }
+}
+
 impl Rows for Application {
     const HEADER: &'static [&'static str] = &["APPLICATION", "READY", "SERVICES", "GENERATION"];
     const IS_NAMESPACED: bool = true;
@@ -79,7 +88,7 @@ impl Rows for Application {
     fn row(&self) -> Vec<String> {
         vec![
             self.name.clone(),
-            format!("{}/{}", self.ready, self.wanted),
+            readiness(self.ready, self.completed, self.wanted),
             self.services.len().to_string(),
             self.generation.to_string(),
         ]
@@ -106,11 +115,15 @@ impl Rows for Service {
         });
         vec![
             self.name.clone(),
-            format!("{}/{}", self.ready, self.wanted),
+            readiness(self.ready, self.completed, self.wanted),
             self.clusters.join(" "),
             ports.collect::<Vec<_>>().join(" "),
             vips.collect::<Vec<_>>().join("\n"),
         ]
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.notes.clone()
     }
 }
 

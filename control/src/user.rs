@@ -76,6 +76,8 @@ enum Kind {
     Nodes,
     #[value(alias = "migration")]
     Migrations,
+    #[value(alias = "volume")]
+    Volumes,
 }
 
 /// Lists resources of one kind.
@@ -106,6 +108,8 @@ impl Get {
             Kind::Clusters => self.list::<http::Cluster>("clusters"),
             Kind::Nodes => self.list::<http::Node>("nodes"),
             Kind::Migrations => self.list::<http::Migration>("migrations"),
+            Kind::Volumes if self.watch => bail!("volumes cannot be watched: leave --watch out"),
+            Kind::Volumes => self.list::<control_api::volume::Volume>("volumes"),
         }
     }
 
@@ -158,6 +162,9 @@ pub(crate) struct Migrate {
     /// The destination cluster.
     #[arg(long, value_name = "CLUSTER")]
     to: Name,
+    /// Move it although its volumes stay behind. It takes the copies that are in the destination, or starts empty.
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -171,6 +178,7 @@ impl Migrate {
         let request = MigrationRequest {
             slot: self.slot.to_string(),
             to: self.to.to_string(),
+            abandon_data: self.abandon_data,
         };
         let ask = ApiRequest {
             method: Method::POST,
@@ -185,7 +193,7 @@ impl Migrate {
 }
 
 /// Reads `a/b/c/0`, or `a/b/c#0` as the API writes it.
-fn slot(text: &str) -> Result<Slot, NameError> {
+pub(crate) fn slot(text: &str) -> Result<Slot, NameError> {
     match text.rsplit_once('/') {
         Some((service, number)) if service.matches('/').count() == 2 => {
             format!("{service}#{number}").parse()

@@ -176,7 +176,10 @@ pub struct Application {
     pub ready: u32,
     /// The time of the last change.
     pub changed_ms: u64,
-    /// One reason for each instance that still runs an old version.
+    /// The number of instances of jobs that have completed with exit code 0.
+    #[serde(default)]
+    pub completed: u32,
+    /// One reason for each instance that runs an old version, waits for its data or has failed, and for each update that was undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updates: Vec<String>,
 }
@@ -192,6 +195,12 @@ pub struct Service {
     pub wanted: u32,
     /// The number of ready instances.
     pub ready: u32,
+    /// The number of instances of a job that have completed with exit code 0.
+    #[serde(default)]
+    pub completed: u32,
+    /// One reason for each slot that waits for its data or has failed, and for an update that was undone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The clusters that its live instances are bound to.
     pub clusters: Vec<String>,
     /// The ports its VIPs answer.
@@ -242,8 +251,11 @@ pub struct Binding {
     pub node: String,
     /// `active`, `probing`, `draining` or `stopping`.
     pub state: String,
-    /// `starting`, `ready`, `not_ready`, `refused` or `stopped`.
+    /// `starting`, `ready`, `not_ready`, `refused`, `stopped` or `completed`; `unknown` while its cluster is lost.
     pub phase: String,
+    /// The exit code of a completed job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
     /// The reason why it is not running, or not reachable by IPv4; else empty.
     pub reason: String,
     /// The application's generation that it was bound for.
@@ -362,6 +374,9 @@ pub struct MigrationRequest {
     pub slot: String,
     /// The cluster that it shall go to.
     pub to: String,
+    /// Move it although its volumes stay behind. It takes the copies that are in `to`, or starts empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub abandon_data: bool,
 }
 
 /// A change was made.

@@ -91,13 +91,23 @@ impl Application {
         Ok(())
     }
 
-    /// One message for each setting that is accepted but has no effect.
+    /// One message for each setting that is accepted but has no effect, or may lose data.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let spliced = self.services.iter().filter(|(_, service)| service.splice);
-        spliced
-            .map(|(name, _)| format!("spec.services.{name}.splice does nothing: remove it"))
-            .collect()
+        let spliced =
+            spliced.map(|(name, _)| format!("spec.services.{name}.splice does nothing: remove it"));
+        let unsaid = self.services.iter().flat_map(|(name, service)| {
+            let volumes = service.runtime.volumes.iter();
+            let unsaid = volumes.filter(|it| it.host_path.is_some() && it.shared.is_none() && !it.read_only);
+            unsaid.map(move |volume| {
+                format!(
+                    "spec.services.{name}.volumes.{}: its hostPath is taken for storage that every host sees, so the service may start elsewhere without its data: add shared: false to keep it with the data, or shared: true",
+                    volume.name
+                )
+            })
+        });
+        spliced.chain(unsaid).collect()
     }
 
     /// The feature level that every lead must have to understand it.

@@ -3,19 +3,18 @@
 //! Proposing again what is already in flight changes nothing: every command names the session, generation or
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
 
-use std::collections::BTreeMap;
-
 use crate::{
     base::{ClusterState, KnowledgeBase, LAST},
     command::{Command, Reason, Refusal, StartMigration},
     migration::{self, Event, Migration, State},
-    name::{AppName, Name, Slot},
+    name::{Name, Slot},
     placement::{Reservation, View},
     update::{Hold, Pace, Way},
 };
 
 pub use self::{
     cache::PlanCache,
+    lookahead::{Lookahead, Unsettled},
     part::{Draft, Part},
     preview::preview,
     updates::{Delay, update_delay},
@@ -27,6 +26,7 @@ use self::{
 
 mod cache;
 mod company;
+mod lookahead;
 mod moves;
 mod part;
 mod preview;
@@ -98,27 +98,6 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
         );
     }
     commands
-}
-
-/// The slots of an application that the leader's next round would move, each with its target.
-#[must_use]
-pub fn next_moves(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> BTreeMap<Slot, Name> {
-    let (inputs, now_ms) = (Inputs::default(), now_ms.max(kb.log_time_ms).min(LAST));
-    let Some(state) = kb.applications.get(app) else {
-        return BTreeMap::new();
-    };
-    let (needs, _) = wants::wants((kb, &inputs, now_ms), (app, state));
-    if needs.is_at_rest() {
-        return BTreeMap::new();
-    }
-    let mut view = View::new(kb, now_ms);
-    let mut moves = BTreeMap::new();
-    for command in moves::place_application(&mut view, (kb, &inputs), (app, state), needs) {
-        if let Command::StartMigration(start) = command {
-            moves.insert(start.slot, start.to);
-        }
-    }
-    moves
 }
 
 /// Advances migrations, and ends drains and updates, in time proportional to their number.

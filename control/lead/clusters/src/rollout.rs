@@ -7,8 +7,8 @@ use control_core::{
     base::{AppState, Binding, KnowledgeBase},
     migration::State as Step,
     name::{AppName, Slot},
-    placement::{Reservation, Unfit, Verdict, View},
-    plan::{self, Delay},
+    placement::{Verdict, View},
+    plan::{self, Delay, Unsettled},
     report::Phase,
     update::{Hold, Pace},
 };
@@ -63,53 +63,30 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
     })
 }
 
-/// Adds to a rollout that looks complete the moves that the leader is about to begin, and the slots that run against
-/// their constraints with nowhere to go. It runs placement.
-pub fn look_ahead(rollout: &mut Rollout, base: &KnowledgeBase, name: &AppName, now_ms: u64) {
-    let Some(app) = base
-        .applications
-        .get(name)
-        .filter(|_| rollout.waiting.is_empty())
-    else {
-        return;
-    };
-    let mut moves = plan::next_moves(base, name, now_ms);
-    let view = View::new(base, now_ms);
-    let services = app.spec.services.iter();
-    let slots = services.flat_map(|(service, goal)| {
-        (0..goal.replicas).map(move |instance| name.service(service).slot(instance))
-    });
-    for slot in slots {
-        let Some((_, live)) = base.live(&slot).filter(|(_, it)| !it.has_ended()) else {
-            continue;
-        };
-        let wait = if let Some(to) = moves.remove(&slot) {
-            WaitingSlot {
+/// Adds to a rollout that looks complete the slots that are about to move, or that break their constraints.
+pub fn add_unsettled(rollout: &mut Rollout, unsettled: BTreeMap<Slot, Unsettled>) {
+    let count = u32::try_from(unsettled.len()).unwrap_or(u32::MAX);
+    rollout.updated = rollout.updated.saturating_sub(count);
+    let waiting = unsettled
+        .into_iter()
+        .take(NAMED)
+        .map(|(slot, why)| match why {
+            Unsettled::Moves(to) => WaitingSlot {
                 cluster: Some(to.to_string()),
                 ..say(&slot, SlotState::Moving, None)
-            }
-        } else {
-            let reasons = view.refusals(&slot, &live.cluster, Reservation::Already);
-            let is_broken = |it: &&Unfit| !matches!(it, Unfit::Drained | Unfit::Unmeasured { .. });
-            let reasons: Vec<_> = reasons
-                .iter()
-                .filter(is_broken)
-                .map(Unfit::to_string)
-                .collect();
-            if reasons.is_empty() {
-                continue;
-            }
-            WaitingSlot {
+            },
+            Unsettled::Misplaced {
+                cluster,
+                reasons,
+                may_change,
+            } => WaitingSlot {
+                cluster: Some(cluster.to_string()),
                 reason: format!("it runs against its goals: {}", reasons.join(", ")),
-                is_stuck: !is_moving(base, name),
-                ..say(&slot, SlotState::Outdated, Some(live))
-            }
-        };
-        rollout.updated = rollout.updated.saturating_sub(1);
-        if rollout.waiting.len() < NAMED {
-            rollout.waiting.push(wait);
-        }
-    }
+                is_stuck: !may_change,
+                ..say(&slot, SlotState::Outdated, None)
+            },
+        });
+    rollout.waiting.extend(waiting);
 }
 
 /// Whether a slot of the application migrates.

@@ -5,7 +5,11 @@ use std::{cell::RefCell, collections::BTreeSet};
 use boon::{Compiler, Schemas};
 use bytes::Bytes;
 use control_api::{call::Frame, stream::FromAgent};
-use control_core::{feature::LEVEL, report::NodeReport};
+use control_core::{
+    feature::LEVEL,
+    report::NodeReport,
+    volume::{VolumeId, VolumeReport},
+};
 use http::Request;
 use serde_json::{Value, json};
 use weft_lead::dial::follow;
@@ -245,7 +249,22 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("POST /v1/services/shop/two/web/restart", "").await;
     api.ok("POST /v1/services/shop/two/web/scale", r#"{"replicas":2}"#)
         .await;
+    let rollback = "POST /v1/services/shop/two/web/rollback";
+    api.expect(400, rollback, r#"{"revision":9}"#).await;
+    api.ok(rollback, r#"{"revision":1}"#).await;
+    api.ok("GET /v1/history/shop/two/web", "").await;
     api.ok("DELETE /v1/applications/shop/two", "").await;
+    let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
+    let volumes = vec![VolumeReport { id, bytes: 4096 }];
+    agent.say(FromAgent::Volumes(volumes)).await?;
+    wait_for("the volume", LIMIT, async || {
+        api.ok("GET /v1/volumes", "").await.contains("unused")
+    })
+    .await;
+    api.expect(409, "DELETE /v1/volumes/shop/two/web/0?cluster=fog", "")
+        .await;
+    api.ok("DELETE /v1/volumes/shop/two/web/0?name=data", "")
+        .await;
     Ok(())
 }
 
@@ -274,6 +293,7 @@ async fn administer(api: &Checker<'_>) {
         ("POST /v1/clusters/dune/invitation", &invitation),
         ("DELETE /v1/clusters/dune/invitation", ""),
         ("POST /v1/clusters/fog/drain", ""),
+        ("POST /v1/clusters/fog/drain?abandon_data=true", ""),
         ("DELETE /v1/clusters/fog/drain", ""),
         ("POST /v1/clusters/fog/leave", ""),
         ("DELETE /v1/applications/shop/one", ""),
@@ -337,7 +357,7 @@ async fn every_route_refuses_as_described() {
     mesh.leader().await;
     leveled(&mesh, "a", LEVEL).await;
     let api = Checker::of(&mesh).await;
-    let bad_query = "?consistent=x&dry_run=x&abandon=x&tail=x&from=x";
+    let bad_query = "?consistent=x&dry_run=x&abandon=x&abandon_data=x&tail=x&from=x";
     let bad_key = [("idempotency-key", "k".repeat(65))];
     let large = "x".repeat((2 << 20) + 1);
     for (method, path) in api.operations() {

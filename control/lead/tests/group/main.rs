@@ -20,6 +20,7 @@ mod mesh;
 mod oidc;
 mod once;
 mod relay;
+mod rollouts;
 mod rotation;
 mod security;
 mod sessions;

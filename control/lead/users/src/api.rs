@@ -6,6 +6,7 @@ mod calls;
 mod clusters;
 mod description;
 mod explain;
+mod history;
 mod leads;
 mod lists;
 mod migrations;
@@ -16,6 +17,7 @@ mod routes;
 mod secrets;
 mod security;
 pub mod show;
+mod volumes;
 mod watch;
 
 use std::{sync::Arc, time::Duration};

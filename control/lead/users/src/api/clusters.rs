@@ -10,6 +10,7 @@ use axum::{
 use control_api::http::{
     Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery,
 };
+use control_api::volume::DrainQuery;
 use control_core::{
     base::KnowledgeBase,
     command::{self, Command},
@@ -39,15 +40,22 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cl
     list(&lead, query, show::clusters).await
 }
 
-/// Empties a cluster: it gets nothing new, and what runs there moves away.
-#[utoipa::path(post, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
+/// Empties a cluster: it gets nothing new, and what runs there moves away, except slots with volumes there.
+#[utoipa::path(post, path = "/v1/clusters/{name}/drain", params(("name" = String, Path), DrainQuery),
     operation_id = "drain_cluster",
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn drain(
     State(lead): Shared,
     key: Key,
     Path(cluster): Path<String>,
+    query: Result<Query<DrainQuery>, QueryRejection>,
 ) -> Answer<Changed> {
+    let Query(DrainQuery { abandon_data }) = query.map_err(|error| bad_query(&error))?;
+    if abandon_data {
+        check_level(&lead, "volumes", Feature::Volumes.level())?;
+        let command = |cluster| Command::AbandonVolumes { cluster };
+        return ask(&lead, key.request(b"abandon"), &cluster, WHAT, command).await;
+    }
     let command = |cluster| Command::DrainCluster { cluster };
     ask(&lead, key.request(b""), &cluster, WHAT, command).await
 }

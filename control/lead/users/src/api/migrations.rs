@@ -6,6 +6,8 @@ use axum::{
 };
 use control_api::http::{Changed, List, Migration, MigrationRequest, Problem, ReadQuery};
 use control_core::{
+    command::Command,
+    feature::Feature,
     name::{Name, Slot},
     plan,
 };
@@ -41,11 +43,21 @@ pub(super) async fn migrate(
         .to
         .parse()
         .map_err(|error| Refusal::name("to", &wish.to, &error))?;
-    let request = key.request(format!("{slot} {to}").as_bytes());
+    let abandon = if wish.abandon_data { " abandon" } else { "" };
+    let request = key.request(format!("{slot} {to}{abandon}").as_bytes());
     lead.catch_up().await?;
     // Answer a retry from memory: the migration that it started would now refuse it.
     if let Some(outcomes) = request.recall(&lead, 1)? {
         return changed(outcomes, lead.replica.applied());
+    }
+    let has_data = lead.replica.read(|base| {
+        let goal = base
+            .goal(&slot.service)
+            .filter(|_| base.supports(Feature::Volumes));
+        goal.is_some_and(|goal| goal.runtime.local_volumes().next().is_some())
+    });
+    if wish.abandon_data && has_data {
+        return change(&lead, &request, Command::MoveWithoutData { slot, to }).await;
     }
     let now = lead.clock.now_ms();
     let command = lead

@@ -13,12 +13,13 @@ use control_core::{
     command::Command,
     feature::Feature,
     name::{AppName, ServiceName},
+    plan::Lookahead,
 };
 use weft_lead_access::problem::Refusal;
-use weft_lead_clusters::rollout::rollout;
+use weft_lead_clusters::rollout::{add_unsettled, rollout};
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, change, check_level, read};
+use super::{Answer, Read, Shared, Users, change, check_level, read};
 use crate::idempotency::Key;
 
 /// Maximum number of names in a hint.
@@ -29,7 +30,7 @@ const NAMES: usize = 10;
     params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
     responses((status = 200, body = Rollout), (status = 404, body = Problem)))]
 pub(super) async fn show(
-    State(lead): Shared,
+    State(Users { lead, jobs, .. }): State<Users>,
     Path((namespace, application)): Path<(String, String)>,
     query: Read,
 ) -> Answer<Rollout> {
@@ -38,10 +39,24 @@ pub(super) async fn show(
         .parse()
         .map_err(|error| Refusal::name("application", &text, &error))?;
     let now_ms = lead.clock.now_ms();
-    let shown = read(&lead, query, |base, _| rollout(base, &name, now_ms));
+    let shown = read(&lead, query, |base, _| {
+        let rollout = rollout(base, &name, now_ms)?;
+        let looks_done = rollout.waiting.is_empty();
+        Some((
+            rollout,
+            looks_done
+                .then(|| Lookahead::of(base, &name, now_ms))
+                .flatten(),
+        ))
+    });
     let Json(shown) = shown.await?;
     let missing = || Refusal::missing("application", &text, "see weft get applications");
-    shown.map(Json).ok_or_else(missing)
+    let (mut rollout, lookahead) = shown.ok_or_else(missing)?;
+    if let Some(lookahead) = lookahead {
+        let unsettled = jobs.run(|_| lookahead.unsettled()).await?;
+        add_unsettled(&mut rollout, unsettled);
+    }
+    Ok(Json(rollout))
 }
 
 /// Has new instances take the place of all that run, one after another.
@@ -84,7 +99,7 @@ pub(super) async fn scale(
 }
 
 /// The service that a path names, or an error that lists existing ones.
-async fn known(
+pub(super) async fn known(
     lead: &Lead,
     (namespace, application, service): (String, String, String),
 ) -> Result<ServiceName, Refusal> {

@@ -20,8 +20,8 @@ use weft_lead_access::{
 };
 
 use super::{
-    Users, applications, backup, calls, clusters, description, explain, leads, lists, migrations,
-    quotas, rollouts, secrets, security, watch,
+    Users, applications, backup, calls, clusters, description, explain, history, leads, lists,
+    migrations, quotas, rollouts, secrets, security, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -48,6 +48,10 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(rollouts::show)),
         (Deploying, routes!(rollouts::restart)),
         (Deploying, routes!(rollouts::scale)),
+        (Reading, routes!(history::show)),
+        (Deploying, routes!(history::roll_back)),
+        (Reading, routes!(volumes::list_all)),
+        (Deploying, routes!(volumes::remove)),
         (Reading, routes!(calls::instances)),
         (Reading, routes!(calls::logs)),
         (Deploying, routes!(calls::exec)),

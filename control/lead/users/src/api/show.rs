@@ -77,9 +77,12 @@ pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
             Item::Application(application(base, name, base.applications.get(name)?))
         }
         ObjectKey::Service(name) => Item::Service(service(base, name, base.services.get(name)?)),
-        ObjectKey::Binding(slot, epoch) => {
-            Item::Binding(binding(slot, *epoch, base.slots.get(slot)?.get(epoch)?))
-        }
+        ObjectKey::Binding(slot, epoch) => Item::Binding(binding(
+            base,
+            slot,
+            *epoch,
+            base.slots.get(slot)?.get(epoch)?,
+        )),
         ObjectKey::Migration(slot) => Item::Migration(migration(slot, base.migrations.get(slot)?)),
         ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
         ObjectKey::Node(cluster, name) => {
@@ -106,8 +109,41 @@ fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Applicat
         ready: services.iter().map(|it| ready(base, it)).sum(),
         services: services.iter().map(ToString::to_string).collect(),
         changed_ms: app.changed_ms,
-        updates: services.iter().flat_map(|it| updates(base, it)).collect(),
+        completed: services.iter().map(|it| completed(base, it)).sum(),
+        updates: services
+            .iter()
+            .flat_map(|it| [notes(base, it), updates(base, it)].concat())
+            .collect(),
     }
+}
+
+/// The instances of a job that have succeeded.
+fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
+    let service = base.services.get(name);
+    let completed = service.into_iter().flat_map(|it| it.completed.values());
+    u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
+}
+
+/// A service's undone update, failed jobs, and slots that wait for their data.
+fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
+    let failed = base
+        .applications
+        .get(&name.app())
+        .and_then(|it| it.failed.as_ref());
+    let undone = failed.and_then(|it| it.reasons.get(&name.service));
+    let replicas = base.goal(name).map_or(0, |goal| goal.replicas);
+    let slots = (0..replicas).filter_map(|instance| {
+        let slot = name.slot(instance);
+        match base.completion(&slot) {
+            Some(it) => (it.exit_code != Some(0)).then(|| format!("{slot}: it {it}")),
+            None => base.data_wait(&slot).map(|wait| format!("{slot}: {wait}")),
+        }
+    });
+    undone
+        .map(|reason| format!("{name}: {reason}"))
+        .into_iter()
+        .chain(slots)
+        .collect()
 }
 
 /// The reasons that slots of a service still run an old version.
@@ -136,10 +172,10 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
                     reason => format!("{text}: {reason}"),
                 }
             }
-            Some(it) if it.state == State::RolledBack => {
+            Some(it) if it.state == State::RolledBack && !it.is_undone() => {
                 format!("its new version was given up: {}", it.failure)
             }
-            _ => "its new version waits: weft explain says where there is room".to_owned(),
+            _ => "its new version waits: weft explain says for what".to_owned(),
         };
         Some(format!("{slot}: {what}"))
     };
@@ -157,7 +193,7 @@ fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
     let replicas = base.goal(service).map_or(0, |goal| goal.replicas);
     let is_ready = |instance: &u32| {
         base.live(&service.slot(*instance))
-            .is_some_and(|(_, binding)| binding.phase == Phase::Ready)
+            .is_some_and(|(_, binding)| base.is_ready(binding))
     };
     let pods = base.declared.pods(service);
     let pods = pods.filter(|(cluster, pod)| pod.is_ready && !base.is_lost(cluster));
@@ -188,6 +224,8 @@ fn service(base: &KnowledgeBase, name: &ServiceName, service: &base::Service) ->
         number: service.number6,
         wanted,
         ready: ready(base, name),
+        completed: completed(base, name),
+        notes: notes(base, name),
         clusters: clusters.into_iter().collect(),
         ports: ports
             .iter()
@@ -218,7 +256,7 @@ pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
     base.slots
         .iter()
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
-        .map(|(slot, epoch, life)| binding(slot, *epoch, life))
+        .map(|(slot, epoch, life)| binding(base, slot, *epoch, life))
         .collect()
 }
 
@@ -227,11 +265,24 @@ pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Bind
     let slots = base.slots.range(service.slots());
     slots
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
-        .map(|(slot, epoch, life)| binding(slot, *epoch, life))
+        .map(|(slot, epoch, life)| binding(base, slot, *epoch, life))
         .collect()
 }
 
-fn binding(slot: &Slot, epoch: u64, life: &base::Binding) -> Binding {
+fn binding(base: &KnowledgeBase, slot: &Slot, epoch: u64, life: &base::Binding) -> Binding {
+    let is_unknown = base.is_lost(&life.cluster) && !life.has_ended();
+    let (phase, reason) = if is_unknown {
+        let lost = || format!("cluster {} is lost", life.cluster);
+        (
+            "unknown".to_owned(),
+            base.data_wait(slot).unwrap_or_else(lost),
+        )
+    } else {
+        (word(life.phase), life.reason.to_string())
+    };
+    let completion = base
+        .completion(slot)
+        .filter(|_| life.phase == Phase::Completed);
     Binding {
         slot: slot.to_string(),
         epoch,
@@ -244,8 +295,9 @@ fn binding(slot: &Slot, epoch: u64, life: &base::Binding) -> Binding {
             BindingState::Stopping => "stopping",
         }
         .to_owned(),
-        phase: word(life.phase),
-        reason: life.reason.to_string(),
+        phase,
+        reason,
+        exit_code: completion.and_then(|it| it.exit_code),
         generation: life.generation,
         addr6: life.endpoint.as_ref().map(|endpoint| endpoint.addr6),
         addr4: life.endpoint.as_ref().and_then(|endpoint| endpoint.addr4),

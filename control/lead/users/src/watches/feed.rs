@@ -181,10 +181,10 @@ fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<Obj
             | (Kind::Migrations, ObjectKey::Migration(_)) => {
                 concerned.insert(thing.clone());
             }
-            (Kind::Applications, ObjectKey::Binding(slot, _)) => {
+            (Kind::Applications, ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot)) => {
                 concerned.insert(ObjectKey::Application(slot.service.app()));
             }
-            (Kind::Services, ObjectKey::Binding(slot, _)) => {
+            (Kind::Services, ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot)) => {
                 concerned.insert(ObjectKey::Service(slot.service.clone()));
             }
             (Kind::Services, ObjectKey::Application(name)) => {

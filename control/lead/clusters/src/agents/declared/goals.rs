@@ -119,7 +119,7 @@ fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase,
         && base
             .applications
             .get(name)
-            .is_some_and(|it| it.spec == *spec)
+            .is_some_and(|it| it.requested() == spec)
     {
         return Ok(None);
     }
