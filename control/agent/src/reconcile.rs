@@ -413,7 +413,7 @@ fn place(
             });
             continue;
         }
-        if live.is_none() && view.volume_holder(id, run).is_some() {
+        if run.has_completed || live.is_none() && view.volume_holder(id, run).is_some() {
             continue;
         }
         if view.has_scheduler {

@@ -27,6 +27,9 @@ pub fn report(view: &View<'_>) -> Report {
         let status = view.statuses.get(id);
         instances.push(match &order.want {
             Want::Stop => stopping(view, id, status),
+            Want::Run(run) if run.has_completed && status.is_none() => {
+                told(id, String::new(), Phase::Completed, "its logs are gone")
+            }
             Want::Run(run) => {
                 let mut report = running(view, id, status);
                 let waits = status.is_none_or(|status| status.state == State::Gone);

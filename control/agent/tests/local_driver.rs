@@ -240,6 +240,7 @@ fn shell(script: &str) -> Run {
         runtime: Default::default(),
         secrets: Default::default(),
         existing_volumes: Vec::new(),
+        has_completed: false,
         spread: None,
     }
 }

@@ -231,6 +231,7 @@ fn what_a_lead_says_has_a_golden_file() {
         runtime: Default::default(),
         secrets: Default::default(),
         existing_volumes: Vec::new(),
+        has_completed: false,
         spread: None,
     };
     let order = |epoch, want| Assignment {

@@ -14,7 +14,7 @@ use crate::{
     base::{Binding, BindingState, KnowledgeBase},
     goal::{Port, Requests, Runtime, Writers},
     name::{Name, Slot},
-    report::InstanceId,
+    report::{InstanceId, Phase},
     secret::Value,
 };
 
@@ -64,6 +64,9 @@ pub struct Run {
     pub existing_volumes: Vec<Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<NodeSpread>,
+    /// Whether it is a job that has completed. An agent that has no record of it must not start it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_completed: bool,
 }
 
 /// The demand that an instance shares its node with no other replica of its service.
@@ -143,6 +146,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         writers: template.writers,
         secrets: kb.secrets.of(&slot.service, &template.runtime),
         runtime: template.runtime.clone(),
+        has_completed: binding.phase == Phase::Completed,
         existing_volumes: kb.existing_volumes(slot, binding),
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,

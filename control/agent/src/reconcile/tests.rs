@@ -153,6 +153,7 @@ pub(crate) fn run(cpu: u64, writers: Writers) -> Want {
         runtime: Default::default(),
         secrets: Default::default(),
         existing_volumes: Vec::new(),
+        has_completed: false,
         spread: None,
     }))
 }

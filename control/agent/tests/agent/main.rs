@@ -169,6 +169,7 @@ fn run(writers: Writers) -> Want {
         runtime: Default::default(),
         secrets: Default::default(),
         existing_volumes: Vec::new(),
+        has_completed: false,
         spread: None,
     }))
 }

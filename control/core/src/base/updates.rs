@@ -6,7 +6,7 @@ use super::{Binding, BindingState, KnowledgeBase, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
     feature::Feature,
-    goal::{Application, Writers},
+    goal::{Application, Spread, Writers},
     index::ObjectKey,
     migration::UPDATE_UNDONE,
     name::{AppName, ServiceName, Slot},
@@ -311,6 +311,10 @@ fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Ap
         goal.requests = template.requests;
         goal.writers = template.writers;
         goal.runtime = template.runtime;
+        goal.spread = match template.one_per_node {
+            true => Some(Spread::Node),
+            false => goal.spread.filter(|spread| *spread != Spread::Node),
+        };
         if goal.writers == Writers::One {
             goal.replicas = goal.replicas.min(1);
         }

@@ -10,8 +10,8 @@ use crate::{
 
 mod data;
 mod footprint;
-mod limits;
 mod jobs;
+mod limits;
 mod lost;
 mod seeded;
 mod spread;

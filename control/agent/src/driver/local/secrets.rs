@@ -75,6 +75,7 @@ mod tests {
                 .into_iter()
                 .collect(),
             existing_volumes: Vec::new(),
+            has_completed: false,
             spread: None,
         }
     }

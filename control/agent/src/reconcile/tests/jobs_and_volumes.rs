@@ -97,3 +97,12 @@ fn a_job_is_neither_moved_from_a_node_that_is_away_nor_given_up_for_a_second_run
         assert_eq!(!actions.is_empty(), leaves, "{restart:?} {writers:?}");
     }
 }
+
+#[test]
+fn a_job_that_completed_under_another_agent_is_not_started() {
+    let mut scene = Scene::new();
+    let completed = changed(Writers::Many, |run| run.has_completed = true);
+    scene.order(&id("s", 1), completed);
+    assert_eq!(scene.does(), []);
+    assert_eq!(report(&scene.view()).instances[0].phase, Phase::Completed);
+}

@@ -98,6 +98,7 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("requests", a.requests != b.requests),
         ("writers", a.writers != b.writers),
         ("links", a.calls != b.calls),
+        ("spread", a.one_per_node != b.one_per_node),
         ("readiness", x.readiness != y.readiness),
         ("liveness", x.liveness != y.liveness),
         ("startupSeconds", x.startup_s != y.startup_s),

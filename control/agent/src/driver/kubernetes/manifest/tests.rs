@@ -39,6 +39,7 @@ pub(in super::super) fn run() -> Run {
         runtime: Runtime::default(),
         secrets: BTreeMap::new(),
         existing_volumes: Vec::new(),
+        has_completed: false,
         spread: None,
     }
 }
