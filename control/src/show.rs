@@ -439,6 +439,9 @@ pub(crate) fn explained(answer: &Explained) -> String {
             Some(cluster) => format!("{} is bound to {cluster}\n", slot.slot),
             None => format!("{} is pending\n", slot.slot),
         };
+        if let Some(status) = &slot.status {
+            text += &format!("  {status}\n");
+        }
         if let Some(stay) = slot.stay {
             text += &format!("  {stay}\n");
         }

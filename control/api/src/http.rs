@@ -156,6 +156,9 @@ pub struct PlacedSlot {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub footprint: Option<Footprint>,
+    /// The reason why it waits for its data, or how it has completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
     /// For a pending slot: the constraints that each cluster fails, with the numbers. The single key `*` means that
     /// no cluster was evaluated, and says why.
     pub pending: BTreeMap<String, Vec<String>>,

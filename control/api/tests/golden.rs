@@ -304,6 +304,7 @@ fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
 fn what_a_watch_tells_has_a_golden_file() {
     let key = "shop/bookinfo".to_owned();
     let item = Application {
+        completed: 0,
         name: key.clone(),
         generation: 2,
         services: vec!["shop/bookinfo/reviews-v1".to_owned()],

@@ -149,7 +149,7 @@ pub fn explain(kb: &KnowledgeBase, service: &ServiceName, now_ms: u64) -> Vec<Ex
 }
 
 /// One warning for each service of `app` with a placed slot that misses its links or its spread, as after an upgrade or a
-/// change of goals. Such a slot keeps running, and moves if it can.
+/// change of goals. Such a slot keeps running, and moves if it can. Another for each update that changes a volume's storage.
 #[must_use]
 pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
     let is = PlacementState::around(kb, now_ms, [app].into_iter());
@@ -176,7 +176,8 @@ fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
     let services = state.spec.services.keys().map(|name| app.service(name));
     services
         .take_while(|_| !view.is_interrupted())
-        .filter_map(breach)
+        .flat_map(|name| [view.kb.storage_change(&name), breach(name)])
+        .flatten()
         .collect()
 }
 
@@ -231,12 +232,18 @@ fn explained(
                 bound: bound.cloned(),
                 slot,
             };
-            let is_outdated = kb.live(&it.slot).is_some_and(|(_, live)| live.template != state.template);
+            let is_outdated = kb
+                .live(&it.slot)
+                .is_some_and(|(_, live)| live.template != state.template);
             let now = verdicts(&it, &|| {
                 with_end(layout.verdicts(view, &it.slot), state, now_ms)
             });
             it.is_skipped = now.is_none();
-            if is_outdated && !it.is_skipped && it.status.is_none() && kb.migrating(&it.slot).is_none() {
+            if is_outdated
+                && !it.is_skipped
+                && it.status.is_none()
+                && kb.migrating(&it.slot).is_none()
+            {
                 let delay = crate::plan::update_delay(kb, view, &it.slot, now_ms);
                 it.status = delay.map(|delay| format!("its update waits: {delay}"));
             }
@@ -246,6 +253,11 @@ fn explained(
     }
     if !kb.clusters.is_empty() {
         footprint::fill(&layout, &mut all);
+    }
+    for it in &mut all {
+        if let Some(completion) = kb.completion(&it.slot) {
+            (it.bound, it.stay) = (Some(completion.cluster.clone()), None);
+        }
     }
     all
 }

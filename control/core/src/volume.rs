@@ -14,7 +14,7 @@ use crate::{
     base::{Binding, KnowledgeBase},
     feature::Feature,
     goal::runtime::Volume,
-    name::{Name, Slot},
+    name::{Name, ServiceName, Slot},
 };
 
 /// One of a slot's own volumes.
@@ -161,6 +161,28 @@ impl KnowledgeBase {
         ))
     }
 
+    /// A warning if the service's running update mounts other storage where the version that worked had its data.
+    pub(crate) fn storage_change(&self, name: &ServiceName) -> Option<String> {
+        let (update, service) = (self.updates.get(name)?, self.services.get(name)?);
+        let old = &service
+            .versions
+            .get(update.fallback)?
+            .template
+            .runtime
+            .volumes;
+        let is_replaced_by = |old: &Volume, new: &Volume| {
+            let is_same =
+                old.host_path == new.host_path && (old.host_path.is_some() || old.name == new.name);
+            old.mount_path == new.mount_path && !old.read_only && !is_same
+        };
+        let mut new = service.template.runtime.volumes.iter();
+        let new = new.find(|new| old.iter().any(|old| is_replaced_by(old, new)))?;
+        Some(format!(
+            "spec.services.{}.volumes.{}: {} is another directory than before, and the data is not copied: weft rollback {name} goes back",
+            name.service, new.name, new.mount_path
+        ))
+    }
+
     /// Whether the slot's data keeps it in `cluster`.
     #[must_use]
     pub fn is_tied(&self, slot: &Slot, cluster: &Name) -> bool {
@@ -220,7 +242,7 @@ impl VolumeId {
     /// `None` if the service's name is malformed.
     #[must_use]
     pub fn slot(&self) -> Option<Slot> {
-        let service: crate::name::ServiceName = self.service.parse().ok()?;
+        let service: ServiceName = self.service.parse().ok()?;
         Some(service.slot(self.instance))
     }
 }

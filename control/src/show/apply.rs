@@ -37,7 +37,8 @@ pub(crate) fn applied(answer: &ApplyResponse) -> String {
             };
             let cluster = slot.cluster.clone().unwrap_or_else(|| "pending".to_owned());
             let [money, carbon, rtt] = footprint(slot.footprint.as_ref());
-            let why = first_clusters(&why);
+            let why = slot.status.iter().cloned().chain([first_clusters(&why)]);
+            let why = why.collect::<Vec<_>>().join("\n");
             vec![slot.slot.clone(), cluster, money, carbon, rtt, parts, why]
         });
         room -= rows.len();

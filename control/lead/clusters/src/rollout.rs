@@ -92,7 +92,7 @@ pub fn add_unsettled(rollout: &mut Rollout, unsettled: BTreeMap<Slot, Unsettled>
 /// Whether a slot of the application migrates.
 fn is_moving(base: &KnowledgeBase, name: &AppName) -> bool {
     let mut migrations = base.migrations.iter();
-    migrations.any(|(slot, it)| it.state.is_running() && slot.service.is_of(name))
+    migrations.any(|(slot, it)| it.state.is_running() && slot.service.app() == *name)
 }
 
 fn say(slot: &Slot, state: SlotState, binding: Option<&Binding>) -> WaitingSlot {

@@ -300,3 +300,24 @@ fn a_restore_keeps_the_present_places() {
     world.lose("fog");
     stays_in(&mut world, "fog");
 }
+
+#[test]
+fn apply_warns_of_storage_that_may_not_hold_the_data() {
+    let warnings = |shared: &str| {
+        let fields = DB.replace("/data }", &format!("/data, hostPath: /srv{shared} }}"));
+        crate::goal::parse(&single(&fields)).unwrap()[0].warnings()
+    };
+    assert!(warnings("")[0].contains("shared: false"));
+    for said in [", shared: true", ", shared: false", ", readOnly: true"] {
+        assert_eq!(warnings(said), [""; 0]);
+    }
+    let mut world = running(DB);
+    world
+        .apply(&single(&DB.replace("name: data", "name: renamed")))
+        .unwrap();
+    let warnings = placement::breaches(&world.kb, &service(A).app(), world.now_ms);
+    assert!(
+        warnings[0].contains("/data is another directory"),
+        "{warnings:?}"
+    );
+}

@@ -141,6 +141,7 @@ impl Budget {
             footprint: bound.and_then(|cluster| slot.footprints.get(cluster).copied()),
             cluster: bound.map(ToString::to_string),
             decision: slot.decision.and_then(|decision| self.spend(|| decision)),
+            status: slot.status,
             pending: reasons(slot.now).collect(),
         }
     }
