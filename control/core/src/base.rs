@@ -468,6 +468,9 @@ impl KnowledgeBase {
                     self.count_epochs();
                 }
                 self.record_running_volumes();
+                if before < Feature::Rollouts.level() {
+                    self.try_unfinished_updates();
+                }
                 // The level decides whether refused bindings use capacity.
                 self.lookup.touch_everything();
                 Ok(Applied::Changed)

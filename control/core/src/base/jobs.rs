@@ -12,7 +12,7 @@ use crate::{
     command::Refusal,
     feature::Feature,
     goal::Restart,
-    index::ObjectKey,
+    index::{ObjectKey, Touch},
     name::{Name, Slot},
     report::{InstanceReport, Phase},
 };
@@ -74,6 +74,10 @@ impl KnowledgeBase {
             Phase::Stopped => binding.runs_once() && binding.phase != Phase::Refused,
             _ => false,
         };
+        if binding.phase == Phase::Completed || report.phase == Phase::Completed {
+            // Its assignment says whether it has completed.
+            self.touch_service(&slot.service, Touch::Bindings);
+        }
         if !has_ended || binding.state != BindingState::Active {
             return;
         }

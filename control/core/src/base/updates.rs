@@ -1,6 +1,9 @@
 //! Commands about versions: the history, the verdict on an update, and going back ([`crate::update`]).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{Binding, BindingState, KnowledgeBase, Template};
 use crate::{
@@ -93,6 +96,24 @@ impl KnowledgeBase {
                     was_ready,
                 },
             );
+        }
+    }
+
+    /// Puts the updates on trial that earlier feature levels left unfinished, with the serving version as the fallback.
+    pub(super) fn try_unfinished_updates(&mut self) {
+        let mut unfinished = BTreeMap::new();
+        for slot in self.slots.keys() {
+            if let Some((_, live)) = self.live(slot)
+                && live.phase == Phase::Ready
+                && !self.is_current(&slot.service, live)
+            {
+                unfinished.insert(slot.service.clone(), live.template.clone());
+            }
+        }
+        for (name, template) in unfinished {
+            if let Some(state) = self.applications.get(&name.app()).cloned() {
+                self.begin_version(&name, template, &state.spec);
+            }
         }
     }
 
@@ -224,7 +245,7 @@ impl KnowledgeBase {
         let mut record = state.failed.clone().unwrap_or_else(|| {
             Box::new(FailedUpdates {
                 requested: state.spec.clone(),
-                reasons: std::collections::BTreeMap::new(),
+                reasons: BTreeMap::new(),
             })
         });
         let reason = format!("revision {failed} failed and was undone: {failure}");

@@ -310,3 +310,21 @@ fn the_history_is_bounded_and_keeps_the_fallback() {
     world.settle();
     assert_eq!(world.kb.goal(&service(A)).unwrap().command, ["old"]);
 }
+
+#[test]
+fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 11 }).unwrap();
+    for program in ["old", "crash"] {
+        let fields = format!(
+            "command: [{program}], replicas: 2, requests: {{ cpu: 100m }}, startupSeconds: 5"
+        );
+        world.apply(&single(&fields)).unwrap();
+        world.run(15);
+    }
+    let level = Feature::Rollouts.level();
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.lose("cloud");
+    world.run(30);
+    assert_eq!(programs(&world), ["old"; 2]);
+}
