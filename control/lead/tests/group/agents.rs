@@ -220,7 +220,10 @@ impl TestAgent {
         what: &str,
         mut enough: impl FnMut(&Self) -> bool,
     ) -> Result<(), String> {
+        let watch = Stopwatch::start();
         while !enough(self) {
+            // Renewals keep coming, so the timeout below alone would never end it.
+            assert!(watch.had() < 2 * LIMIT, "waited for {what}");
             let message = timeout(LIMIT, self.inbound.message()).await;
             let message = message.unwrap_or_else(|_| panic!("waited for {what}"));
             let message = message.map_err(|status| format!("before {what}: {status}"))?;

@@ -10,7 +10,8 @@ use control_core::{
 use http::StatusCode;
 
 use crate::{
-    agents::{TestAgent, report, running},
+    agents::{TestAgent, running},
+    clusters::say,
     goal,
     mesh::{LIMIT, TestMesh, wait_for},
     once::leveled,
@@ -21,7 +22,7 @@ async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
     let (agent, welcome) = TestAgent::follow(mesh, "a", cluster, None).await.unwrap();
     assert!(welcome.takes_volumes);
     agent.stay_alive();
-    agent.say(report(Vec::new())).await?;
+    agent.say(say(cluster, Vec::new())).await?;
     Ok(agent)
 }
 
@@ -83,7 +84,7 @@ async fn a_job_is_refused_in_the_name_of_an_agent_that_would_run_it_for_ever() {
             endpoint: None,
             ..running(&order.id)
         });
-        old.say(report(stopped.collect())).await?;
+        old.say(say("fog", stopped.collect())).await?;
         new.hear("the job", |it| it.to_run().len() == 1).await?;
         mesh.end().await;
         Ok(())

@@ -24,7 +24,7 @@ use super::{
 use crate::idempotency::Key;
 
 /// The current version of a service and up to ten earlier ones, by revision.
-#[utoipa::path(get, path = "/v1/history/{namespace}/{application}/{service}",
+#[utoipa::path(get, path = "/v1/history/{namespace}/{application}/{service}", operation_id = "history",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
     responses((status = 200, body = List<ServiceRevision>), (status = 404, body = Problem)))]
 pub(super) async fn show(

@@ -18,7 +18,7 @@ use super::{Answer, Read, Shared, bad_query, change, check_level, list};
 use crate::idempotency::Key;
 
 /// Every copy of a slot's volume, with its cluster and size.
-#[utoipa::path(get, path = "/v1/volumes", params(ReadQuery), responses((status = 200, body = List<Volume>)))]
+#[utoipa::path(get, path = "/v1/volumes", operation_id = "volumes", params(ReadQuery), responses((status = 200, body = List<Volume>)))]
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Volume>> {
     list(&lead, query, volumes).await
 }
@@ -56,6 +56,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
 
 /// Deletes volumes that their slot does not use, with their data. Of a `hostPath` only the record goes.
 #[utoipa::path(delete, path = "/v1/volumes/{namespace}/{application}/{service}/{instance}",
+    operation_id = "remove_volume",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path), VolumeQuery),
     responses((status = 200, body = Changed), (status = 409, body = Problem)))]
