@@ -13,7 +13,7 @@ pub(crate) struct Trace {
     /// The sender: a local pod as namespace/name or its name; `node` is the node itself.
     #[arg(long)]
     from: String,
-    /// The VIP, with its port: 10.24.0.5:80, [fd12::5]:80; without a port an ICMP echo.
+    /// The VIP, with its port: `10.24.0.5:80`, `[fd12::5]:80`; without a port an ICMP echo.
     #[arg(long, value_parser = target)]
     to: Target,
     /// The protocol; else TCP where there is a port.

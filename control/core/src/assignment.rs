@@ -1,7 +1,7 @@
 //! Assignment projection: the instances that one cluster must run or stop.
 //!
 //! An assignment list is complete. Stops come first, so that a cluster stops the instances that were bound elsewhere
-//! before it starts any. An agent reports [`Phase::Stopped`](crate::report::Phase::Stopped) even for an instance that
+//! before it starts any. An agent reports [`Phase::Stopped`] even for an instance that
 //! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
 //! stopped and that no list names.
 

@@ -110,7 +110,7 @@ pub enum Command {
     },
     /// The Knowledge Base becomes what a backup says, in another incarnation.
     Restore(Box<KnowledgeBase>),
-    /// A restore from the compressed [`backup`](crate::backup) text. A large mesh would not otherwise fit into a
+    /// A restore from the compressed [`backup`] text. A large mesh would not otherwise fit into a
     /// message between leads.
     RestoreText(String),
     /// A command that came with a key: the same key is carried out once.

@@ -88,7 +88,11 @@ fn lint() -> Result<()> {
     let args = [&["doc"][..], &CHECKED, &libraries, &["--keep-going"]].concat();
     eprintln!("$ RUSTDOCFLAGS=-Dwarnings cargo {}", args.join(" "));
     let status = build::cargo(&args)
-        .env("RUSTDOCFLAGS", "-Dwarnings")
+        // Private items are documented, so links to them work.
+        .env(
+            "RUSTDOCFLAGS",
+            "-Dwarnings -Arustdoc::private_intra_doc_links",
+        )
         .status()
         .context("failed to start cargo doc")?;
     anyhow::ensure!(status.success(), "cargo doc: {status}");
