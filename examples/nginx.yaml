@@ -23,8 +23,8 @@ spec:
               listen [::]:8080;
               location / { return 200 "$server_addr release 1\n"; }
             }
-      # Each instance has logs of its own; they stay when it is replaced.
-      volumes: [{ name: log, mountPath: /var/log/nginx }]
+      # Each instance has logs of its own, which end with it. A lasting volume would keep it in its cluster.
+      volumes: [{ name: log, mountPath: /var/log/nginx, emptyDir: {} }]
       # An instance takes traffic when it answers this.
       readiness: { httpGet: { path: /, port: http } }
       # By SIGQUIT nginx answers what it was asked before it ends; by SIGTERM it does not.

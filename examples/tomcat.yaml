@@ -16,13 +16,13 @@ spec:
       ports: [{ name: http, port: 80, targetPort: 8080 }]
       # What Tomcat writes to; without volumes it would be the package's own directories.
       volumes:
-        - { name: webapps, mountPath: /var/lib/tomcat10/webapps }
-        - { name: log, mountPath: /var/log/tomcat10 }
+        - { name: webapps, mountPath: /var/lib/tomcat10/webapps, emptyDir: {} }
+        - { name: log, mountPath: /var/log/tomcat10, emptyDir: {} }
       files:
         - path: /var/lib/tomcat10/webapps/ROOT/index.jsp
           content: |
             <%= request.getLocalAddr() %> release 1
-        # During an update the old instance and the new one share the volumes, but not /tmp: each compiles its own page.
+        # Each instance compiles its own page, in its private /tmp.
         # To look through Tomcat's own libraries for tags, which the page does not use, takes a third of the start.
         - path: /var/lib/tomcat10/webapps/ROOT/META-INF/context.xml
           content: <Context workDir="/tmp/work"><JarScanner scanClassPath="false"/></Context>

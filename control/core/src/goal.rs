@@ -167,7 +167,10 @@ impl Service {
         let used = [
             (self.pinned, Feature::RuntimeFields),
             (!self.runtime.is_default(), Feature::RuntimeFields),
-            (volumes.any(|it| it.shared.is_some()), Feature::Volumes),
+            (
+                volumes.any(|it| it.shared.is_some() || it.empty_dir),
+                Feature::Volumes,
+            ),
             (!self.update.is_default(), Feature::Rollouts),
             (!self.runtime.restart.is_always(), Feature::Jobs),
             (self.spread.is_some(), Feature::Spread),

@@ -173,7 +173,10 @@ impl KnowledgeBase {
         let is_replaced_by = |old: &Volume, new: &Volume| {
             let is_same =
                 old.host_path == new.host_path && (old.host_path.is_some() || old.name == new.name);
-            old.mount_path == new.mount_path && !old.read_only && !is_same
+            old.mount_path == new.mount_path
+                && !old.read_only
+                && !old.empty_dir
+                && (!is_same || new.empty_dir)
         };
         let mut new = service.template.runtime.volumes.iter();
         let new = new.find(|new| old.iter().any(|old| is_replaced_by(old, new)))?;

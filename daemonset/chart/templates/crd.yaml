@@ -75,6 +75,11 @@ spec:
                     maxLatency:
                       description: "Round-trip time that must not be exceeded: `20ms`."
                       x-kubernetes-int-or-string: true
+                    policy:
+                      description: >-
+                        The policy of the VIP that the plain name of `to` leads to; `balanced` when it
+                        is left out.
+                      x-kubernetes-int-or-string: true
                     rate:
                       description: Calls per second; 1 when it is left out.
                       type: integer
@@ -120,10 +125,8 @@ spec:
                           type: array
                       type: object
                     env:
-                      additionalProperties:
-                        x-kubernetes-int-or-string: true
-                      description: Environment of its instances.
-                      type: object
+                      description: "Environment of its instances: `{ NAME: value }`, or a list of `NAME=value` or of `name` and `value`."
+                      x-kubernetes-preserve-unknown-fields: true
                     files:
                       description: Files that are written before an instance starts.
                       items:
@@ -215,12 +218,12 @@ spec:
                           type: object
                         initialDelaySeconds:
                           description: From the start of the process to the first check; 0 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
                             From one check to the next, more often while it is not ready yet; 10 when it is
                             left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         successThreshold:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
@@ -244,7 +247,7 @@ spec:
                           type: object
                         timeoutSeconds:
                           description: The timeout of one check; 1 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                       type: object
                     livenessProbe:
                       description: Restarts the process on failure; checked once the instance has been ready.
@@ -289,12 +292,12 @@ spec:
                           type: object
                         initialDelaySeconds:
                           description: From the start of the process to the first check; 0 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
                             From one check to the next, more often while it is not ready yet; 10 when it is
                             left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         successThreshold:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
@@ -318,8 +321,17 @@ spec:
                           type: object
                         timeoutSeconds:
                           description: The timeout of one check; 1 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                       type: object
+                    maxSurge:
+                      description: "Instances that updates and moves may start beyond `replicas`: `1`, `25%`."
+                      x-kubernetes-int-or-string: true
+                    maxUnavailable:
+                      description: "Replicas that updates and moves may stop before their replacements are ready: `1`, `25%`."
+                      x-kubernetes-int-or-string: true
+                    minReadySeconds:
+                      description: "The time that each new instance of an update must stay ready. When it is left out: 10 for the first, 0 for the others."
+                      x-kubernetes-int-or-string: true
                     name:
                       description: An RFC 1123 label, unique in the application.
                       x-kubernetes-int-or-string: true
@@ -403,12 +415,12 @@ spec:
                           type: object
                         initialDelaySeconds:
                           description: From the start of the process to the first check; 0 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
                             From one check to the next, more often while it is not ready yet; 10 when it is
                             left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         successThreshold:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
@@ -432,7 +444,7 @@ spec:
                           type: object
                         timeoutSeconds:
                           description: The timeout of one check; 1 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                       type: object
                     readinessProbe:
                       description: >-
@@ -479,12 +491,12 @@ spec:
                           type: object
                         initialDelaySeconds:
                           description: From the start of the process to the first check; 0 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
                             From one check to the next, more often while it is not ready yet; 10 when it is
                             left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                         successThreshold:
                           description: Successes in a row that count after a failure; 1 when it is left out.
                           type: integer
@@ -508,7 +520,7 @@ spec:
                           type: object
                         timeoutSeconds:
                           description: The timeout of one check; 1 when it is left out.
-                          type: integer
+                          x-kubernetes-int-or-string: true
                       type: object
                     replicas:
                       description: The number of instances; 1 when it is left out.
@@ -526,6 +538,12 @@ spec:
                           description: "Memory: `64Mi`."
                           x-kubernetes-int-or-string: true
                       type: object
+                    restart:
+                      description: "`onFailure` or `never` makes it a job that completes; `always` when it is left out."
+                      x-kubernetes-int-or-string: true
+                    restartPolicy:
+                      description: "`onFailure` or `never` makes it a job that completes; `always` when it is left out."
+                      x-kubernetes-int-or-string: true
                     secrets:
                       description: Secrets of the namespace (`weft secret set`) that an instance is given.
                       items:
@@ -547,17 +565,20 @@ spec:
                     splice:
                       description: Does nothing and is accepted with a warning. All connections use TCP.
                       type: boolean
+                    spread:
+                      description: No two replicas share a `cluster`, or a `node`.
+                      x-kubernetes-int-or-string: true
                     startupSeconds:
                       description: >-
                         The time that an instance may take to get ready; by default 60 s until it runs,
                         and 600 s from then on.
-                      type: integer
+                      x-kubernetes-int-or-string: true
                     stopSignal:
                       description: The signal that asks an instance to end; SIGTERM when it is left out.
                       x-kubernetes-int-or-string: true
                     terminationGracePeriodSeconds:
                       description: "From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease."
-                      type: integer
+                      x-kubernetes-int-or-string: true
                     user:
                       description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
                       x-kubernetes-int-or-string: true
@@ -582,6 +603,9 @@ spec:
                       items:
                         description: A directory that outlives an instance.
                         properties:
+                          emptyDir:
+                            description: "`{}`: each instance gets an empty directory that ends with it, as for logs or caches. It keeps the slot nowhere."
+                            type: object
                           hostPath:
                             description: >-
                               The host's directory; when it is left out, each slot has one of its own on the
@@ -595,6 +619,9 @@ spec:
                             x-kubernetes-int-or-string: true
                           readOnly:
                             description: Instances may not write to it.
+                            type: boolean
+                          shared:
+                            description: "With `hostPath`: whether every host sees the same directory there. `false` keeps each slot where it first ran."
                             type: boolean
                         required:
                         - name

@@ -303,6 +303,7 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
         read_only: host.is_some(),
         host_path: host,
         shared: None,
+        empty_dir: false,
     };
     let script = format!(
         "id -un; id -gn; pwd; echo $HOME; cat {new}/app.conf {data}/before {shown}/from; stat -c %a {new}/app.conf; \
@@ -364,6 +365,7 @@ fn what_a_machine_has_not_is_refused_with_the_field_and_the_way_out() {
         host_path: Some("/no/such".into()),
         read_only: false,
         shared: None,
+        empty_dir: false,
     };
     let nothing = Runtime::default;
     let wrong = [

@@ -16,6 +16,7 @@ fn with_volume(script: &str) -> Run {
         host_path: None,
         read_only: false,
         shared: None,
+        empty_dir: false,
     }];
     run
 }

@@ -194,7 +194,7 @@ impl StopSignal {
     }
 }
 
-/// A directory that outlives the instance.
+/// A directory that is mounted into the instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Volume {
     /// Its name, unique in the service.
@@ -207,13 +207,16 @@ pub struct Volume {
     /// Whether every host sees the same `host_path`; taken to be so where the goal file does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<bool>,
+    /// Whether each instance gets an empty one that ends with it. Agents before 0.2.0 give it the slot's own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub empty_dir: bool,
 }
 
 impl Volume {
     /// Whether its data is in one cluster only.
     #[must_use]
     pub fn is_local(&self) -> bool {
-        self.host_path.is_none() || self.shared == Some(false)
+        !self.empty_dir && (self.host_path.is_none() || self.shared == Some(false))
     }
 }
 

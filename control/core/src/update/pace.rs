@@ -74,7 +74,8 @@ impl<'a> Pace<'a> {
             return pace;
         };
         let (update, replicas) = (goal.update, goal.replicas);
-        let is_stateful = !goal.runtime.volumes.is_empty() || service.template.calls.contains(name);
+        let is_stateful = goal.runtime.volumes.iter().any(|it| !it.empty_dir)
+            || service.template.calls.contains(name);
         let max_surge = update.max_surge.map(|it| it.ceil(replicas));
         pace.max_surge = max_surge.or(is_stateful.then_some(1));
         pace.max_unavailable = update.max_unavailable.map(|it: Portion| it.floor(replicas));

@@ -100,7 +100,7 @@ impl Manifest {
             ));
         }
         let name = object_name(service);
-        if let Some(volume) = runtime.volumes.first() {
+        if let Some(volume) = runtime.volumes.iter().find(|it| !it.empty_dir) {
             // The service's owner must not gain the agent's privileges: a host path would expose the whole host.
             return Err(format!(
                 "volumes.{}: a Kubernetes cluster gives services no directories of its nodes yet: keep the service out by its \
@@ -110,6 +110,11 @@ impl Manifest {
         }
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
+        for (number, volume) in runtime.volumes.iter().enumerate() {
+            let name = format!("empty-{number}");
+            volumes.push(json!({ "name": name, "emptyDir": {} }));
+            mounts.push(json!({ "name": name, "mountPath": volume.mount_path, "readOnly": volume.read_only }));
+        }
         let mut secret = Contents::default();
         for file in &runtime.files {
             mounts.push(secret.file(file));

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  volume with hostPath   the host's directory
+//!  volume with emptyDir   among the instance's private directories, and removed with them
 //!  any other volume       the slot's own directory (volumes.rs)
 //!  file                   in memory, below /run, until it is bound to its path
 //! ```
@@ -59,6 +60,7 @@ pub(super) fn volumes(
     id: &InstanceId,
     run: &Run,
     account: Option<&Account>,
+    private: &Path,
 ) -> Result<Vec<Bind>, SpawnError> {
     store.claim(id, run)?;
     let mut binds = Vec::new();
@@ -73,7 +75,10 @@ pub(super) fn volumes(
                 )));
             }
             None => {
-                let dir = store.prepare((id, &volume.name), &to, account.map(Account::owner));
+                let dir = match volume.empty_dir {
+                    true => empty_dir(private.join(format!("volume.{}", volume.name))),
+                    false => store.prepare((id, &volume.name), &to, account.map(Account::owner)),
+                };
                 dir.map_err(|error| {
                     SpawnError::NotNow(format!("volumes[{}]: {error}", volume.name))
                 })?
@@ -88,6 +93,15 @@ pub(super) fn volumes(
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
+}
+
+/// Creates an `emptyDir`, which any user may write to, as on Kubernetes.
+fn empty_dir(dir: PathBuf) -> io::Result<PathBuf> {
+    if !dir.is_dir() {
+        fs::create_dir(&dir).map_err(at("make", &dir))?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
+    }
+    Ok(dir)
 }
 
 /// Volumes opened before other mounts can hide them.

@@ -67,7 +67,15 @@ pub(super) fn start(
     let runtime = &kept.run.runtime;
     let account = runtime.user.as_deref().map(Account::find).transpose();
     let account = account.map_err(SpawnError::Never)?;
-    let volumes = volumes(&shared.volumes, &kept.id, &kept.run, account.as_ref())?;
+    let private = pod.private(&shared.data);
+    let private = private.map_err(not_now("make its private directories"))?;
+    let volumes = volumes(
+        &shared.volumes,
+        &kept.id,
+        &kept.run,
+        account.as_ref(),
+        &private,
+    )?;
     let files = runtime.files.iter().map(|file| MountedFile {
         path: file.path.clone(),
         content: file.content.clone().into_bytes(),
@@ -76,8 +84,6 @@ pub(super) fn start(
     // Without a configured user the command may switch users itself. Only the instance sees these files.
     let mode = if account.is_some() { 0o400 } else { 0o444 };
     let files = files.chain(secrets::files(&kept.run, mode)).collect();
-    let private = pod.private(&shared.data);
-    let private = private.map_err(not_now("make its private directories"))?;
     let launch = Launch {
         command: kept.run.command.clone(),
         env: environment(&shared.pods, kept),

@@ -110,7 +110,7 @@ impl VolumeStore {
         let mut usage = lock(&self.usage);
         let volumes = run.runtime.volumes.iter();
         for name in volumes
-            .filter(|it| it.host_path.is_none())
+            .filter(|it| it.host_path.is_none() && !it.empty_dir)
             .map(|it| &it.name)
         {
             let volume = volume_id(id, name);
@@ -172,7 +172,8 @@ impl VolumeStore {
     }
 
     fn mounted(&self, id: &InstanceId, run: &Run) -> Vec<PathBuf> {
-        let dirs = run.runtime.volumes.iter().map(|it| match &it.host_path {
+        let lasting = run.runtime.volumes.iter().filter(|it| !it.empty_dir);
+        let dirs = lasting.map(|it| match &it.host_path {
             Some(path) => PathBuf::from(path),
             None => self.dir(&volume_id(id, &it.name)),
         });

@@ -24,6 +24,7 @@ fn with_volume(host_path: Option<&str>) -> Want {
         host_path: host_path.map(str::to_owned),
         read_only: false,
         shared: None,
+        empty_dir: false,
     };
     changed(Writers::Many, |run| run.runtime.volumes = vec![volume])
 }

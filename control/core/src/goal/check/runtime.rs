@@ -275,7 +275,12 @@ impl Check {
                 self.error(&format!("{path}.shared"), shared.referenced.line(), message);
             }
             let shared = document.shared.as_ref().filter(|_| host_path.is_some());
+            if let (Some(_), Some(text)) = (&document.empty_dir, &document.host_path) {
+                let message = "hostPath and emptyDir exclude each other: keep one";
+                self.error(&format!("{path}.hostPath"), text.referenced.line(), message);
+            }
             volumes.push(Volume {
+                empty_dir: document.empty_dir.is_some(),
                 shared: shared.map(|it| it.value),
                 name,
                 mount_path,

@@ -92,7 +92,15 @@ pub(in crate::goal) struct VolumeDoc {
     #[serde(default)]
     #[schemars(with = "Option<bool>")]
     pub(in crate::goal) shared: Option<serde_saphyr::Spanned<bool>>,
+    /// `{}`: each instance gets an empty directory that ends with it, as for logs or caches. It keeps the slot nowhere.
+    #[serde(default)]
+    pub(in crate::goal) empty_dir: Option<EmptyDirDoc>,
 }
+
+/// The settings of an `emptyDir`: there are none.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::goal) struct EmptyDirDoc {}
 
 /// A file that is written before an instance starts.
 #[derive(Debug, Deserialize, JsonSchema)]

@@ -321,3 +321,15 @@ fn apply_warns_of_storage_that_may_not_hold_the_data() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn an_empty_dir_keeps_its_slot_nowhere_and_allows_two_copies() {
+    let mut world = running(&DB.replace("/data }", "/data, emptyDir: {} }"));
+    drain(&mut world, "cloud");
+    for _ in 0..20 {
+        world.step();
+        assert_eq!(world.backends(A).len(), 1);
+    }
+    assert_eq!(world.backends(A), ["fog"]);
+    assert_eq!(copies(&world), []);
+}

@@ -132,6 +132,7 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
                 host_path: Some("/".to_owned()),
                 read_only: false,
                 shared: None,
+                empty_dir: false,
             }];
         }),
     ];
@@ -167,4 +168,24 @@ fn two_services_never_share_a_name() {
     let long = |end: &str| name(&format!("shop/{}/{end}", "a".repeat(60)));
     assert!(long("front").len() <= 46);
     assert_ne!(long("front"), long("back"));
+}
+
+#[test]
+fn an_empty_dir_becomes_the_pods() {
+    let mut run = run();
+    run.runtime.volumes = vec![control_core::goal::runtime::Volume {
+        name: "log".parse().unwrap(),
+        mount_path: "/var/log".to_owned(),
+        host_path: None,
+        read_only: false,
+        shared: None,
+        empty_dir: true,
+    }];
+    let spec = &of(&run).unwrap().template["spec"];
+    let (volume, mount) = (
+        &spec["volumes"][0],
+        &spec["containers"][0]["volumeMounts"][0],
+    );
+    assert!(volume["emptyDir"].is_object() && volume["name"] == mount["name"]);
+    assert_eq!(mount["mountPath"], "/var/log");
 }

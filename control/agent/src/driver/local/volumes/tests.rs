@@ -37,6 +37,7 @@ fn mounting(name: &str, host_path: Option<&Path>) -> Run {
         host_path: host_path.map(|path| path.display().to_string()),
         read_only: false,
         shared: None,
+        empty_dir: false,
     }];
     *run
 }
