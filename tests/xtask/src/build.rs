@@ -88,9 +88,13 @@ fn folder_of(executables: &BTreeMap<String, PathBuf>) -> Result<PathBuf> {
     Ok(folder.context("cargo built no binary")?.to_owned())
 }
 
+/// Builds with the features that `cargo test --workspace` selects, so that both share every library. `--examples`
+/// names no target: it adds the development dependencies.
+pub(crate) const AS_TESTS: [&str; 4] = ["build", "--workspace", "--examples", "--quiet"];
+
 /// Builds all binaries as the tests do; returns the folder that holds them.
 pub(crate) fn debug() -> Result<PathBuf> {
-    run(&["build", "--workspace", "--bins", "--quiet"])?;
+    run(&[&AS_TESTS[..], &["--bins"]].concat())?;
     Ok(target().join("debug"))
 }
 

@@ -146,7 +146,7 @@ pub(crate) fn unit() -> Result<Tally> {
 
 /// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.
 pub(crate) fn netns(filter: Option<&str>) -> Result<Tally> {
-    build::run(&["build", "--workspace", "--bins", "--quiet"])?;
+    build::debug()?;
     let mut args = vec!["test", "--workspace", "--no-fail-fast"];
     args.extend(PROGRAMS);
     // The skipped test is ignored for another reason: it runs the seeds of `cargo xtask sim`.

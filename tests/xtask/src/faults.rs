@@ -22,19 +22,24 @@ pub(crate) struct FaultsArgs {
     /// The round-trip time between the leads, milliseconds.
     #[arg(long, default_value_t = 0)]
     rtt: u64,
+    /// Runs the tests' build, with its assertions, instead of building a release.
+    #[arg(long)]
+    debug: bool,
 }
 
-/// Builds the leads for release and runs them under faults.
+/// Builds the leads and runs them under faults.
 pub(crate) fn run(args: &FaultsArgs) -> Result<()> {
     host::check(host::Needs::NETFILTER)?;
-    let binaries = build::release()?;
-    let faults = build::executables(&["weft-tests"])?
-        .remove("weft-faults")
-        .context("cargo built no weft-faults")?;
+    let binaries = if args.debug {
+        build::debug()?
+    } else {
+        build::executables(&["weft-tests"])?;
+        build::release()?
+    };
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let seed = args.seed.unwrap_or(now.as_secs());
     eprintln!("seed {seed}");
-    let mut command = Command::new(faults);
+    let mut command = Command::new(binaries.join("weft-faults"));
     command
         .arg("--data")
         .arg(&binaries)

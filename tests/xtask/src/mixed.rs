@@ -16,8 +16,8 @@ use crate::{
     debian::cache,
 };
 
-/// The leads are built with debug assertions.
-const BUILD: &[&str] = &["build", "--package", "weft", "--bin", "weft"];
+/// The programs that are built of an older version.
+const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
 /// The releases that users upgrade from, newest first.
 pub(crate) const RELEASES: [&str; 2] = ["56ea8b7", "ec0d3f4"];
 
@@ -40,15 +40,15 @@ pub(crate) fn base(given: Option<&str>) -> Result<String> {
     git(&["rev-parse", "--verify", &format!("{base}^{{commit}}")])
 }
 
-/// The folder with these programs of a commit, which are built once.
-pub(crate) fn older(commit: &str, programs: &[&str]) -> Result<PathBuf> {
+/// The folder with the programs of a commit, which are built once.
+pub(crate) fn older(commit: &str) -> Result<PathBuf> {
     let folder = cache("mixed")?.join(commit);
-    if programs.iter().all(|program| folder.join(program).exists()) {
+    if PROGRAMS.iter().all(|program| folder.join(program).exists()) {
         return Ok(folder);
     }
     let checkout = Checkout::make(build::target().join("mixed"), commit)?;
-    let mut args = vec!["build", "--bins"];
-    args.extend(programs.iter().flat_map(|program| ["--package", program]));
+    let mut args = build::AS_TESTS.to_vec();
+    args.extend(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
     let mut command = build::cargo(&args);
     command
         .current_dir(checkout.path())
@@ -65,26 +65,16 @@ pub(crate) fn older(commit: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(folder)
 }
 
-fn only(built: Vec<(String, PathBuf)>) -> Result<PathBuf> {
-    let weft = built.into_iter().find(|(name, _)| name == "weft");
-    weft.map(|(_, path)| path).context("cargo built no weft")
-}
-
 /// Builds both versions and upgrades three leads from one to the other.
 pub(crate) fn run(args: &MixedArgs) -> Result<()> {
     let commit = base(args.base.as_deref())?;
     eprintln!("from {}", git(&["log", "-1", "--format=%h %s", &commit])?);
-    let older = older(&commit, &["weft"])?;
-    let newer = only(build::announced(BUILD)?)?;
-    let newer = newer.parent().context("a program is in a folder")?;
-    let mixed = ["build", "--package", "weft-tests", "--bin", "weft-mixed"];
-    let (_, mixed) = build::announced(&mixed)?
-        .pop()
-        .context("cargo built no weft-mixed")?;
+    let older = older(&commit)?;
+    let newer = build::debug()?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let seed = args.seed.unwrap_or(now.as_secs());
     eprintln!("seed {seed}");
-    let status = Command::new(mixed)
+    let status = Command::new(newer.join("weft-mixed"))
         .arg("--older")
         .arg(older)
         .arg("--newer")

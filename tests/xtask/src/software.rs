@@ -43,8 +43,6 @@ use crate::{
 const START: Duration = Duration::from_secs(180);
 /// The leads' default lease. With the lab's 3 s, a stall while two JVMs start can count as a lost cluster.
 const LAB: [&str; 2] = ["--lease", "10"];
-/// The programs that the stories run.
-const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
 
 #[derive(Debug, Args)]
 pub(crate) struct SoftwareArgs {
@@ -83,7 +81,7 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     host::check(host::Needs::SOFTWARE)?;
     let binaries = match (&args.lab.binaries, &args.base) {
         (Some(dir), _) => dir.clone(),
-        (None, Some(base)) => mixed::older(&mixed::base(Some(base))?, &PROGRAMS)?,
+        (None, Some(base)) => mixed::older(&mixed::base(Some(base))?)?,
         (None, None) => build::debug()?,
     };
     let mut result = Ok(());

@@ -86,7 +86,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only outages", slow.clone()),
         plain("sim --seeds 1000", slow.clone()),
-        plain("faults --minutes 10", slow.clone()),
+        plain("faults --minutes 10 --debug", slow.clone()),
     ];
     for release in RELEASES {
         for command in ["mixed", "upgrade"] {

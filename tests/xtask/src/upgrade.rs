@@ -51,7 +51,7 @@ pub(crate) struct UpgradeArgs {
 pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
     host::check(host::Needs::NETWORK)?;
     let commit = mixed::base(args.base.as_deref())?;
-    let older = mixed::older(&commit, &PROGRAMS)?;
+    let older = mixed::older(&commit)?;
     let newer = build::debug()?;
     // The lab's programs: the older ones first.
     let folder = build::target().join("upgrade");
@@ -109,7 +109,6 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
             exchanged.map(|()| "").map_err(|error| format!("{error:#}")),
         );
     }
-    report.claim("no request failed meanwhile", load.since(mark)?.flawless());
     let after = instances(mesh)?;
     report.claim(
         "every instance runs on as it was",
@@ -119,6 +118,10 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
             Err(format!("{before:?}, and then {after:?}"))
         },
     );
+    report.check("the tunnels are renewed", || {
+        tunnels_renewed(mesh).map(seconds)
+    });
+    report.claim("no request failed meanwhile", load.since(mark)?.flawless());
     report.step("what is new can be used");
     let level = wait("the feature level", BACK, || {
         let level = mesh.cli(&["status"])?["level"].as_u64();
@@ -153,6 +156,18 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
     );
     report.say(&format!("the load in all: {}", load.stop()?));
     Ok(())
+}
+
+/// Waits until no userspace tunnel runs the older program, whose file has been replaced.
+fn tunnels_renewed(mesh: &Mesh) -> Result<Duration> {
+    wait("every tunnel is of this version", 2 * BACK, || {
+        let processes = mesh.processes()?;
+        for tunnel in processes.iter().filter(|it| it["kind"] == "tunnel") {
+            let program = fs::read_link(format!("/proc/{}/exe", tunnel["pid"]))?;
+            ensure!(program.exists(), "{} runs the older one", tunnel["machine"]);
+        }
+        Ok(())
+    })
 }
 
 /// Checks that the leads list the volume where its slot runs, and refuse to move the slot.
