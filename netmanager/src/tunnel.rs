@@ -29,6 +29,7 @@ use tokio::{
 
 use crate::wireguard::key::{KeyError, PrivateKey};
 
+mod checksum;
 mod fragment;
 mod keeper;
 mod supervisor;

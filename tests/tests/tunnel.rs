@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket},
     path::Path,
     time::{Duration, Instant},
 };
@@ -206,6 +206,30 @@ fn a_tunnel_follows_its_devices_mtu_to_jumbo_packets() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_datagram_whose_checksum_is_zero_arrives() {
+    let (a, b) = connected("zero");
+    let [from, to] = [&a, &b].map(|machine| {
+        let address = SocketAddr::new(machine.addr6(), 0);
+        machine.netns.run(|| UdpSocket::bind(address)).unwrap()
+    });
+    // The protocol, the length in both headers, the addresses and the ports. The payload completes them to all ones.
+    let mut sum = 17 + 2 * 10;
+    for socket in [&from, &to] {
+        let SocketAddr::V6(end) = socket.local_addr().unwrap() else {
+            unreachable!("it is bound to an IPv6 address");
+        };
+        sum += u32::from(end.port()) + end.ip().segments().map(u32::from).iter().sum::<u32>();
+    }
+    let payload = u16::try_from(0xffff - sum % 0xffff).unwrap().to_be_bytes();
+    from.send_to(&payload, to.local_addr().unwrap()).unwrap();
+    to.set_read_timeout(Some(SOON)).unwrap();
+    let mut received = [0; 2];
+    to.recv(&mut received).unwrap();
+    assert_eq!(received, payload);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_removed_tunnel_leaves_no_device_and_no_socket() {
     let (here, _there) = pair("remove").unwrap();
     let mut a = Machine::new(here, 1, "192.0.2.1");
@@ -239,7 +263,7 @@ fn two_tunnels_of_one_name_are_refused_with_the_way_out() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_port_that_is_taken_is_named() {
     let (here, _there) = pair("port").unwrap();
-    let taken = here.run(|| std::net::UdpSocket::bind("[::]:0").unwrap());
+    let taken = here.run(|| UdpSocket::bind("[::]:0").unwrap());
     let mut a = Machine::prepare(here, 1, "192.0.2.1", &machine::unique());
     a.set_port(taken.local_addr().unwrap().port());
     let error = wait_for("the tunnel gives up", SOON, || {

@@ -138,6 +138,7 @@ impl TunReader {
         for (slot_, size) in self.slots.iter_mut().zip(&self.sizes).take(count) {
             let Slot(mut packet) = std::mem::replace(slot_, slot(&self.pool, self.room));
             packet.truncate(*size);
+            super::checksum::replace_zero(&mut packet);
             let mut hand_on = |packet: Packet| match packet.try_into_ip() {
                 Ok(packet) => self.ready.push(packet),
                 Err(_) => self.dropped += 1,
