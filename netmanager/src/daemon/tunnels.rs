@@ -44,6 +44,9 @@ const LOOK: Duration = Duration::from_secs(2);
 const LOOK_WHILE_MOVING: Duration = Duration::from_millis(250);
 /// An old device that receives nothing for this long is unused, since peers probe every second.
 const QUIET: Duration = Duration::from_secs(5);
+/// Time from the daemon's start, or the end of a renewal, until it renews a tunnel of another version. Nodes that are
+/// upgraded together then share one renewal. Peers have ended theirs by then: those of 0.1.0 lose packets otherwise.
+const RENEWAL_DELAY: Duration = Duration::from_secs(30);
 /// Maximum delay of map updates while a peer is configured. That takes milliseconds, or tens of them if a userspace
 /// tunnel must start.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -194,10 +197,17 @@ pub(super) fn spawn(
         WireGuard::open(Config { is_eager, ..place })
     };
     let tunnels = open(generations.current, false, mtu)?;
-    let is_outdated = settings.tunnel.is_renewed || tunnels.is_outdated()?;
     let next = match generations.is_moving {
         true => Some(open(generations.current + 1, true, mtu)?),
         false => None,
+    };
+    let renew_at = if settings.tunnel.is_renewed && next.is_none() {
+        Some(Instant::now())
+    } else {
+        let newest = next.as_ref().unwrap_or(&tunnels);
+        newest
+            .is_outdated()?
+            .then(|| Instant::now() + RENEWAL_DELAY)
     };
     let (own, state) = (settings.tunnel.clone(), settings.state.clone());
     let forget_key = move |generation| {
@@ -211,7 +221,7 @@ pub(super) fn spawn(
         tunnels,
         next,
         generations,
-        is_outdated,
+        renew_at,
         open: Box::new(open),
         forget_key: Box::new(forget_key),
         store,
@@ -238,8 +248,8 @@ struct Keeper<T> {
     /// The one that the node moves to.
     next: Option<T>,
     generations: Generations,
-    /// A renewal is due: another version runs the device, or the operator asked for one.
-    is_outdated: bool,
+    /// The start of a renewal, if another version runs the newest device or the operator asked for one.
+    renew_at: Option<Instant>,
     open: Open<T>,
     forget_key: Box<dyn Fn(u32) + Send>,
     store: Arc<Store>,
@@ -341,7 +351,7 @@ impl<T: Tunnels> Keeper<T> {
         &mut self,
         wanted: &BTreeMap<PublicKey, WantedPeer>,
     ) -> Result<bool, TunnelsError> {
-        if self.is_outdated {
+        if self.renew_at.is_some_and(|at| Instant::now() >= at) {
             return Ok(true);
         }
         let present = self.tunnels.report().await?.peers;
@@ -355,7 +365,7 @@ impl<T: Tunnels> Keeper<T> {
         self.next = Some((self.open)(number, true, mtu)?);
         self.generations.is_moving = true;
         self.generations.is_switched = false;
-        self.is_outdated = false;
+        self.renew_at = None;
         tracing::info!(generation = number, "the tunnel moves to a next generation");
         self.keep();
         Ok(())
@@ -371,8 +381,9 @@ impl<T: Tunnels> Keeper<T> {
             return Ok(());
         };
         let device = next.ensure().await?;
-        note(next.apply(wanted).await?);
         let old = self.tunnels.report().await?.peers;
+        let paired = generation::paired(&old, &next.report().await?.peers, wanted);
+        note(next.apply(&paired).await?);
         note(self.tunnels.apply(&generation::held(&old, wanted)).await?);
         carried.ifindexes.push(device.ifindex);
         carried.announced = Some(device.clone());
@@ -410,7 +421,7 @@ impl<T: Tunnels> Keeper<T> {
             self.tunnels.set_eager(false);
         }
         self.heard = None;
-        self.is_outdated = false;
+        self.renew_at = self.renew_at.map(|_| Instant::now() + RENEWAL_DELAY);
         self.generations = Generations {
             current: self.generations.current + 1,
             ..Generations::default()

@@ -8,7 +8,8 @@
 //! A generation is a device with its own key and port that runs alongside the previous one. A node that starts one
 //! reports the new key to the leads as usual. A peer that sees the new key while the old session is alive starts a
 //! generation too. No session is thus ever replaced: the old device keeps its peers ([`held`]), the new one gets the
-//! table's, and the old one is removed once it receives nothing.
+//! table's, and the old one is removed once it receives nothing. A peer that begins yet another generation meanwhile
+//! is followed after this one has ended ([`paired`]).
 //!
 //! This module only decides; the daemon's keeper task acts.
 
@@ -87,6 +88,14 @@ pub fn held(present: &PeerReports, wanted: &WantedPeers) -> WantedPeers {
             }
         })
         .collect()
+}
+
+/// The next device's peers: the table's, except that a peer which already answers there under its next key keeps it.
+#[must_use]
+pub fn paired(old: &PeerReports, next: &PeerReports, wanted: &WantedPeers) -> WantedPeers {
+    let mut pairs = next.clone();
+    pairs.retain(|key, peer| is_alive(peer) && !old.contains_key(key));
+    held(&pairs, wanted)
 }
 
 /// Minimum age of a handshake before its session is used, so that both sides have received several packets. The
@@ -178,6 +187,15 @@ mod tests {
             None,
             "it stays where it is"
         );
+    }
+
+    #[test]
+    fn the_next_device_keeps_only_a_peer_that_answers_under_its_next_key() {
+        let old = present(&[(1, 1, YOUNG), (2, 2, YOUNG), (3, 3, YOUNG)]);
+        let next = present(&[(11, 1, YOUNG), (12, 2, None), (3, 3, YOUNG)]);
+        let paired = paired(&old, &next, &wanted(&[(21, 1), (22, 2), (13, 3)]));
+        let keys: Vec<u8> = paired.keys().map(|key| key.0[0]).collect();
+        assert_eq!(keys, [11, 13, 22]);
     }
 
     #[test]

@@ -381,3 +381,47 @@ fn a_tunnel_moves_to_a_next_generation_and_not_one_datagram_is_lost() {
     });
     assert_eq!(mesh.answers(Policy::Instance, Some(1), 3), ["there"]);
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn no_datagram_is_lost_when_a_node_renews_again_before_its_peer_has_ended() {
+    let mut mesh = Mesh::start("again");
+    mesh.wait_connected();
+    let backends = vec![mesh.here.backend(0, Ready), mesh.there.backend(1, Ready)];
+    let far = vip(Policy::Instance, Some(1)).addr6;
+    datagram(&mesh.client.netns, far).unwrap();
+    let stream = Stream::start(&mesh.client.netns, SocketAddr::new(far.into(), 53));
+    let reaches = |node: &Node, current, is_moving| {
+        wait_for("a step of the renewal", SOON, || {
+            let now = generations(node);
+            ((now.current, now.is_moving) == (current, is_moving)).then_some(())
+        });
+    };
+    mesh.a.args.push("--renew-tunnel".into());
+    for current in [0, 1] {
+        mesh.a.kill();
+        mesh.a.run();
+        mesh.a.wait_ready();
+        reaches(&mesh.a, current, true);
+        if current == 1 {
+            mesh.b.run();
+            mesh.b.wait_ready();
+        }
+        mesh.follow(backends.clone());
+        reaches(&mesh.b, current, true);
+        mesh.follow(backends.clone());
+        if current == 0 {
+            // Without its daemon, the peer sends on its next device and cannot remove the old one.
+            wait_for("the peer sends on the next device", SOON, || {
+                generations(&mesh.b).is_switched.then_some(())
+            });
+            // The maps have switched too once a later table is applied.
+            mesh.follow(backends.clone());
+            mesh.b.kill();
+        }
+        reaches(&mesh.a, current + 1, false);
+    }
+    let (sent, lost) = stream.end();
+    let logs = [mesh.a.log(), mesh.b.log()].join("\n");
+    assert_eq!(lost, [0; 0], "{} of {sent}\n{logs}", lost.len());
+}

@@ -97,7 +97,7 @@ async fn a_peer_is_carried_before_the_maps_change_and_one_that_leaves_until_they
         tunnels: fake,
         next: None,
         generations: Generations::default(),
-        is_outdated: false,
+        renew_at: None,
         open: Box::new(|_, _, _| unreachable!("nobody moves")),
         forget_key: Box::new(|_| ()),
         store: Arc::new(Store::open(folder.path()).unwrap()),
