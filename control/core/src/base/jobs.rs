@@ -67,6 +67,17 @@ impl KnowledgeBase {
         }
     }
 
+    /// Refuses a move that would stop a job that runs once, and start it from its beginning.
+    pub(super) fn check_repeatable(&self, slot: &Slot) -> Result<(), Refusal> {
+        match self.live(slot) {
+            Some((_, it)) if it.runs_once() && !it.has_ended() => Err(Refusal::WrongEvent {
+                slot: slot.clone(),
+                problem: "has restart: never, and a move would run it again: wait for its end, or use weft restart".to_owned(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// Records a completion if a new phase is one. `binding` is as it was before the report.
     pub(super) fn note_job_end(&mut self, slot: &Slot, binding: &Binding, report: &InstanceReport) {
         let has_ended = match report.phase {

@@ -57,6 +57,13 @@ impl KnowledgeBase {
             self.bar_if_not_ready(slot, epoch);
             self.stop_binding(slot, epoch);
         }
+        // An instance that was scaled away or deleted may still drain on the slot's volumes.
+        let runtime = self.goal(&slot.service).map(|goal| &goal.runtime);
+        if self.supports(Feature::Volumes) && runtime.is_some_and(|it| it.has_exclusive_volume()) {
+            for (slot, epoch) in self.bindings_at(slot.clone()..=slot.clone()) {
+                self.stop_binding(&slot, epoch);
+            }
+        }
         let epoch = self.next_epoch;
         self.next_epoch += 1;
         self.insert_binding(slot, epoch, &bind.cluster, BindingState::Active);
@@ -118,6 +125,9 @@ impl KnowledgeBase {
             return Err(Refusal::ClusterLost(from));
         }
         self.check_incomplete(slot)?;
+        if start.reason == Reason::User {
+            self.check_repeatable(slot)?;
+        }
         let held = match start.stops_first && from == start.to {
             true => Reservation::Already,
             false => self.held_by_move(slot, &start.to),

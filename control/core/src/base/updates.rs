@@ -11,7 +11,7 @@ use crate::{
     feature::Feature,
     goal::{Application, Spread, Writers},
     index::ObjectKey,
-    migration::UPDATE_UNDONE,
+    migration::{Migration, UPDATE_UNDONE},
     name::{AppName, ServiceName, Slot},
     report::{InstanceReport, Phase},
     update::{FailedUpdates, HISTORY, Update, Verdict, Version, Versions},
@@ -42,6 +42,9 @@ impl KnowledgeBase {
         }
         self.record_mounted_volumes(name);
         let trial = self.updates.remove(name);
+        if trial.is_some() {
+            self.cancel_trials(name, &before, "another version replaced it");
+        }
         let slots = self.slots.range(name.slots());
         let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
         let serves = bindings.any(|it| it.phase == Phase::Ready && it.template == before);
@@ -203,6 +206,18 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
+    /// Rolls back the migrations whose target runs a version that is given up.
+    fn cancel_trials(&mut self, name: &ServiceName, version: &Arc<Template>, reason: &str) {
+        let is_trying = |(slot, migration): (&Slot, &Migration)| {
+            let target = self.slots.get(slot)?.get(&migration.target)?;
+            (target.template == *version).then(|| slot.clone())
+        };
+        let migrations = self.migrations.range(name.slots());
+        for slot in migrations.filter_map(is_trying).collect::<Vec<_>>() {
+            self.cancel_migration(&slot, &format!("{UPDATE_UNDONE}: {reason}"));
+        }
+    }
+
     /// Stops an update and puts the version back that worked. It ignores the quota, which that version was admitted under.
     pub(super) fn undo_update(&mut self, name: &ServiceName, failure: &str) {
         let (Some(update), Some(service), Some(state)) = (
@@ -217,18 +232,8 @@ impl KnowledgeBase {
             self.updates.remove(name);
             return;
         };
-        let is_trying = |(slot, migration): (&Slot, &crate::migration::Migration)| {
-            let target = self.slots.get(slot)?.get(&migration.target)?;
-            self.is_current(name, target).then(|| slot.clone())
-        };
-        let trying: Vec<Slot> = self
-            .migrations
-            .range(name.slots())
-            .filter_map(is_trying)
-            .collect();
-        for slot in trying {
-            self.cancel_migration(&slot, &format!("{UPDATE_UNDONE}: {failure}"));
-        }
+        let template = service.template.clone();
+        self.cancel_trials(name, &template, failure);
         if self.go_back(name, &fallback).is_err() {
             self.updates.remove(name);
             return;

@@ -49,7 +49,10 @@ impl KnowledgeBase {
         }
         for (slot, binding) in places {
             self.record_volumes(&slot, &binding.cluster, &binding.template);
-            self.note_volume_use(&slot, &binding, binding.phase);
+            // Older agents report no sizes, so an instance that is unready now must count as having data too.
+            let has_run = binding.phase != Phase::Starting || binding.endpoint.is_some();
+            let phase = if has_run { Phase::Ready } else { binding.phase };
+            self.note_volume_use(&slot, &binding, phase);
             if self
                 .migrating(&slot)
                 .is_some_and(|it| it.state == State::Starting)
@@ -182,6 +185,7 @@ impl KnowledgeBase {
             });
         }
         self.check_incomplete(slot)?;
+        self.check_repeatable(slot)?;
         if self.migrating(slot).is_some() {
             return Err(Refusal::Migrating(slot.clone()));
         }

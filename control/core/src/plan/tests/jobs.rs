@@ -74,3 +74,16 @@ fn a_job_that_its_cluster_takes_along_runs_again_only_on_failure() {
         assert_eq!(exit_code(&world), after_drain);
     }
 }
+
+#[test]
+fn a_user_cannot_move_a_running_job_that_runs_once() {
+    let mut world = newest();
+    world.apply(&single(&job("never", 0))).unwrap();
+    world.run(2);
+    let (slot, to) = (slot(SLOT), name("fog"));
+    let request = request_move(&world.kb, &slot, &to, world.now_ms).unwrap();
+    for command in [request, Command::MoveWithoutData { slot, to }] {
+        let refusal = world.one(command).unwrap_err().to_string();
+        assert!(refusal.contains("would run it again"), "{refusal}");
+    }
+}

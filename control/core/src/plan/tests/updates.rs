@@ -328,3 +328,24 @@ fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
     world.run(30);
     assert_eq!(programs(&world), ["old"; 2]);
 }
+
+#[test]
+fn a_rollback_during_the_trial_keeps_the_instance_that_works() {
+    let mut world = updating("replicas: 1", "late");
+    let epoch = |world: &World| world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    let before = epoch(&world);
+    world.run(2);
+    let (service, version) = (service(A), None);
+    world.one(Command::RollBack { service, version }).unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, 1);
+    assert_eq!((programs(&world), epoch(&world)), (vec!["old"], before));
+}
+
+#[test]
+fn a_corrected_version_does_not_wait_for_the_broken_one() {
+    let mut world = updating("replicas: 1", "crash");
+    world.run(3);
+    world.apply(&single("command: [new], replicas: 1")).unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, 1);
+    assert_eq!(programs(&world), ["new"]);
+}

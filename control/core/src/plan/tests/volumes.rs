@@ -333,3 +333,41 @@ fn an_empty_dir_keeps_its_slot_nowhere_and_allows_two_copies() {
     assert_eq!(world.backends(A), ["fog"]);
     assert_eq!(copies(&world), []);
 }
+
+#[test]
+fn a_slot_that_is_scaled_away_and_back_has_one_writer() {
+    let mut world = running(DB);
+    // A caller's open flows keep the instance draining.
+    let caller = "{ name: caller, command: [c], constraints: { tier: [edge] } }";
+    let goal = single(DB).replace(
+        "services: [",
+        &format!("links: [{{ from: caller, to: a }}]\n  services: [{caller}, "),
+    );
+    world.apply(&goal).unwrap();
+    world.settle();
+    world.flows = 1;
+    for replicas in [0, 1] {
+        let service = service(A);
+        world.one(Command::Scale { service, replicas }).unwrap();
+        world.step();
+    }
+    let orders = assignment::project(&world.kb, &name("cloud"));
+    let running = orders.iter().filter(|it| it.want != Want::Stop);
+    assert_eq!(running.count(), 1, "{orders:?}");
+}
+
+#[test]
+fn a_slot_that_is_unready_at_the_upgrade_is_with_its_data() {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 11 }).unwrap();
+    world.apply(&single(DB)).unwrap();
+    world.settle();
+    world.agent("cloud").mute.insert(A.to_owned());
+    world.run(2);
+    let level = Feature::Volumes.level();
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.agent("cloud").refuses.insert(A.to_owned());
+    let service = service(A);
+    world.one(Command::Restart { service }).unwrap();
+    stays_in(&mut world, "cloud");
+}
