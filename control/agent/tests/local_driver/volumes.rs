@@ -164,3 +164,47 @@ fn a_volume_follows_a_changed_user_and_back_but_nothing_outside_it_does() {
     run_as(6, None);
     assert_eq!((owner(&file), owner(&outside)), (70, 0));
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_volume_whose_disk_is_not_mounted_is_refused_until_its_record_is_removed() {
+    for is_host_path in [false, true] {
+        let site = Site::new();
+        let driver = site.open();
+        let mut run = with_volume("touch /mnt/file");
+        let disk = match is_host_path {
+            true => site.path("disk"),
+            false => dir(&site),
+        };
+        let path = disk.to_str().unwrap();
+        if is_host_path {
+            let volume = &mut run.runtime.volumes[0];
+            (volume.host_path, volume.shared) = (Some(path.to_owned()), Some(false));
+        }
+        fs::create_dir_all(&disk).unwrap();
+        ok("mount", &["-t", "tmpfs", "tmpfs", path]);
+        output(&site, &driver, 1, &run);
+        ok("umount", &[path]);
+        driver.run(&id(2), "edge-1", &run);
+        let reason = wait_for_state(&driver, &id(2), State::Refused).reason;
+        let record = dir(&site).with_file_name(".data.disk");
+        assert!(reason.contains(record.to_str().unwrap()), "{reason}");
+        fs::remove_file(record).unwrap();
+        output(&site, &driver, 3, &run);
+        assert!(disk.join("file").exists());
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_volume_of_an_earlier_version_keeps_its_owners_while_the_user_stays() {
+    let site = Site::new();
+    let file = dir(&site).join("of-root");
+    fs::create_dir_all(dir(&site)).unwrap();
+    fs::write(&file, "").unwrap();
+    chown(dir(&site), Some(NOBODY), Some(NOBODY)).unwrap();
+    let mut run = with_volume("true");
+    run.runtime.user = Some("nobody".to_owned());
+    output(&site, &site.open(), 1, &run);
+    assert_eq!(fs::metadata(file).unwrap().uid(), 0);
+}

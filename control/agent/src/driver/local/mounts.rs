@@ -63,6 +63,7 @@ pub(super) fn volumes(
     private: &Path,
 ) -> Result<Vec<Bind>, SpawnError> {
     store.claim(id, run)?;
+    store.check_disks(id, run)?;
     let mut binds = Vec::new();
     for volume in &run.runtime.volumes {
         let to = PathBuf::from(&volume.mount_path);

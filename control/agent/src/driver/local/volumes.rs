@@ -4,11 +4,13 @@
 //!  DATA_DIR/volumes/NAMESPACE.APPLICATION.SERVICE.INSTANCE/
 //!      NAME/          the volume
 //!      .NAME.owner    the user that it was given to (owner.rs)
+//!      .NAME.disk     exists if the volume was a mount point (disk.rs)
 //! ```
 //!
 //! An instance claims its directories before it mounts them, until nothing of it is left. A claimed directory is never
 //! deleted, and a directory that is to be deleted cannot be claimed.
 
+mod disk;
 mod owner;
 mod tree;
 
@@ -150,6 +152,21 @@ impl VolumeStore {
         }
     }
 
+    /// Refuses a local volume whose disk is not mounted.
+    pub(super) fn check_disks(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
+        run.runtime.local_volumes().try_for_each(|volume| {
+            let own = self.dir(&volume_id(id, &volume.name));
+            let dir = volume.host_path.as_ref().map_or(own.as_path(), Path::new);
+            disk::check(dir, &own).map_err(|error| {
+                let reason = format!("volumes[{}]: {error}", volume.name);
+                match error {
+                    disk::DiskError::NotMounted { .. } => SpawnError::Never(reason),
+                    disk::DiskError::Io(_) => SpawnError::NotNow(reason),
+                }
+            })
+        })
+    }
+
     /// Creates a claimed volume unless it exists, and gives it to `user`. `place` is its mount path.
     pub(super) fn prepare(
         &self,
@@ -271,6 +288,7 @@ impl VolumeStore {
                 Ok(()) => {
                     tracing::info!(dir = %dir.display(), "deleted a volume");
                     owner::forget(&dir);
+                    disk::forget(&dir);
                 }
                 Err(error) => {
                     tracing::warn!(dir = %dir.display(), %error, "failed to delete a volume");

@@ -74,6 +74,11 @@ pub(super) fn follow(dir: &Path, place: &Path, user: Option<Owner>) -> io::Resul
     let path = record_path(dir);
     let original = match durable::read::<Record>(&path)? {
         None if user.is_none() => return Ok(()),
+        // Earlier versions gave a new volume to its user without a record.
+        None if user == Some(Owner::of(&fs::metadata(dir)?)) => {
+            let original = user;
+            return durable::write(&path, &Record { user, original });
+        }
         None => Some(original_owner(dir)?),
         Some(record) if user.is_some() && record.user == user => return Ok(()),
         Some(record) => record.original,
