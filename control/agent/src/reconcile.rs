@@ -363,6 +363,7 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
     let Some(status) = status else {
         return if fenced { Keep::Nothing } else { Keep::Start };
     };
+    let has_begun_once = run.runtime.restart == Restart::Never && status.life > 0;
     match status.state {
         State::Stopping | State::Completed(_) => Keep::Nothing,
         State::Refused => Keep::Do(Action::GiveUp {
@@ -374,9 +375,14 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
             id: id.clone(),
             verdict: Verdict::Fenced,
         }),
+        // The driver reports its end. Placed anew, it might be refused and then run again elsewhere.
+        State::Gone if has_begun_once && !run.has_completed => Keep::Do(Action::Run {
+            id: id.clone(),
+            node: status.node.clone(),
+        }),
         State::Gone => Keep::Start,
         // Its fence ends it with the lease, which completes it. Given up, it would run again elsewhere.
-        _ if run.runtime.restart == Restart::Never && status.life > 0 => Keep::Nothing,
+        _ if has_begun_once => Keep::Nothing,
         _ if one
             && view
                 .fence_at(&status.node)

@@ -302,7 +302,7 @@ impl Driver for LocalDriver {
             }
             return;
         }
-        let pod = match admit(&self.shared, id, node, run) {
+        let pod = match Pod::of(&self.shared.pods, id) {
             Ok(pod) => pod,
             Err(reason) => return self.refuse(id, node, reason),
         };
@@ -313,6 +313,10 @@ impl Driver for LocalDriver {
                 return self.shared.publish(id, status);
             }
             Err(error) => return self.refuse(id, node, error.to_string()),
+        }
+        // Only now: a job that has run is completed, even if it could not start today.
+        if let Err(reason) = admit(&self.shared, node, run) {
+            return self.refuse(id, node, reason);
         }
         let kept = PodRecord {
             id: id.clone(),
@@ -493,7 +497,7 @@ impl Shared {
 }
 
 /// Checks that an instance can run here at all.
-fn admit(shared: &Shared, id: &InstanceId, node: &str, run: &Run) -> Result<Pod, String> {
+fn admit(shared: &Shared, node: &str, run: &Run) -> Result<(), String> {
     if shared.plugin(node).is_none() {
         let known: Vec<_> = shared.nodes.keys().map(String::as_str).collect();
         return Err(format!(
@@ -501,8 +505,7 @@ fn admit(shared: &Shared, id: &InstanceId, node: &str, run: &Run) -> Result<Pod,
             known.join(", ")
         ));
     }
-    process::program(run)?;
-    Pod::of(&shared.pods, id)
+    process::program(run).map(drop)
 }
 
 /// Creates a directory that only the agent can read, because it stores environments.

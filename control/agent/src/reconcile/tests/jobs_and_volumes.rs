@@ -107,3 +107,12 @@ fn a_job_that_completed_under_another_agent_is_not_started() {
     assert_eq!(scene.does(), []);
     assert_eq!(report(&scene.view()).instances[0].phase, Phase::Completed);
 }
+
+#[test]
+fn a_job_that_runs_once_is_not_refused_when_its_node_has_left() {
+    let mut scene = Scene::new();
+    scene.order(&id("s", 1), job(Restart::Never, Writers::Many));
+    scene.has(&id("s", 1), "n1", State::Gone);
+    scene.nodes.clear();
+    assert_eq!(scene.does(), [starts(&id("s", 1), "n1")]);
+}
