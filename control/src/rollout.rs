@@ -24,6 +24,9 @@ use crate::{
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
 const PATIENCE: Duration = Duration::from_secs(15);
 
+/// The interval of polls while only other applications change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The change was accepted but did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -102,6 +105,7 @@ struct RolloutProgress {
     rollout: Option<Rollout>,
     /// The time at which a slot became stuck.
     stuck: Option<Instant>,
+    polled: Instant,
     is_done: bool,
 }
 
@@ -112,12 +116,21 @@ impl RolloutProgress {
             shown: String::new(),
             rollout: None,
             stuck: None,
+            polled: Instant::now(),
             is_done: false,
         }
     }
 
+    /// Whether to poll after a watch event. A rollout also advances without a change of its application: by time, or by
+    /// a cluster's new reason for refusing. An empty event is the watch's heartbeat.
+    fn is_due(&self, changed: &[(String, Option<Application>)], now: Instant) -> bool {
+        let is_concerned = changed.is_empty() || changed.iter().any(|(name, _)| *name == self.name);
+        !self.is_done && (is_concerned || now >= self.polled + POLL_INTERVAL)
+    }
+
     /// Records and prints progress; fails if the rollout will not complete.
     fn take(&mut self, rollout: Rollout, now: Instant) -> Result<(), WaitFailed> {
+        self.polled = now;
         let text = progress(&rollout);
         if text != self.shown {
             eprintln!("{text}");
@@ -209,10 +222,8 @@ impl Listener<Application> for Rollouts<'_> {
         told: Vec<(String, Option<Application>)>,
         _: bool,
     ) -> anyhow::Result<WatchControl> {
-        // Poll even without changes: a cluster's reason for refusing may have changed.
-        let is_concerned = |name: &str| told.is_empty() || told.iter().any(|(key, _)| key == name);
         for wait in &mut self.waits {
-            if wait.is_done || !is_concerned(&wait.name) {
+            if !wait.is_due(&told, Instant::now()) {
                 continue;
             }
             let path = format!("/v1/rollouts/{}", wait.name);
@@ -397,5 +408,18 @@ impl Scale {
         };
         self.common.answer(&ask, text)?;
         wait_for(&self.wait, &self.common.leads, &self.service.app())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollout_is_polled_although_only_other_applications_change() {
+        let wait = RolloutProgress::new("shop/db".to_owned());
+        let other = [("shop/busy".to_owned(), None)];
+        assert!(!wait.is_due(&other, wait.polled));
+        assert!(wait.is_due(&other, wait.polled + POLL_INTERVAL));
     }
 }
