@@ -51,11 +51,6 @@ impl Apply {
             is_one || self.once.key().is_none(),
             "--idempotency-key is one change's: apply the files one by one with a key each"
         );
-        for File { name, text } in &files {
-            for warning in goal::split_arguments(text) {
-                eprintln!("warning: {name}: {warning}");
-            }
-        }
         if !is_one && !self.dry_run {
             self.check(&files)?;
         }
@@ -72,6 +67,12 @@ impl Apply {
             }
         }
         let answer = answer.context("there is no goal file")?;
+        // Only now: the lead has found the files within its limits.
+        for File { name, text } in &files {
+            for warning in goal::split_arguments(text) {
+                eprintln!("warning: {name}: {warning}");
+            }
+        }
         for application in &answer.applications {
             for warning in &application.warnings {
                 eprintln!("warning: {}: {warning}", application.name);
@@ -216,8 +217,8 @@ impl Delete {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let mut names = self.applications.clone();
         for File { name, text } in read(&self.files)? {
-            let found = goal::parse(&text).with_context(|| format!("{name} is no goal file"))?;
-            names.extend(found.into_iter().map(|application| application.name));
+            let found = goal::names(&text).with_context(|| format!("{name} is no goal file"))?;
+            names.extend(found);
         }
         ensure!(
             names.len() == 1 || self.once.key().is_none(),

@@ -358,10 +358,25 @@ pub fn parse(text: &str) -> Result<Vec<Application>, GoalErrors> {
         applications.push(application);
     }
     if documents.is_empty() {
-        let message = "the file holds no document: write one of kind MeshApplication";
-        check.errors.push("", 0, message);
+        check.errors.push("", 0, NO_DOCUMENT);
     }
     check.errors.finish().map(|()| applications)
+}
+
+const NO_DOCUMENT: &str = "the file holds no document: write one of kind MeshApplication";
+
+/// The names of a goal file's applications. Their specs are not checked: an earlier version may have accepted them.
+pub fn names(text: &str) -> Result<Vec<AppName>, GoalErrors> {
+    let headings: Vec<document::Heading> = yaml::documents(text)?;
+    let mut check = Check::default();
+    if headings.is_empty() {
+        check.errors.push("", 0, NO_DOCUMENT);
+    }
+    let names = headings
+        .iter()
+        .filter_map(|it| check.name(&it.api_version, &it.kind, &it.metadata));
+    let names = names.collect();
+    check.errors.finish().map(|()| names)
 }
 
 /// The JSON Schema of a goal file's document.

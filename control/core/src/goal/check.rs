@@ -14,7 +14,8 @@ use super::{
     API_VERSION, Application, Constraints, ErrorList, Ingress, KIND, MAX_REPLICAS, PolicyName,
     Port, Protocol, Requests, Service, Spread, Weights, Writers,
     document::{
-        ConstraintsDoc, Document, PortDoc, ServiceDoc, SpecDoc, Text, Time, WeightsDoc, Whole,
+        ConstraintsDoc, Document, MetadataDoc, PortDoc, ServiceDoc, SpecDoc, Text, Time,
+        WeightsDoc, Whole,
     },
     size::{MAX_CONSTRAINT_BYTES, MAX_LABELS},
     time,
@@ -92,20 +93,27 @@ impl Check {
         found.map(|(_, value)| *value)
     }
 
+    /// The name of a document's application. A wrong part is an error, and is replaced so that the rest can be checked.
+    pub(super) fn name(
+        &mut self,
+        api_version: &Text,
+        kind: &Text,
+        metadata: &MetadataDoc,
+    ) -> Option<AppName> {
+        self.word("apiVersion", api_version, &[(API_VERSION, ())]);
+        self.word("kind", kind, &[(KIND, ())]);
+        let name = self.parse("metadata.name", &metadata.name);
+        let namespace = metadata.namespace.as_ref();
+        let namespace = namespace.and_then(|text| self.parse("metadata.namespace", text));
+        let default = || "default".parse::<Name>().ok();
+        Some(AppName {
+            name: name.or_else(default)?,
+            namespace: namespace.or_else(default)?,
+        })
+    }
+
     pub(super) fn document(&mut self, document: &Document) -> Option<Application> {
-        self.word("apiVersion", &document.api_version, &[(API_VERSION, ())]);
-        self.word("kind", &document.kind, &[(KIND, ())]);
-        let name = self.parse("metadata.name", &document.metadata.name);
-        let namespace = match &document.metadata.namespace {
-            Some(text) => self.parse("metadata.namespace", text),
-            None => "default".parse().ok(),
-        };
-        // The rest is checked even when the name is wrong, so that all errors come at once.
-        let stand_in = || "default".parse::<Name>().ok();
-        let app = AppName {
-            name: name.clone().or_else(stand_in)?,
-            namespace: namespace.clone().or_else(stand_in)?,
-        };
+        let app = self.name(&document.api_version, &document.kind, &document.metadata)?;
         let spec = &document.spec;
         let services = self.services(spec);
         let declared: BTreeSet<&str> = spec

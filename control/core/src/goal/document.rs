@@ -56,6 +56,15 @@ pub(super) struct Document {
     pub(super) spec: SpecDoc,
 }
 
+/// The fields that identify a document.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Heading {
+    pub(super) api_version: Text,
+    pub(super) kind: Text,
+    pub(super) metadata: MetadataDoc,
+}
+
 /// The name of an application.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -56,9 +56,22 @@ fn offers(kb: &KnowledgeBase, service: &ServiceName, policy: PolicyName) -> bool
 }
 
 impl View<'_> {
+    /// The links from or to the slot's service that have a limit or a policy.
     fn links(&self, slot: &Slot) -> impl Iterator<Item = &Link> {
-        let state = self.kb.applications.get(&slot.service.app());
-        state.into_iter().flat_map(|state| &state.spec.links)
+        let service = &slot.service;
+        let state = self.kb.applications.get(&service.app());
+        let all = state.map_or(&[][..], |state| &state.spec.links);
+        let constrains = |at: &usize| {
+            let link = &all[*at];
+            (link.max_latency.is_some() || link.policy.is_some())
+                && (link.from == service.service || link.to == *service)
+        };
+        let mut known = self.constraints.borrow_mut();
+        let found = known.entry(service.clone());
+        let found = found
+            .or_insert_with(|| (0..all.len()).filter(constrains).collect())
+            .clone();
+        (0..found.len()).map(move |at| &all[found[at]])
     }
 
     /// The policies that the slot's links name and their callees lack. A callee that does not exist yet lacks none.
@@ -77,8 +90,7 @@ impl View<'_> {
     /// Checks the links with a limit against the slots that are placed.
     pub(super) fn latency(&self, slot: &Slot, name: &Name, reasons: &mut Vec<Unfit>) {
         for link in self.links(slot) {
-            let is_concerned = link.from == slot.service.service || link.to == slot.service;
-            let Some(need) = link.max_latency.filter(|_| is_concerned) else {
+            let Some(need) = link.max_latency else {
                 continue;
             };
             let paths = match Reach::of_limit(self.kb, link) {

@@ -1,7 +1,7 @@
 //! Placement's view of the Knowledge Base at one moment, with an overlay of trial placements.
 
 use std::{
-    cell::OnceCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::Arc,
@@ -27,6 +27,8 @@ pub struct View<'a> {
     is: Rc<PlacementState>,
     /// Shared by all trials.
     distances: Rc<OnceCell<Rc<Distances>>>,
+    /// The positions of the links that constrain a service, in its application's list. Shared by all trials.
+    pub(super) constraints: Rc<RefCell<BTreeMap<ServiceName, Rc<[usize]>>>>,
     /// The overlay: clusters and services that trials changed, and removed slots.
     booked: BTreeMap<Name, Load>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
@@ -73,6 +75,7 @@ impl<'a> View<'a> {
             now_ms,
             is: Rc::new(is),
             distances: Rc::default(),
+            constraints: Rc::default(),
             booked: BTreeMap::new(),
             placed: BTreeMap::new(),
             forgotten: BTreeSet::new(),

@@ -33,6 +33,19 @@ pub struct Part {
 }
 
 impl Part {
+    /// Leaves the binds after the first `most` commands to the next pass, so that one large application delays no
+    /// other. Binds are ordered so that each prefix is valid; a plan of moves stays whole.
+    pub fn postpone_binds(&mut self, most: usize) {
+        let is_bind = |it: &Command| matches!(it, Command::Bind(_));
+        let has_moves = self
+            .commands
+            .iter()
+            .any(|it| matches!(it, Command::PlanMoves(_)));
+        if !has_moves && self.commands.iter().skip(most).all(is_bind) {
+            self.commands.truncate(most);
+        }
+    }
+
     /// Stamps every decision with the hash of its grounds.
     pub fn name_grounds(&mut self, hash: &str) {
         let hash: Atom = hash.into();

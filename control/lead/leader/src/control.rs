@@ -34,6 +34,8 @@ const TICK: Duration = Duration::from_millis(250);
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 /// Time budget of one part of a plan: short for waiting clients, long compared with a part's setup.
 const PART: Duration = Duration::from_millis(100);
+/// The most binds in one part: eight log entries, during which nothing else is planned.
+const MAX_BINDS: usize = 2_048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
@@ -170,6 +172,7 @@ fn part(
     });
     let end = Instant::now() + PART;
     let mut part = draft.place(|| Instant::now() >= end);
+    part.postpone_binds(MAX_BINDS);
     part.commands.splice(0..0, follow_up);
     part
 }

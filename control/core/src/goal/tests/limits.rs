@@ -181,3 +181,13 @@ fn the_page_states_the_limits() {
         assert!(page.contains(&row), "{row}");
     }
 }
+
+#[test]
+fn a_file_past_a_limit_still_names_its_applications_and_a_foreign_one_does_not() {
+    let file = application("a", 11, "replicas: 1000");
+    assert!(parse(&file).is_err());
+    assert_eq!(names(&file).unwrap(), ["default/a".parse().unwrap()]);
+    for file in [&file.replace("MeshApplication", "Deployment"), ""] {
+        assert!(names(file).is_err());
+    }
+}
