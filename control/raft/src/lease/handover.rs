@@ -153,7 +153,7 @@ impl Election {
             return false;
         }
         let outcome = |metrics: &RaftMetrics<u64, Member>| outcome(term, self.id, metrics);
-        let mut patience = self.pace.stagger();
+        let (mut patience, mut last_term) = (self.pace.stagger(), term);
         tracing::info!("standing for election: the leader gives way");
         while Instant::now() < end {
             if let Some(leads) = outcome(&metrics.borrow()) {
@@ -167,9 +167,10 @@ impl Election {
             if let Some(leads) = outcome(&metrics.borrow()) {
                 return leads;
             }
-            if self.raft.trigger().elect().await.is_err() {
+            let Ok(candidacy) = self.voter.elect_after(last_term).await else {
                 return false;
-            }
+            };
+            last_term = candidacy;
             let decided = metrics.wait_for(|metrics| outcome(metrics).is_some());
             match timeout(patience, decided).await {
                 Ok(Ok(decided)) => return outcome(&decided) == Some(true),

@@ -118,6 +118,21 @@ impl Voter {
         Ok(VoteResponse::new(own, None, false))
     }
 
+    /// Stands as an heir, unless the term is past `term`: the election timer may just have stood, and standing again
+    /// would discard its votes. Returns the term of the running election.
+    pub(crate) async fn elect_after(&self, term: u64) -> Result<u64, Fatal<u64>> {
+        let _turn = self.turn.write().await;
+        let current = self
+            .raft
+            .with_raft_state(|state| state.vote_ref().leader_id().get_term())
+            .await?;
+        if current > term {
+            return Ok(current);
+        }
+        self.raft.trigger().elect().await?;
+        Ok(current + 1)
+    }
+
     /// Stands for election if `may` holds and no promise runs, since a candidate votes for itself.
     pub(crate) async fn elect(&self, may: impl Future<Output = bool>) -> Result<bool, Fatal<u64>> {
         let _turn = self.turn.write().await;
