@@ -24,6 +24,11 @@ use crate::{
 /// The selection that lints and rustdoc share, so that they share the checked dependencies too.
 const CHECKED: [&str; 4] = ["--workspace", "--features", "weft-tests/vm", "--quiet"];
 
+/// Seeds of the simulation in `check`; `test` runs 100.
+const QUICK_SEEDS: &str = "8";
+/// The least number of tests that `check` runs at a time: most of them wait for leases and elections.
+const QUICK_THREADS: usize = 6;
+
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// Runs only the tests of this package, such as control-core.
@@ -32,17 +37,26 @@ pub(crate) struct CheckArgs {
 
 /// Format, lints, rustdoc and the tests that need no root. The tests that need it count as skipped.
 pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
-    let Some(package) = &args.package else {
-        lint()?;
-        return unit();
-    };
-    let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
-    let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
-    let only = only_tests_of(&metadata, package)?;
+    let mut only = Vec::new();
+    if let Some(package) = &args.package {
+        let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+        let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
+        only = only_tests_of(&metadata, package)?;
+    }
     lint()?;
-    let only = only.iter().map(String::as_str);
-    let args = ["test", "--workspace", "--no-fail-fast", "--quiet"];
-    tests(&args.into_iter().chain(only).collect::<Vec<_>>())
+    let mut args = vec!["test", "--workspace", "--no-fail-fast", "--quiet"];
+    args.extend(only.iter().map(String::as_str));
+    let threads = thread::available_parallelism()?
+        .get()
+        .max(QUICK_THREADS)
+        .to_string();
+    tests(
+        &args,
+        &[
+            ("WEFT_SIM_SEEDS", QUICK_SEEDS),
+            ("RUST_TEST_THREADS", &threads),
+        ],
+    )
 }
 
 /// Arguments that limit `cargo test --workspace` to one package's tests.
@@ -141,7 +155,7 @@ fn golden(update: &str) -> Result<()> {
 
 /// The tests that need no capability.
 pub(crate) fn unit() -> Result<Tally> {
-    tests(&["test", "--workspace", "--no-fail-fast"])
+    tests(&["test", "--workspace", "--no-fail-fast"], &[])
 }
 
 /// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.
@@ -156,7 +170,7 @@ pub(crate) fn netns(filter: Option<&str>) -> Result<Tally> {
         scope
             .spawn(|| {
                 own_mounts().context("failed to make a mount namespace for the tests")?;
-                tests(&args)
+                tests(&args, &[])
             })
             .join()
             .expect("the thread returns its errors")
@@ -187,10 +201,11 @@ pub(crate) fn own_mounts() -> Result<()> {
 }
 
 /// Runs cargo's tests, prints their output and counts them.
-fn tests(args: &[&str]) -> Result<Tally> {
+fn tests(args: &[&str], environment: &[(&str, &str)]) -> Result<Tally> {
     eprintln!("$ cargo {}", args.join(" "));
     let mut child = build::cargo(args)
         .stdout(Stdio::piped())
+        .envs(environment.iter().copied())
         .env("INSTA_UPDATE", "no")
         .spawn()
         .context("failed to start cargo test")?;

@@ -189,7 +189,7 @@ fn play_all(seeds: Range<u64>) {
 
 #[test]
 fn the_invariants_hold_whatever_a_seed_does() {
-    play_all(0..SEEDS);
+    play_all(0..given("WEFT_SIM_SEEDS").unwrap_or(SEEDS));
 }
 
 #[test]
