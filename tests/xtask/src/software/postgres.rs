@@ -24,8 +24,8 @@ use super::{
 const DB: &str = "postgres";
 /// The cheapest cluster.
 const HOME: &str = "cloud";
-/// Longer than the 10 s after which the leads place a crashing instance without a volume elsewhere.
-const CRASH_LOOP: Duration = Duration::from_secs(15);
+/// Longer than the 28 s after which the leads place a crashing single writer without a volume elsewhere.
+const CRASH_LOOP: Duration = Duration::from_secs(35);
 const POWER_CUT: Duration = Duration::from_secs(60);
 
 /// The writer makes its table, so that it goes on in a database that came up empty and the audit shows the loss.
@@ -61,7 +61,7 @@ impl<'a> Bank<'a> {
     pub(super) fn own_faults(&mut self) {
         let stage = self.stage;
         stage.claim(
-            "postgres: in a crash loop of 15 s it stays beside its data",
+            "postgres: in a crash loop of 35 s it stays beside its data",
             || self.crash_loop(),
         );
         self.audit("the crash loop");
