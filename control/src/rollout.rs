@@ -121,8 +121,8 @@ impl RolloutProgress {
         }
     }
 
-    /// Whether to poll after a watch event. A rollout also advances without a change of its application: by time, or by
-    /// a cluster's new reason for refusing. An empty event is the watch's heartbeat.
+    /// A poll is due after a change of the application, after the watch's heartbeat (an empty event), and at intervals:
+    /// a rollout also advances by time, or by a cluster's new reason for refusing.
     fn is_due(&self, changed: &[(String, Option<Application>)], now: Instant) -> bool {
         let is_concerned = changed.is_empty() || changed.iter().any(|(name, _)| *name == self.name);
         !self.is_done && (is_concerned || now >= self.polled + POLL_INTERVAL)
