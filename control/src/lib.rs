@@ -16,6 +16,7 @@ mod client;
 mod clusters;
 mod context;
 mod daemon;
+mod diagnose;
 mod flows;
 mod goals;
 mod heap;
@@ -26,6 +27,7 @@ mod leads;
 mod observe_client;
 mod quota;
 mod reach;
+mod relay;
 mod rollout;
 mod secret;
 mod security;
@@ -82,6 +84,8 @@ enum Command {
     Audit(security::Audit),
     /// Runs a lead or changes the group's membership.
     Lead(Box<leads::Lead>),
+    /// Runs a relay without a lead, for nodes that have no direct path.
+    Relay(relay::Relay),
     /// Lists, invites, drains or removes clusters.
     #[command(subcommand)]
     Cluster(clusters::Clusters),
@@ -116,6 +120,8 @@ enum Command {
     Exec(call::Exec),
     /// Shows the status of the leads.
     Status(user::Status),
+    /// Checks the whole mesh and says what to do about each fault.
+    Diagnose(diagnose::Diagnose),
     /// Writes a backup of the leads' state to a file.
     Backup(backup::Backup),
     /// Restores the mesh from a backup.
@@ -147,6 +153,7 @@ pub fn start_tracing(cli: &Cli) {
     let usual = match cli.command {
         Command::Lead(ref lead) if lead.is_daemon() => "info,openraft=off",
         Command::Agent(ref agent) if agent.is_daemon() => "info,openraft=off",
+        Command::Relay(_) => "info",
         _ => "warn",
     };
     let filter = EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|_| EnvFilter::new(usual));
@@ -194,6 +201,8 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Secret(secret) => secret.run(),
         Command::Audit(audit) => audit.run(),
         Command::Lead(lead) => lead.run(),
+        Command::Relay(relay) => relay.run(),
+        Command::Diagnose(diagnose) => diagnose.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Agent(agent) => agent.run(),
         Command::Keepers(keepers) => keepers.run(),

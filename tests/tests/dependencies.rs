@@ -14,6 +14,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
+    ("weft-relay", &["netmanager-api"]),
     (
         "weft-lead",
         &[
@@ -21,6 +22,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "control-core",
             "control-raft",
             "netmanager-api",
+            "weft-relay",
         ],
     ),
     (
@@ -40,6 +42,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "weft-agent",
             "weft-lab",
             "weft-lead",
+            "weft-relay",
         ],
     ),
 ];

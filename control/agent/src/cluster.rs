@@ -319,7 +319,11 @@ impl Cluster {
                 Some(BackendLoad { addr6, percent })
             })
             .collect();
-        Conditions { nodes, loads }
+        Conditions {
+            nodes,
+            loads,
+            ..Conditions::default()
+        }
     }
 
     /// The conditions to send to `node`: `own` for this cluster, plus a lead's for other clusters unless they are

@@ -68,6 +68,7 @@ fn conditions() -> Conditions {
             addr6: "fd12:3456:789a::2:0:7".parse().expect("an address"),
             percent: 85,
         }],
+        ..Conditions::default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Conditions: load and network coordinates, beside the table.
+//! Conditions: load, network coordinates, candidates and relays, beside the table.
 //!
 //! ```text
 //!  node ---- Measured.coordinate ---.
@@ -14,7 +14,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv6Addr,
+    net::{Ipv6Addr, SocketAddr},
     time::Duration,
 };
 
@@ -27,6 +27,9 @@ pub const STALE: Duration = Duration::from_secs(15);
 /// Upper bound until all nodes drop a load that is no longer reported: one expiry each at the leader, the agent and the
 /// node.
 pub const FORGOTTEN: Duration = Duration::from_secs(3 * STALE.as_secs());
+
+/// Limit of a node's candidates: a trial sends a copy of each datagram to every one.
+pub const MAX_CANDIDATES: usize = 12;
 
 /// A node's network coordinate (Vivaldi with a height: Dabek et al., SIGCOMM 2004).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +47,22 @@ pub struct Coordinate {
 pub struct Conditions {
     pub nodes: Vec<NodeCoordinate>,
     pub loads: Vec<BackendLoad>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<NodeCandidates>,
+    /// The relays, as `HOST:PORT`. `None` says nothing, and the receiver keeps its last list. A lead lists the relays
+    /// that run alone; an agent adds its own addresses of the leads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relays: Option<Vec<String>>,
+}
+
+/// Addresses at which a node's tunnel may be reachable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCandidates {
+    pub node: u32,
+    /// The key of the tunnel that listens there, base64.
+    pub public_key: String,
+    /// At most [`MAX_CANDIDATES`].
+    pub addresses: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,9 +95,14 @@ impl Conditions {
             .chain(other.loads)
             .map(|load| (load.addr6, load))
             .collect();
+        let candidates = self.candidates.into_iter().chain(other.candidates);
+        let candidates: BTreeMap<u32, NodeCandidates> =
+            candidates.map(|it| (it.node, it)).collect();
         Self {
             nodes: nodes.into_values().collect(),
             loads: loads.into_values().collect(),
+            candidates: candidates.into_values().collect(),
+            relays: other.relays.or(self.relays),
         }
     }
 
@@ -87,6 +111,8 @@ impl Conditions {
     pub fn of(mut self, concern: &ConditionsFilter) -> Self {
         self.nodes
             .retain(|place| concern.nodes.contains(&place.node));
+        self.candidates
+            .retain(|it| concern.nodes.contains(&it.node));
         self.loads
             .retain(|load| concern.backends.contains(&load.addr6));
         self

@@ -7,6 +7,7 @@
 //! - [`stream`]: what a node and its agent say to each other (feature `stream` adds the gRPC client and server,
 //!   [`codec`] and the certificates' roles, [`identity`]);
 //! - `enrol` (with the same feature): how a node of a Kubernetes cluster gets its certificate;
+//! - `relay` and `dial` (with the same feature): what a node and a relay say to each other, and how it connects;
 //! - `metrics` (with the same feature): how every daemon exports its numbers.
 //!
 //! Versions N and N-1 must read each other's messages. The files under `tests/golden` expose every change.
@@ -17,12 +18,16 @@ pub mod cni;
 pub mod codec;
 pub mod conditions;
 #[cfg(feature = "stream")]
+pub mod dial;
+#[cfg(feature = "stream")]
 pub mod enrol;
 #[cfg(feature = "stream")]
 pub mod identity;
 #[cfg(feature = "stream")]
 pub mod metrics;
 pub mod observe;
+#[cfg(feature = "stream")]
+pub mod relay;
 pub mod stream;
 
 pub use netmanager_table as table;

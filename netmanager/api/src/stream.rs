@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Revoked;
 use crate::{
     conditions::{Conditions, Coordinate},
-    table::{Revision, Table},
+    table::{PeerPath, Revision, Table},
 };
 
 /// An instance of a service in one epoch.
@@ -93,6 +93,22 @@ pub struct Measured {
     /// `None` until enough peers have answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinate: Option<Coordinate>,
+    /// The relayed and unreachable peers, by node number. A node of 0.1.0 lists only [`Measured::unreachable`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub paths: BTreeMap<u32, PeerPath>,
+    /// Addresses at which peers may try the tunnel of [`Hello::public_key`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<SocketAddr>,
+    /// The MTU of the tunnel device; 0 if it is not known.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub tunnel_mtu: u32,
+    /// Path MTUs below [`Measured::tunnel_mtu`], by node number.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub path_mtu: BTreeMap<u32, u32>,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// Flows that a draining backend still has from one node.
@@ -162,6 +178,7 @@ mod tests {
                 addr6: Ipv6Addr::LOCALHOST,
                 percent: 95,
             }],
+            ..Conditions::default()
         };
         let message = ToNode::Conditions(conditions);
         let text = serde_json::to_string(&message).unwrap();
@@ -189,6 +206,7 @@ mod tests {
                 height_us: 300,
                 error_permille: 120,
             }),
+            ..Measured::default()
         };
         let applied = FromNode::Applied {
             revision: Revision {

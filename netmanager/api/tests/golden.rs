@@ -162,6 +162,7 @@ fn the_table_is_written_as_before() {
             addr6: "fd12:3456:789a::2:0:7".parse().unwrap(),
             percent: 85,
         }],
+        ..Conditions::default()
     };
     golden("to_node_conditions", &ToNode::Conditions(conditions));
     let instance = InstanceRef {
@@ -223,6 +224,7 @@ fn what_a_node_says_is_written_as_before() {
                 flows: 12,
             }],
             coordinate: Some(coordinate()),
+            ..Measured::default()
         }),
     );
 }

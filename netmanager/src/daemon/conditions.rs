@@ -144,6 +144,7 @@ mod tests {
                 addr6: "::5".parse().unwrap(),
                 percent,
             }],
+            ..Conditions::default()
         }
     }
 

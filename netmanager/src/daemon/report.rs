@@ -110,6 +110,7 @@ impl Node {
             reached: self.reached.iter().cloned().collect(),
             draining_flows,
             coordinate: self.coordinate,
+            ..Measured::default()
         };
         let hello = self.hello();
         let endpoints = self.attachments.endpoints();

@@ -16,6 +16,10 @@ use std::{
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
+pub use self::path::{PathCause, PathState, PeerPath};
+
+mod path;
+
 /// Which state of the Knowledge Base a table shows: ordered by incarnation, then log index.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -133,6 +133,7 @@ fn a_node_passes_on_what_it_measured_without_the_noise() {
                 flows,
             }],
             coordinate: None,
+            ..Measured::default()
         })
     };
     node.said(1, measured(20_000, 250), now);

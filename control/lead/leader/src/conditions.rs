@@ -71,6 +71,7 @@ mod tests {
                 addr6: format!("fd00:1:2:0:0:{node:x}:0:2").parse().unwrap(),
                 percent,
             }],
+            ..Conditions::default()
         }
     }
 

@@ -451,6 +451,7 @@ async fn standing(agent: &mut TestAgent) -> Result<(u32, Conditions), String> {
             addr6: words.into(),
             percent: 40,
         }],
+        ..Conditions::default()
     };
     Ok((number, conditions))
 }
