@@ -73,5 +73,20 @@ fn main() {
         .comment("A lead's service for the calls that other leads were asked for.")
         .method(call("relay", "Relay"))
         .build();
-    tonic_build::manual::Builder::new().compile(&[door, renewals, joins, calls, relays]);
+    let announce = tonic_build::manual::Method::builder()
+        .name("announce")
+        .route_name("Announce")
+        .input_type("crate::announce::Announcement")
+        .output_type("crate::announce::Revocations")
+        .codec_path("netmanager_api::codec::JsonCodec")
+        .client_streaming()
+        .server_streaming()
+        .build();
+    let registry = tonic_build::manual::Service::builder()
+        .name("Registry")
+        .package("weft.relay.v1")
+        .comment("A lead's service for relays that run alone.")
+        .method(announce)
+        .build();
+    tonic_build::manual::Builder::new().compile(&[door, renewals, joins, calls, relays, registry]);
 }

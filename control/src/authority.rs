@@ -54,6 +54,7 @@ enum RoleKind {
     Lead,
     Agent,
     Node,
+    Relay,
     User,
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct Cert {
     /// The role of the certificate's holder.
     #[arg(long, value_enum)]
     role: RoleKind,
-    /// The name of the lead, node or user; for an agent, the cluster's name.
+    /// The name of the lead, node, relay or user; for an agent, the cluster's name.
     #[arg(long, value_name = "NAME")]
     name: String,
     /// The cluster of a node.
@@ -101,6 +102,7 @@ impl Cert {
         }
         let role = match self.role {
             RoleKind::Lead => Role::Lead { name },
+            RoleKind::Relay => Role::Relay { name },
             RoleKind::User => Role::User {
                 name,
                 access: self.access,
@@ -166,7 +168,7 @@ impl Authority {
             Self::Prepare(folder) => (
                 rotation::prepare,
                 folder,
-                "copy it to every folder of a lead, agent, node and user, then: weft authority switch",
+                "copy it to every folder of a lead, agent, node, relay and user, then: weft authority switch",
             ),
             Self::Switch(folder) => (
                 rotation::switch,
@@ -176,7 +178,7 @@ impl Authority {
             Self::Retire(folder) => (
                 rotation::retire,
                 folder,
-                "copy it to every folder of a lead, agent, node and user",
+                "copy it to every folder of a lead, agent, node, relay and user",
             ),
         };
         step(&folder.ca)?;

@@ -545,6 +545,7 @@ mod tests {
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: false,
+                relays: false,
             },
             after(1),
         );
@@ -581,6 +582,7 @@ mod tests {
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: true,
+                relays: false,
             };
             cluster.welcomed(welcome, now);
             (before, cluster.view(&Statuses::new(), now).cut_off, cluster)

@@ -571,6 +571,7 @@ mod tests {
                 takes_volumes: false,
                 goes_on: false,
                 orders_stand: false,
+                relays: false,
             },
             counted: start,
         };

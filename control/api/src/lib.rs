@@ -4,6 +4,7 @@
 //! - [`watch`]: its change streams;
 //! - [`rollout`]: rollout progress;
 //! - [`stream`]: the stream between an agent and the leads;
+//! - [`announce`]: the stream between a relay and the leads;
 //! - [`call`]: logs and exec for one instance;
 //! - [`join`]: joining a cluster and renewing its certificate;
 //! - [`permits`], [`rates`]: concurrency and rate limits per caller;
@@ -12,6 +13,7 @@
 //! A change here changes what N and N-1 must both read: the golden files under `tests/snapshots` show it.
 #![forbid(unsafe_code)]
 
+pub mod announce;
 pub mod call;
 pub mod declared;
 pub mod http;

@@ -11,7 +11,7 @@
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
 //!                  Renewed{sequence, reached} the leader counted this Alive
 //!                  Assignments, Tables        after Welcome what the agent has not, then whenever they changed
-//!                  Conditions                 of the mesh, the answer to the agent's
+//!                  Conditions                 of the mesh: the answer to the agent's, and when candidates or relays changed
 //! ```
 //!
 //! The agent dials any lead. Reports and assignments are complete and every message may be repeated, so a stream needs
@@ -142,7 +142,7 @@ pub struct Assignments {
     pub revision: (u64, u64),
     /// Every order for the cluster; an instance that none names is left alone and reported.
     pub list: Vec<Assignment>,
-    /// Revoked certificates of its nodes, its agent and the leads.
+    /// Revoked certificates of its nodes, its agent, the leads and the relays.
     #[serde(default, skip_serializing_if = "Revoked::is_empty")]
     pub revoked: Revoked,
     /// The volumes to delete; each is named until the agent no longer lists it.
@@ -178,6 +178,9 @@ pub struct Welcome {
     /// True if the agent's assignments are current and will not be resent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_stand: bool,
+    /// True if the leads relay on their port, so that the agent may list their addresses as relays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relays: bool,
 }
 
 impl Welcome {

@@ -132,6 +132,7 @@ fn a_report_has_a_golden_file() {
         rtt_us: BTreeMap::from([(2, 20_000)]),
         reached: vec![id(4)],
         draining_flows: vec![(id(3), 16)],
+        ..NodeReport::default()
     };
     let ready = InstanceReport {
         id: id(4),
@@ -180,6 +181,7 @@ fn what_a_lead_says_has_a_golden_file() {
         spread_ms: 15,
         goes_on: true,
         orders_stand: true,
+        relays: true,
     };
     golden("to_agent_welcome", &ToAgent::Welcome(welcome));
     golden("to_agent_conditions", &ToAgent::Conditions(conditions()));

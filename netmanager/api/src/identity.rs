@@ -3,7 +3,7 @@
 //! A certificate names exactly one identity, as a URI in its subject alternative names:
 //!
 //! ```text
-//!  weft://<mesh>/lead/<name>    weft://<mesh>/agent/<cluster>
+//!  weft://<mesh>/lead/<name>    weft://<mesh>/agent/<cluster>    weft://<mesh>/relay/<name>
 //!  weft://<mesh>/node/<cluster>/<node>    weft://<mesh>/user/<name>[/<access>]
 //! ```
 //!
@@ -54,6 +54,10 @@ pub enum Role {
         cluster: String,
         node: String,
     },
+    /// A relay that runs without a lead.
+    Relay {
+        name: String,
+    },
     /// A person or a tool at the control API.
     User {
         name: String,
@@ -75,6 +79,7 @@ impl fmt::Display for Identity {
             Role::Lead { name } => write!(f, "weft://{mesh}/lead/{name}"),
             Role::Agent { cluster } => write!(f, "weft://{mesh}/agent/{cluster}"),
             Role::Node { cluster, node } => write!(f, "weft://{mesh}/node/{cluster}/{node}"),
+            Role::Relay { name } => write!(f, "weft://{mesh}/relay/{name}"),
             Role::User { name, access } => {
                 write!(f, "weft://{mesh}/user/{name}")?;
                 match access {
@@ -88,9 +93,9 @@ impl fmt::Display for Identity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Not one of the four forms.
+    /// Not one of the five forms.
     #[error(
-        "{0:?} is not an identity: expected weft://MESH/(lead|agent|user)/NAME or weft://MESH/node/CLUSTER/NODE"
+        "{0:?} is not an identity: expected weft://MESH/(lead|agent|relay|user)/NAME or weft://MESH/node/CLUSTER/NODE"
     )]
     Form(String),
     #[error("{0:?} is no access: expected viewer, deployer/NAMESPACE[/NAMESPACE...] or admin")]
@@ -167,6 +172,7 @@ impl FromStr for Identity {
         }
         let (mesh, role) = match parts[..] {
             [mesh, "lead", name] => (mesh, Role::Lead { name: name.into() }),
+            [mesh, "relay", name] => (mesh, Role::Relay { name: name.into() }),
             [mesh, "agent", cluster] => (
                 mesh,
                 Role::Agent {
@@ -549,6 +555,7 @@ mod tests {
             "weft://m/agent/edge",
             "weft://m/node/edge/n-1",
             "weft://m/node/edge/ip-10-0-1-2.eu.compute.internal",
+            "weft://m/relay/r",
             "weft://m/user/admin",
             "weft://m/user/ann/viewer",
             "weft://m/user/ann/deployer/bank/shop",

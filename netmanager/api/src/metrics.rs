@@ -146,6 +146,12 @@ impl Text {
         let _ = writeln!(self.out, "{name}_count{{{own}}} {all}");
     }
 
+    /// The families so far, to precede another text that is ended.
+    #[must_use]
+    pub fn part(self) -> String {
+        self.out
+    }
+
     #[must_use]
     pub fn end(mut self) -> String {
         let left_out = self.left_out;

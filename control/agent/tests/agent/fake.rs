@@ -73,6 +73,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,
+        relays: false,
     }
 }
 

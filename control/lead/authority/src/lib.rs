@@ -220,7 +220,9 @@ fn check_prefix4(prefix: Ipv4Net) -> Result<(), AuthorityError> {
 
 fn check_role(role: &Role) -> Result<(), AuthorityError> {
     match role {
-        Role::Lead { name } | Role::User { name, .. } => check_label("name", name),
+        Role::Lead { name } | Role::Relay { name } | Role::User { name, .. } => {
+            check_label("name", name)
+        }
         Role::Agent { cluster } => check_label("cluster", cluster),
         Role::Node { cluster, node } => {
             check_label("cluster", cluster).and_then(|()| check_label("name", node))

@@ -287,6 +287,7 @@ async fn register(
         takes_volumes: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
+        relays: false,
     };
     Ok((welcome, sent))
 }
