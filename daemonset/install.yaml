@@ -906,7 +906,8 @@ spec:
         - name: netmanager
           image: localhost/weft:1
           imagePullPolicy: IfNotPresent
-          env: [{ name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
+          env:
+            - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
           command:
             - weft-netmanager
             - run
@@ -950,8 +951,8 @@ spec:
         - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
 ---
 # Source: weft/templates/netmanager.yaml
-# Userspace tunnels, for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so that it cuts no
-# connection; delete them one by one to take their new version.
+# The path manager, and userspace tunnels for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so
+# that it cuts no connection; delete them one by one to take their new version.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: { name: weft-tunnels, namespace: weft-system }
@@ -974,7 +975,8 @@ spec:
           resources: {"requests":{"cpu":"200m","memory":"32Mi"}}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
-            capabilities: { drop: [ALL], add: [NET_ADMIN] }
+            # NET_RAW: the path manager tries direct paths from the tunnel's own port.
+            capabilities: { drop: [ALL], add: [NET_ADMIN, NET_RAW] }
           volumeMounts:
             - { name: state, mountPath: /var/lib/weft }
             - { name: run, mountPath: /run/weft }
@@ -1000,7 +1002,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: c58ad32fff }
+      annotations: { checksum/configuration: f31b9598c2 }
     spec:
       serviceAccountName: weft-agent
       priorityClassName: system-cluster-critical

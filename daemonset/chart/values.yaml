@@ -32,8 +32,15 @@ leads:
   # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.
   expose: NodePort
   nodePort: 30700
-  # Where those clusters find the leads (IP:PORT), such as a load balancer; at the node port of a lead's node when it is empty.
+  # The addresses at which those clusters reach that Service, such as a load balancer or a router that forwards to the node port:
+  # NAME:PORT, IPv4:PORT or [IPv6]:PORT. When it is empty: the node port, at one node's ExternalIP and then at a lead's node.
   addresses: []
+  # Each lead relays sealed datagrams between nodes that have no direct path (docs/relay.md).
+  relay:
+    enabled: true
+    # Caps of one lead's relay, as in 500Mbps: for all nodes together, and for what one node sends. None when they are empty.
+    rate: ""
+    nodeRate: ""
   storage:
     size: 1Gi
     # The cluster's default class when it is empty.
@@ -45,12 +52,21 @@ node:
   cniConf: /etc/cni/net.d
   # UDP port of the tunnel, and the one above it.
   tunnelPort: 27460
+  # More relays for this cluster's nodes (HOST:PORT), besides the leads and the relays that they list.
+  relays: []
   resources:
     requests: { cpu: 50m, memory: 64Mi }
     limits: { memory: 256Mi }
-  # Without WireGuard in the kernel, all traffic between nodes gets this share of a busy node.
+  # Relayed traffic gets this share of a busy node; without WireGuard in the kernel, all traffic between nodes.
   tunnelResources:
     requests: { cpu: 200m, memory: 32Mi }
+
+# An HTTP proxy for connections to leads and relays outside of this cluster.
+proxy:
+  # http://[USER:PASSWORD@]HOST:PORT
+  httpsProxy: ""
+  # Names, domains, addresses and prefixes to dial directly. The chart adds the API server and its own Services.
+  noProxy: []
 
 # With Multus: the name of a NetworkAttachmentDefinition, which the chart makes in each of the namespaces. The cluster's own
 # chain of plugins stays as it is.

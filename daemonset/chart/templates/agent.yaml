@@ -102,7 +102,9 @@ spec:
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           {{- if .Values.join }}
-          env: [{ name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }]
+          env:
+            - { name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }
+            {{- with include "weft.proxyEnv" . }}{{ nindent 12 . }}{{ end }}
           {{- end }}
           command:
             - weft

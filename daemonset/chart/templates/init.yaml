@@ -56,6 +56,9 @@ spec:
             - --namespace={{ .Release.Namespace }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           {{- if .Values.join }}
+          {{- with include "weft.proxyEnv" . }}
+          env: {{- nindent 12 . }}
+          {{- end }}
           volumeMounts: [{ name: join, mountPath: /join, readOnly: true }]
       volumes: [{ name: join, secret: { secretName: weft-join } }]
       {{- end }}

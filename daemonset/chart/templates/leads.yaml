@@ -1,5 +1,8 @@
 {{- if not .Values.join }}
 {{- $namespace := .Release.Namespace }}
+{{- $addresses := .Values.leads.addresses | default list | compact }}
+{{- /* After helm upgrade --reuse-values, the values of an older chart lack "relay". */}}
+{{- $relay := .Values.leads.relay | default dict }}
 # Any lead, for agents and users.
 apiVersion: v1
 kind: Service
@@ -65,11 +68,11 @@ spec:
             # For kubectl exec: weft get clusters
             - { name: WEFT_LEAD, value: "127.0.0.1:7000" }
             - { name: WEFT_CREDENTIALS, value: /etc/weft/admin }
-            {{- if .Values.leads.addresses }}
-            - { name: WEFT_LEADS_OUTSIDE, value: {{ join "," .Values.leads.addresses | quote }} }
+            {{- if $addresses }}
+            - { name: WEFT_LEADS_OUTSIDE, value: {{ join "," $addresses | quote }} }
             {{- else if eq .Values.leads.expose "NodePort" }}
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
-            - { name: WEFT_LEADS_OUTSIDE, value: "$(HOST):{{ .Values.leads.nodePort }}" }
+            - { name: WEFT_LEADS_OUTSIDE, value: "{{ include "weft.externalNodePorts" . }}$(HOST):{{ .Values.leads.nodePort }}" }
             {{- end }}
           command:
             - weft
@@ -82,6 +85,16 @@ spec:
             # Its name may still lead to its last pod.
             - --advertise=$(POD):7000
             - --lease={{ .Values.leads.lease }}
+            {{- if not (dig "enabled" true $relay) }}
+            - --no-relay
+            {{- else }}
+            {{- with $relay.rate }}
+            - --relay-rate={{ . }}
+            {{- end }}
+            {{- with $relay.nodeRate }}
+            - --relay-node-rate={{ . }}
+            {{- end }}
+            {{- end }}
             {{- range ternary .Values.leads.share .Values.namespaces (hasKey .Values.leads "share") }}
             - --share={{ . }}
             {{- end }}

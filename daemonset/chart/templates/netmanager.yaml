@@ -23,7 +23,9 @@ spec:
         - name: netmanager
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          env: [{ name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
+          env:
+            - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- with include "weft.proxyEnv" . }}{{ nindent 12 . }}{{ end }}
           command:
             - weft-netmanager
             - run
@@ -36,6 +38,9 @@ spec:
             - --state=/var/lib/weft/node
             - --tunnel-port={{ .Values.node.tunnelPort }}
             - --tunnels=/run/weft/tunnels.sock
+            {{- range .Values.node.relays }}
+            - {{ printf "--relay=%s" . | quote }}
+            {{- end }}
             - --cni-bin=/host/cni/bin
             {{- if not .Values.multusNetwork }}
             - --cni-conf=/host/cni/net.d
@@ -68,8 +73,8 @@ spec:
         - { name: cni-bin, hostPath: { path: {{ .Values.node.cniBin }}, type: DirectoryOrCreate } }
         - { name: cni-conf, hostPath: { path: {{ .Values.node.cniConf }}, type: DirectoryOrCreate } }
 ---
-# Userspace tunnels, for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so that it cuts no
-# connection; delete them one by one to take their new version.
+# The path manager, and userspace tunnels for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so
+# that it cuts no connection; delete them one by one to take their new version.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: { name: weft-tunnels, namespace: {{ $namespace }} }
@@ -89,10 +94,14 @@ spec:
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command: [weft-netmanager, tunnels, --socket=/run/weft/tunnels.sock]
+          {{- with include "weft.proxyEnv" . }}
+          env: {{- nindent 12 . }}
+          {{- end }}
           resources: {{ .Values.node.tunnelResources | toJson }}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
-            capabilities: { drop: [ALL], add: [NET_ADMIN] }
+            # NET_RAW: the path manager tries direct paths from the tunnel's own port.
+            capabilities: { drop: [ALL], add: [NET_ADMIN, NET_RAW] }
           volumeMounts:
             - { name: state, mountPath: /var/lib/weft }
             - { name: run, mountPath: /run/weft }
