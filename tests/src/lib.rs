@@ -15,6 +15,7 @@ pub mod netns;
 pub mod pinned;
 pub mod program;
 pub mod raw;
+pub mod relay;
 pub mod steal;
 pub mod still;
 pub mod topology;

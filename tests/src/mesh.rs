@@ -126,7 +126,9 @@ impl Mesh {
                     Clusters::OnePerNode => 1,
                 };
                 underlay.connect(number, &netns);
-                Node::prepare(netns, number, pods, &options.args)
+                let address = underlay::address(number).to_string();
+                let args = [&["--underlay".to_owned(), address], &options.args[..]].concat();
+                Node::prepare(netns, number, pods, &args)
             })
             .collect();
         let mut mesh = Self {

@@ -33,7 +33,7 @@ use weft_netmanager::{
     wireguard::key::PrivateKey,
 };
 
-use super::{SOON, TUNNEL_PORT, nth, service, underlay};
+use super::{SOON, TUNNEL_PORT, nth, service};
 use weft_netmanager::{datapath::FlowTable, janitor::FlowSource};
 
 use crate::{Netns, Process, binary, wait_for};
@@ -46,22 +46,25 @@ pub struct Node {
     /// The number of its primary pod CIDR.
     pub(super) pods: u32,
     directory: TempDir,
-    args: Vec<String>,
+    /// Further arguments of `weft-netmanager run`, from its next start on.
+    pub args: Vec<String>,
     given: AtomicU32,
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         self.daemon = None;
-        // The userspace tunnel outlives its daemon, on purpose.
-        self.kill_tunnel();
+        // Userspace tunnels and the path manager outlive their daemon, on purpose.
+        self.kill_processes();
         // Fails only where the daemon never mounted it.
         let _ = umount2(&self.path("bpf"), MntFlags::MNT_DETACH);
     }
 }
 
 impl Node {
-    pub(super) fn prepare(netns: Netns, number: u32, pods: u32, args: &[String]) -> Self {
+    /// A node in `netns` whose daemon has not started yet; `pods` is the number of its primary pod CIDR.
+    #[must_use]
+    pub fn prepare(netns: Netns, number: u32, pods: u32, args: &[String]) -> Self {
         for (name, value) in [("ipv4.ip_forward", "1"), ("ipv6.conf.all.forwarding", "1")] {
             netns.sysctl(name, value).unwrap();
         }
@@ -100,7 +103,6 @@ impl Node {
             .args(["run", "--node", &format!("n{}", self.number)])
             .args(["--tunnel-device", &self.tunnel_device()])
             .args(["--tunnel-port", &TUNNEL_PORT.to_string()])
-            .args(["--underlay", &underlay::address(self.number).to_string()])
             .arg("--table")
             .arg(self.path("table.json"))
             .arg("--state")
@@ -145,6 +147,21 @@ impl Node {
         };
         // It may have ended by itself.
         kill(Pid::from_raw(number), Signal::SIGKILL).is_ok()
+    }
+
+    /// Ends every process in the node's namespace as `kill -9` does.
+    fn kill_processes(&self) {
+        let listed = Command::new("ip")
+            .args(["netns", "pids", self.netns.name()])
+            .output();
+        let listed = listed.map(|output| output.stdout).unwrap_or_default();
+        for number in String::from_utf8_lossy(&listed)
+            .lines()
+            .flat_map(str::parse)
+        {
+            // It may have ended by itself.
+            let _ = kill(Pid::from_raw(number), Signal::SIGKILL);
+        }
     }
 
     /// Does to the node what a reboot does: no daemon, no tunnel, nothing of Weft's in the kernel. The disk stays.

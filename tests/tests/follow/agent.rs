@@ -1,14 +1,6 @@
 //! A fake agent that serves the node stream: real TLS and gRPC, and a channel each way.
 
-use std::{
-    fs, io,
-    net::SocketAddr,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    pin::Pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, path::Path, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
 use netmanager_api::{
@@ -18,7 +10,6 @@ use netmanager_api::{
         node_door_server::{NodeDoor, NodeDoorServer},
     },
 };
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::ServerConfig;
 use tokio::{
     io::{DuplexStream, copy_bidirectional, duplex},
@@ -30,42 +21,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Server};
-
-/// A mesh's certificate authority.
-pub(crate) struct Authority {
-    issuer: CertifiedIssuer<'static, KeyPair>,
-    directory: tempfile::TempDir,
-}
-
-impl Authority {
-    pub(crate) fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "mesh");
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        Self {
-            issuer,
-            directory: tempfile::tempdir().unwrap(),
-        }
-    }
-
-    /// The folder with the credentials of `weft://m/ROLE`.
-    pub(crate) fn issue(&self, role: &str) -> PathBuf {
-        let mut params = CertificateParams::new(vec!["weft.internal".to_owned()]).unwrap();
-        let uri = format!("weft://m/{role}").as_str().try_into().unwrap();
-        params.subject_alt_names.push(SanType::URI(uri));
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let folder = self.directory.path().join(role.replace('/', "-"));
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("tls.crt"), certificate.pem()).unwrap();
-        fs::write(folder.join("tls.key"), key.serialize_pem()).unwrap();
-        fs::write(folder.join("ca.crt"), self.issuer.pem()).unwrap();
-        let private = fs::Permissions::from_mode(0o600);
-        fs::set_permissions(folder.join("tls.key"), private).unwrap();
-        folder
-    }
-}
+pub(crate) use weft_tests::relay::Authority;
 
 /// A running server; stopped on drop.
 pub(crate) struct Agent {
