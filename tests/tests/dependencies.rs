@@ -14,7 +14,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
-    ("weft-relay", &["netmanager-api"]),
+    ("weft-relay", &["control-api", "netmanager-api"]),
     (
         "weft-lead",
         &[

@@ -1,0 +1,194 @@
+//! One node's connection: frames in to the router, and batches out of it.
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::{Bytes, BytesMut};
+use netmanager_api::relay::{Frame, FrameCodec, PING_INTERVAL, Welcome};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    sync::Notify,
+    task::yield_now,
+    time::{self, sleep_until, timeout, timeout_at},
+};
+use tokio_util::codec::{Decoder, Encoder};
+
+use crate::{Relay, outbox::BATCH, router::ConnectionId};
+
+/// A connection is closed after this time without a byte from the node.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Average interval between a node's lists. Beyond it, its frames wait.
+const LIST_INTERVAL: Duration = Duration::from_millis(200);
+/// A node may be ahead of that interval by this time: 20 lists at once.
+const LIST_BURST: Duration = Duration::from_secs(4);
+/// Limit of a list.
+const MAX_PEERS: usize = 16_384;
+/// Least room for a read, bytes. It is small because most connections are idle.
+const READ_BYTES: usize = 4 << 10;
+/// Smaller payloads are copied, so that a queued one does not keep a whole read buffer alive.
+const COPY_BYTES: usize = 16 << 10;
+
+/// Removes the connection from the router on drop.
+struct Connection<'a> {
+    relay: &'a Relay,
+    id: ConnectionId,
+    wake: Arc<Notify>,
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.relay.router().close(self.id);
+    }
+}
+
+/// Serves node `name` until the connection ends.
+pub(crate) async fn serve(
+    relay: &Relay,
+    stream: impl AsyncRead + AsyncWrite,
+    name: String,
+    welcome: Welcome,
+) -> io::Result<()> {
+    let wake = Arc::<Notify>::default();
+    let id = relay.router().open(name, wake.clone(), Instant::now());
+    let connection = Connection { relay, id, wake };
+    let (reader, writer) = tokio::io::split(stream);
+    tokio::select! {
+        ended = connection.read(Box::pin(reader)) => ended,
+        ended = connection.write(Box::pin(writer), welcome) => ended,
+    }
+}
+
+impl Connection<'_> {
+    async fn read(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut input = BytesMut::new();
+        let mut lists_due = time::Instant::now();
+        let mut unyielded = 0;
+        loop {
+            input.reserve(READ_BYTES);
+            let read = timeout(SILENCE_TIMEOUT, reader.read_buf(&mut input)).await??;
+            if read == 0 {
+                return Ok(());
+            }
+            while let Some(frame) = FrameCodec.decode(&mut input)? {
+                match frame {
+                    Frame::Packet { peer, mut payload } => {
+                        if payload.len() < COPY_BYTES {
+                            payload = Bytes::copy_from_slice(&payload);
+                        }
+                        let now = Instant::now();
+                        self.relay.router().forward(self.id, peer, payload, now);
+                    }
+                    Frame::Peers(peers) if peers.names.len() > MAX_PEERS => {
+                        let count = peers.names.len();
+                        let error = format!("a list has {count} peers, the limit is {MAX_PEERS}");
+                        return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+                    }
+                    Frame::Peers(peers) => {
+                        self.relay.router().list(self.id, peers);
+                        let now = time::Instant::now();
+                        lists_due = lists_due.max(now) + LIST_INTERVAL;
+                        if lists_due > now + LIST_BURST {
+                            sleep_until(lists_due - LIST_BURST).await;
+                        }
+                    }
+                    _ => {}
+                }
+            }
+            // The receivers' writers must run before their short queues overflow.
+            unyielded += read;
+            if unyielded >= BATCH {
+                unyielded = 0;
+                yield_now().await;
+            }
+        }
+    }
+
+    async fn write(&self, mut writer: impl AsyncWrite + Unpin, welcome: Welcome) -> io::Result<()> {
+        let mut frames = vec![Frame::Welcome(welcome)];
+        let mut output = BytesMut::new();
+        loop {
+            for frame in frames {
+                FrameCodec.encode(frame, &mut output)?;
+            }
+            writer.write_all(&output).await?;
+            writer.flush().await?;
+            output.clear();
+            let ping_at = time::Instant::now() + PING_INTERVAL;
+            frames = match timeout_at(ping_at, self.batch()).await {
+                Ok(frames) => frames?,
+                Err(_) => {
+                    // An idle connection gives its buffer back.
+                    output = BytesMut::new();
+                    vec![Frame::Ping]
+                }
+            };
+        }
+    }
+
+    async fn batch(&self) -> io::Result<Vec<Frame>> {
+        loop {
+            let frames = self.relay.router().batch(self.id, Instant::now());
+            match frames {
+                None => return Err(io::Error::other("a newer connection replaced it")),
+                Some(frames) if frames.is_empty() => self.wake.notified().await,
+                Some(frames) => return Ok(frames),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{SinkExt, StreamExt};
+    use netmanager_api::relay::Peers;
+    use tokio::{io::DuplexStream, task::JoinHandle};
+    use tokio_util::codec::Framed;
+
+    use super::*;
+    use crate::fixture::relay;
+
+    fn connect() -> (Framed<DuplexStream, FrameCodec>, JoinHandle<io::Result<()>>) {
+        let (node, own) = tokio::io::duplex(1 << 20);
+        let welcome = Welcome {
+            observed: ([192, 0, 2, 1], 1).into(),
+            group_size: 1,
+        };
+        let serving = async { serve(&relay(), own, "edge/a".to_owned(), welcome).await };
+        (Framed::new(node, FrameCodec), tokio::spawn(serving))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_is_pinged_and_then_closed_but_a_slow_frame_is_no_silence() {
+        let (mut node, ended) = connect();
+        let start = time::Instant::now();
+        for _ in 0..4 {
+            node.next().await.unwrap().unwrap();
+        }
+        node.get_mut().write_u8(0).await.unwrap();
+        assert_eq!(node.next().await.unwrap().unwrap(), Frame::Ping);
+        let error = ended.await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(start.elapsed(), 3 * PING_INTERVAL + SILENCE_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frequent_lists_wait_and_a_long_one_closes_the_connection() {
+        let (mut node, ended) = connect();
+        let start = time::Instant::now();
+        for _ in 0..70 {
+            node.feed(Frame::Peers(Peers::default())).await.unwrap();
+        }
+        let names = (0..=MAX_PEERS as u32).map(|number| (number, String::new()));
+        let peers = Peers {
+            rtt_us: 0,
+            names: names.collect(),
+        };
+        node.send(Frame::Peers(peers)).await.unwrap();
+        let error = ended.await.unwrap().unwrap_err().to_string();
+        assert_eq!(error, "a list has 16385 peers, the limit is 16384");
+        assert_eq!(start.elapsed(), 50 * LIST_INTERVAL);
+    }
+}
