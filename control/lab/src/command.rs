@@ -16,22 +16,24 @@ use crate::{
     down::{self, TeardownScope},
     enter,
     error::LabError,
+    faults::{self, Traffic},
     folder::{Lab, Manifest, ids},
     hello, machines, mesh,
     process::{self, LabProcess},
     spec::Spec,
     status::{self, Format},
-    wan,
+    tool::Tool,
+    topology, wan,
 };
 
 /// A whole mesh on this machine, in network namespaces.
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
-    /// Makes a lab of three clusters, starts the product in it and waits until all of it is ready.
+    /// Makes a lab of three clusters or from a topology file, starts the product in it and waits until all of it is ready.
     Up(Up),
     /// Lists the labs.
     List,
-    /// The processes of a lab, with their memory.
+    /// The networks and cuts of a lab, and its processes with their memory.
     Status {
         /// Selects the lab.
         #[command(flatten)]
@@ -85,6 +87,45 @@ pub enum LabCommand {
         #[arg(required = true)]
         machines: Vec<String>,
     },
+    /// Drops the packets between a site and all others, or between two sites.
+    Cut {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+        /// The site.
+        site: String,
+        /// The other site; all others when it is left out.
+        other: Option<String>,
+        /// Drop only UDP.
+        #[arg(long)]
+        udp: bool,
+    },
+    /// Removes all cuts, those of a site, or that between two sites.
+    Heal {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+        /// The site; all sites when it is left out.
+        site: Option<String>,
+        /// The other site.
+        other: Option<String>,
+    },
+    /// Makes a site's NAT or firewall forget its connections.
+    Flush {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+        /// The site.
+        site: String,
+    },
+    /// Gives a site's nodes other public addresses.
+    Renumber {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+        /// The site.
+        site: String,
+    },
     /// Removes a lab completely, and every lab whose owner process has died.
     Down {
         /// The lab; defaults to the dead labs, or else the only one.
@@ -127,6 +168,9 @@ fn lease(text: &str) -> Result<u64, String> {
 /// The options of a new lab.
 #[derive(Clone, Debug, Args)]
 pub struct Up {
+    /// The topology file: clusters, their networks and the delays between them (docs/lab.md).
+    #[arg(short, long)]
+    file: Option<PathBuf>,
     /// The one-way delay between two sites, for instance `cloud-edge=15ms`.
     #[arg(long = "delay")]
     delays: Vec<String>,
@@ -169,6 +213,24 @@ impl LabCommand {
                 only,
             } => down::kill_on(&lab.find()?, &machines, only.as_deref()),
             Self::Start { lab, machines } => start(&lab.find()?, &machines),
+            Self::Cut {
+                lab,
+                site,
+                other,
+                udp,
+            } => {
+                let sites: Vec<_> = [site].into_iter().chain(other).collect();
+                let traffic = if udp { Traffic::Udp } else { Traffic::All };
+                faults::cut(&lab.find()?, &sites, traffic).map(|cuts| status::show_cuts(&cuts))
+            }
+            Self::Heal { lab, site, other } => {
+                let sites: Vec<_> = site.into_iter().chain(other).collect();
+                faults::heal(&lab.find()?, &sites).map(|cuts| status::show_cuts(&cuts))
+            }
+            Self::Flush { lab, site } => faults::flush(&lab.find()?, &site)
+                .map(|()| println!("the router of {site} has forgotten its connections")),
+            Self::Renumber { lab, site } => faults::renumber(&lab.find()?, &site)
+                .map(|new| println!("{site} is now at {}", status::public_addresses(&new))),
             Self::Down { lab: Some(id), .. } => down::down(TeardownScope::One(&id)),
             Self::Down { all: true, .. } => down::down(TeardownScope::All),
             Self::Down { .. } => down::down(TeardownScope::Only),
@@ -186,7 +248,10 @@ impl LabSelector {
 
 impl Up {
     fn run(&self) -> Result<(), LabError> {
-        let mut spec = Spec::default();
+        let mut spec = match &self.file {
+            Some(path) => topology::load(path)?,
+            None => Spec::default(),
+        };
         for delay in &self.delays {
             spec.set_delay(delay)?;
         }
@@ -195,12 +260,16 @@ impl Up {
             None => own_folder()?,
         };
         mesh::check_binaries(&binaries)?;
+        if self.file.is_some() {
+            Tool::NFT.check()?;
+        }
         let own = i32::try_from(std::process::id()).ok();
         let mut manifest = Manifest {
             spec,
             owner: self.owner.or(own).and_then(process::of),
             binaries,
             programs: Vec::new(),
+            cuts: Vec::new(),
         };
         let lab = Lab::create(&manifest)?;
         let made = self.make(&lab, &mut manifest);
@@ -234,13 +303,15 @@ impl Up {
         }
         wait_ready(lab, manifest, Duration::from_secs(self.within))?;
         if self.owner.is_none() {
-            manifest.owner = None;
-            lab.write(manifest)?;
+            lab.update(|manifest| {
+                manifest.owner = None;
+                Ok(())
+            })?;
         }
         if self.json {
             println!("{}", json!({ "lab": lab.id, "dir": lab.dir }));
         } else {
-            println!("{}", hello::first_steps(lab)?);
+            println!("{}", hello::first_steps(lab, &manifest.spec)?);
         }
         Ok(())
     }

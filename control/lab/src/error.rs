@@ -2,6 +2,8 @@
 
 use std::{io, path::PathBuf};
 
+use control_core::goal::GoalErrors;
+
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
     #[error("failed to listen on port {port}")]
@@ -19,9 +21,23 @@ pub enum LabError {
         #[source]
         source: io::Error,
     },
-    /// `ip` is not there.
-    #[error("ip was not found: apt-get install -y --no-install-recommends iproute2")]
-    NoIproute,
+    #[error("{program} was not found: apt-get install -y --no-install-recommends {package}")]
+    NoTool {
+        program: &'static str,
+        package: &'static str,
+    },
+    #[error("{path}: {errors}")]
+    Topology { path: PathBuf, errors: GoalErrors },
+    #[error("there is no site {name:?}: there are {sites}")]
+    NoSite { name: String, sites: String },
+    #[error("{name} is named twice: name two different sites, or only one for all of its paths")]
+    SameSite { name: String },
+    #[error(
+        "{name} is public, so it has no NAT or firewall to flush: give it another network in a topology file"
+    )]
+    NothingToFlush { name: String },
+    #[error("the nodes of the default lab have fixed addresses: make a lab by weft lab up -f FILE")]
+    FixedAddresses,
     /// A program ended with an error.
     #[error("{what}: {stderr}")]
     Failed {

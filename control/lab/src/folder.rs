@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::LabError,
+    faults::Cut,
     process::{self, ProcessId},
     spec::Spec,
 };
@@ -34,6 +35,8 @@ pub(crate) struct Manifest {
     pub(crate) binaries: PathBuf,
     /// The started programs, recorded for restarts.
     pub(crate) programs: Vec<Program>,
+    #[serde(default)]
+    pub(crate) cuts: Vec<Cut>,
 }
 
 /// A program of the lab, running or not.
@@ -135,6 +138,19 @@ impl Lab {
         })?;
         fs::write(&new, text).map_err(LabError::file(&new))?;
         fs::rename(&new, &path).map_err(LabError::file(&path))
+    }
+
+    /// Changes the manifest under a lock, and writes it if `change` succeeds.
+    pub(crate) fn update<T>(
+        &self,
+        change: impl FnOnce(&mut Manifest) -> Result<T, LabError>,
+    ) -> Result<T, LabError> {
+        let _lock = fs::File::open(&self.dir)
+            .and_then(|folder| folder.lock().map(|()| folder))
+            .map_err(LabError::file(&self.dir))?;
+        let mut manifest = self.manifest()?;
+        let result = change(&mut manifest)?;
+        self.write(&manifest).map(|()| result)
     }
 
     /// A path inside the folder.

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{error::LabError, folder::Lab};
+use control_core::report::Tier;
+
+use crate::{error::LabError, folder::Lab, spec::Spec};
 
 const GOAL: &str = include_str!("../../../examples/hello.yaml");
 /// The address that [`GOAL`] asks for.
@@ -17,18 +19,26 @@ const MAX_REQUEST_BYTES: u64 = 16 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes the goal file into the lab's folder and returns the text that `weft lab up` ends with.
-pub(crate) fn first_steps(lab: &Lab) -> Result<String, LabError> {
+pub(crate) fn first_steps(lab: &Lab, spec: &Spec) -> Result<String, LabError> {
     let goal = lab.path("hello.yaml");
     fs::write(&goal, GOAL).map_err(LabError::file(&goal))?;
     // As the user called it: it need not be in the PATH.
     let weft = env::args_os().next().unwrap_or_else(|| "weft".into());
     let (weft, goal, id) = (weft.display(), goal.display(), &lab.id);
+    let first = &spec.sites[0].name;
+    let exec = format!("{weft} lab exec --lab {id} {first}-1 --");
+    // The goal file asks for an edge.
+    let next = match spec.sites.iter().any(|site| site.facts.tier == Tier::Edge) {
+        true => format!(
+            "run a service at the edge, and fetch its page from the {first}:\n  \
+             {exec} weft apply --wait -f {goal}\n  \
+             {exec} curl -fsS --noproxy {VIP} --retry 5 --retry-all-errors http://{VIP}/"
+        ),
+        false => format!("list its nodes: {exec} weft get nodes"),
+    };
     Ok(format!(
         "lab {id} is up; look: {weft} lab status --lab {id}\n\
-         take it down: {weft} lab down --lab {id}\n\
-         run a service at the edge, and fetch its page from the cloud:\n  \
-         {weft} lab exec --lab {id} cloud-1 -- weft apply --wait -f {goal}\n  \
-         {weft} lab exec --lab {id} cloud-1 -- curl -fsS --noproxy {VIP} --retry 5 --retry-all-errors http://{VIP}/"
+         take it down: {weft} lab down --lab {id}\n{next}"
     ))
 }
 

@@ -6,7 +6,7 @@
 //!                        `---------------- wan -------'-------------------------'
 //! ```
 //!
-//! Each name is a network namespace. The lab makes the machines, the links between them and the WAN's delays;
+//! Each name is a network namespace. The lab makes the machines, the links between them, NATs and the WAN's delays;
 //! everything that runs in them is the product's own binary doing its job. Labs run beside each other: each
 //! has an ID, and whatever the lab makes carries it (the namespaces `weft-ID-...`, which hold all its processes, and
 //! everything else below the lab's folder), so that one is taken down by its ID alone, also when whoever made it was
@@ -18,6 +18,8 @@ mod command;
 mod down;
 mod enter;
 mod error;
+mod faults;
+mod firewall;
 mod folder;
 mod hello;
 mod ip;
@@ -26,6 +28,8 @@ mod mesh;
 mod process;
 mod spec;
 mod status;
+mod tool;
+mod topology;
 mod wan;
 
 pub use command::LabCommand;

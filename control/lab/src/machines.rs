@@ -1,13 +1,17 @@
 //! Makes the machines: namespaces, links, addresses, routes.
 
-use std::{fs, net::Ipv4Addr};
+#[cfg(test)]
+mod tests;
+
+use std::{fs, path::Path};
 
 use crate::{
     error::LabError,
+    firewall,
     folder::Lab,
     ip,
     process::inside,
-    spec::{Machine, Site, Spec},
+    spec::{Family, Layout, Machine, Site, Spec},
     wan::DEVICE,
 };
 
@@ -18,25 +22,28 @@ const DELAYED: u8 = 100;
 pub(crate) fn make(lab: &Lab, spec: &Spec) -> Result<(), LabError> {
     wan(lab, spec)?;
     for site in &spec.sites {
-        router(lab, site)?;
+        router(lab, spec, site)?;
     }
     for machine in spec.machines() {
-        lan_machine(lab, &machine)?;
+        lan_machine(lab, spec, &machine)?;
     }
     Ok(())
 }
 
-fn namespace(lab: &Lab, name: &str, forwards: Forwarding) -> Result<String, LabError> {
-    let netns = lab.netns(name);
-    ip::ip(&["netns", "add", &netns])?;
-    if forwards == Forwarding::On {
-        inside(&netns, || {
-            set("/proc/sys/net/ipv4/ip_forward", "1")?;
-            set("/proc/sys/net/ipv4/conf/all/rp_filter", "0")?;
-            set("/proc/sys/net/ipv4/conf/default/rp_filter", "0")
-        })?;
+/// Gives a site the addresses of `new`. The router keeps the old prefix, in which the agent and the lead stay.
+pub(crate) fn renumber(lab: &Lab, spec: &Spec, old: &Site, new: &Site) -> Result<(), LabError> {
+    number_router(lab, spec, new)?;
+    for (was, is) in spec.machines_at(old).iter().zip(spec.machines_at(new)) {
+        for &family in &new.families {
+            let address = was.interface(family);
+            if address != is.interface(family) {
+                let mut lines = machine_addressing(spec, &is, family).to_vec();
+                lines.push(format!("address delete {address} dev eth0"));
+                ip::inside(&lab.netns(&is.name), &lines)?;
+            }
+        }
     }
-    Ok(netns)
+    Ok(())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,148 +52,145 @@ enum Forwarding {
     Off,
 }
 
-fn set(path: &str, value: &str) -> Result<(), LabError> {
-    fs::write(path, value).map_err(LabError::file(path))
+fn namespace(lab: &Lab, spec: &Spec, name: &str, forwards: Forwarding) -> Result<String, LabError> {
+    let netns = lab.netns(name);
+    ip::ip(&["netns", "add", &netns])?;
+    inside(&netns, || {
+        if forwards == Forwarding::On {
+            set("ipv4/ip_forward", "1")?;
+            set("ipv4/conf/all/rp_filter", "0")?;
+            set("ipv4/conf/default/rp_filter", "0")?;
+        }
+        if has_ipv6(spec) {
+            // Duplicate address detection would keep each address unusable for a second or two.
+            set("ipv6/conf/all/accept_dad", "0")?;
+            set("ipv6/conf/default/accept_dad", "0")?;
+            if forwards == Forwarding::On {
+                set("ipv6/conf/all/forwarding", "1")?;
+            }
+        }
+        // With br_netfilter loaded, a router's rules would also see the traffic within its LAN.
+        if spec.layout == Layout::Internet && Path::new("/proc/sys/net/bridge").exists() {
+            set("bridge/bridge-nf-call-iptables", "0")?;
+            set("bridge/bridge-nf-call-ip6tables", "0")?;
+        }
+        Ok(())
+    })?;
+    Ok(netns)
+}
+
+fn has_ipv6(spec: &Spec) -> bool {
+    let mut sites = spec.sites.iter();
+    sites.any(|site| site.families.contains(&Family::Ipv6))
+}
+
+fn set(name: &str, value: &str) -> Result<(), LabError> {
+    let path = format!("/proc/sys/net/{name}");
+    fs::write(&path, value).map_err(LabError::file(path))
+}
+
+/// The destinations that machines and routers send towards the WAN.
+fn upstream(spec: &Spec, family: Family) -> &'static str {
+    match (spec.layout, family) {
+        (Layout::Flat, _) => "100.64.0.0/10",
+        (Layout::Internet, Family::Ipv4) => "0.0.0.0/0",
+        (Layout::Internet, Family::Ipv6) => "::/0",
+    }
 }
 
 /// Routes packets from the routers into the device `wan`, and from that device back to the routers.
 fn wan(lab: &Lab, spec: &Spec) -> Result<(), LabError> {
-    let netns = namespace(lab, "wan", Forwarding::On)?;
-    let mut lines = vec![
+    let netns = namespace(lab, spec, "wan", Forwarding::On)?;
+    let links = [
         "link set lo up".to_owned(),
         format!("tuntap add dev {DEVICE} mode tun"),
         format!("link set {DEVICE} up"),
+    ];
+    let mut routes = vec![
         format!("route add default dev {DEVICE} table {DELAYED}"),
         format!("route add unreachable default metric 4278198272 table {DELAYED}"),
     ];
     for site in &spec.sites {
-        lines.push(format!("rule add iif {} lookup {DELAYED}", site.name));
+        let line = spec.line_name(site);
+        routes.push(format!("rule add iif {line} lookup {DELAYED}"));
     }
-    ip::inside(&netns, &lines)
+    ip::inside(&netns, &[&links[..], &routes].concat())?;
+    if has_ipv6(spec) {
+        ip::inside_ipv6(&netns, &routes)?;
+    }
+    Ok(())
 }
 
 /// A site's router: a bridge for its LAN and a line to the WAN.
-fn router(lab: &Lab, site: &Site) -> Result<(), LabError> {
-    let name = format!("router-{}", site.name);
-    let netns = namespace(lab, &name, Forwarding::On)?;
-    let [own, far] = site.line();
-    let (gateway, wan) = (site.gateway(), lab.netns("wan"));
-    ip::inside(
-        &netns,
-        &[
-            "link set lo up".to_owned(),
-            "link add lan type bridge".to_owned(),
-            format!("address add {gateway}/24 dev lan"),
-            "link set lan up".to_owned(),
-            format!("link add wan type veth peer name {} netns {wan}", site.name),
-            format!("address add {own}/31 dev wan"),
-            "link set wan up".to_owned(),
-            format!("route add 100.64.0.0/10 via {far}"),
-        ],
-    )?;
-    ip::inside(
-        &wan,
-        &[
-            format!("address add {far}/31 dev {}", site.name),
-            format!("link set {} up", site.name),
-            format!("route add {}/24 via {own}", network(gateway)),
-        ],
-    )
+fn router(lab: &Lab, spec: &Spec, site: &Site) -> Result<(), LabError> {
+    let netns = namespace(lab, spec, &site.router_name(), Forwarding::On)?;
+    let (wan, line) = (lab.netns("wan"), spec.line_name(site));
+    let mut near = vec![
+        "link set lo up".to_owned(),
+        "link add lan type bridge".to_owned(),
+        "link set lan up".to_owned(),
+        format!("link add wan type veth peer name {line} netns {wan}"),
+        "link set wan up".to_owned(),
+    ];
+    let mut far = vec![format!("link set {line} up")];
+    for &family in &site.families {
+        let [near_end, far_end] = site.line(family);
+        near.push(format!("address add {near_end} dev wan"));
+        far.push(format!("address add {far_end} dev {line}"));
+    }
+    ip::inside(&netns, &near)?;
+    ip::inside(&wan, &far)?;
+    number_router(lab, spec, site)
+}
+
+/// Gives a router the addresses, routes and rules of the site's generation.
+fn number_router(lab: &Lab, spec: &Spec, site: &Site) -> Result<(), LabError> {
+    let (mut near, mut far) = (Vec::new(), Vec::new());
+    for &family in &site.families {
+        let [near_end, far_end] = site.line(family).map(|end| end.addr());
+        let public = site.router(family);
+        near.push(format!("address replace {} dev lan", site.gateway(family)));
+        if site.translates(family) {
+            near.push(format!("address replace {public}/32 dev wan"));
+        }
+        // The WAN does not carry the IPv4 address of the line, so the router's ICMP errors need another source.
+        let source = match (spec.layout, family) {
+            (Layout::Internet, Family::Ipv4) => format!(" src {public}"),
+            _ => String::new(),
+        };
+        let (upstream, prefix) = (upstream(spec, family), site.public_prefix(family));
+        near.push(format!("route replace {upstream} via {far_end}{source}"));
+        far.push(format!("route replace {prefix} via {near_end}"));
+    }
+    let netns = lab.netns(&site.router_name());
+    ip::inside(&lab.netns("wan"), &far)?;
+    ip::inside(&netns, &near)?;
+    match spec.layout {
+        Layout::Flat => Ok(()),
+        Layout::Internet => firewall::apply(&netns, &firewall::router(spec, site)),
+    }
 }
 
 /// A machine with one interface `eth0` on its site's LAN, and no way out of the lab.
-fn lan_machine(lab: &Lab, machine: &Machine<'_>) -> Result<(), LabError> {
-    let netns = namespace(lab, &machine.name, Forwarding::Off)?;
-    let router = lab.netns(&format!("router-{}", machine.site.name));
-    let (address, gateway) = (machine.address, machine.site.gateway());
-    let [.., port] = address.octets();
-    ip::inside(
-        &netns,
-        &[
-            "link set lo up".to_owned(),
-            format!("link add eth0 type veth peer name p{port} netns {router}"),
-            format!("address add {address}/24 dev eth0"),
-            "link set eth0 up".to_owned(),
-            format!("route add 100.64.0.0/10 via {gateway}"),
-        ],
-    )?;
+fn lan_machine(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<(), LabError> {
+    let netns = namespace(lab, spec, &machine.name, Forwarding::Off)?;
+    let (router, port) = (lab.netns(&machine.site.router_name()), machine.host);
+    let mut lines = vec![
+        "link set lo up".to_owned(),
+        format!("link add eth0 type veth peer name p{port} netns {router}"),
+        "link set eth0 up".to_owned(),
+    ];
+    for &family in &machine.site.families {
+        lines.extend(machine_addressing(spec, machine, family));
+    }
+    ip::inside(&netns, &lines)?;
     ip::inside(&router, &[format!("link set p{port} master lan up")])
 }
 
-fn network(gateway: Ipv4Addr) -> Ipv4Addr {
-    let [a, b, c, _] = gateway.octets();
-    Ipv4Addr::new(a, b, c, 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{
-        net::{SocketAddr, TcpListener, TcpStream},
-        path::PathBuf,
-        thread,
-        time::{Duration, Instant},
-    };
-
-    use super::*;
-    use crate::{down, folder::Manifest, process, wan};
-
-    /// The number of handshakes to time.
-    const HANDSHAKES: usize = 5;
-
-    /// The TCP handshake time between two machines; the minimum of several, because load only adds to it.
-    fn handshake(lab: &Lab, from: &Machine<'_>, to: &Machine<'_>) -> Duration {
-        let failed = |error| LabError::file(to.name.clone())(error);
-        let address = SocketAddr::from((to.address, 0));
-        let listener = inside(&lab.netns(&to.name), || {
-            TcpListener::bind(address).map_err(failed)
-        });
-        let listener = listener.unwrap();
-        let address = listener.local_addr().unwrap();
-        inside(&lab.netns(&from.name), || {
-            let patience = Duration::from_secs(5);
-            // The first one also resolves neighbours on the way.
-            TcpStream::connect_timeout(&address, patience).map_err(failed)?;
-            let mut quickest = Duration::MAX;
-            for _ in 0..HANDSHAKES {
-                let start = Instant::now();
-                TcpStream::connect_timeout(&address, patience).map_err(failed)?;
-                quickest = quickest.min(start.elapsed());
-            }
-            Ok(quickest)
-        })
-        .unwrap()
-    }
-
-    #[test]
-    #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-    fn sites_are_as_far_apart_as_their_delays_and_a_lab_leaves_nothing() {
-        let spec = Spec::default();
-        let manifest = Manifest {
-            spec: spec.clone(),
-            owner: process::of(i32::try_from(std::process::id()).unwrap()),
-            binaries: PathBuf::new(),
-            programs: Vec::new(),
-        };
-        let lab = Lab::create(&manifest).unwrap();
-        make(&lab, &spec).unwrap();
-        let (netns, id) = (lab.netns("wan"), lab.id.clone());
-        thread::spawn(move || inside(&netns, || wan::run(&id)));
-        let machines = spec.machines();
-        let find = |name: &str| {
-            machines
-                .iter()
-                .find(|machine| machine.name == name)
-                .unwrap()
-        };
-        let cloud_edge = handshake(&lab, find("cloud-1"), find("edge-1"));
-        let fog_edge = handshake(&lab, find("fog-2"), find("lead-c"));
-        let within = handshake(&lab, find("edge-1"), find("edge-2"));
-        assert!(!lab.is_dead());
-        down::one(&lab).unwrap();
-        assert!(cloud_edge >= Duration::from_millis(30), "{cloud_edge:?}");
-        assert!(fog_edge >= Duration::from_millis(10), "{fog_edge:?}");
-        assert!(within < fog_edge, "{within:?}");
-        assert_eq!(process::names(&lab.prefix()), Vec::<String>::new());
-        assert!(!lab.dir.exists());
-    }
+fn machine_addressing(spec: &Spec, machine: &Machine<'_>, family: Family) -> [String; 2] {
+    let (upstream, gateway) = (upstream(spec, family), machine.gateway(family));
+    [
+        format!("address replace {} dev eth0", machine.interface(family)),
+        format!("route replace {upstream} via {gateway}"),
+    ]
 }

@@ -2,6 +2,7 @@
 
 use std::{
     env, fs,
+    net::{Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -12,7 +13,7 @@ use crate::{
     error::LabError,
     folder::{Lab, Manifest, Program},
     process::{MARK, Start, inside},
-    spec::{AGENT_PORT, Kind, LEAD_PORT, Machine, Spec},
+    spec::{AGENT_PORT, Family, Kind, Layout, Machine, Spec},
 };
 
 /// The name of the certificate that the CLI uses.
@@ -61,7 +62,7 @@ pub(crate) fn prepare(
     for machine in spec.machines() {
         let site = &machine.site.name;
         match machine.kind {
-            Kind::Lead => certify("lead", &machine.site.lead, None, &machine.name)?,
+            Kind::Lead => certify("lead", lead_name(&machine), None, &machine.name)?,
             Kind::Agent => certify("agent", site, None, &machine.name)?,
             Kind::Node => certify("node", &machine.name, Some(site), &machine.name)?,
         }
@@ -115,11 +116,8 @@ pub(crate) fn environment(lab: &Lab, manifest: &Manifest) -> Vec<(&'static str, 
 
 /// Runs the CLI on the first lead's machine and returns its output.
 pub(crate) fn ask(lab: &Lab, manifest: &Manifest, arguments: &[&str]) -> Result<String, LabError> {
-    let machines = manifest.spec.machines();
-    let lead = machines
-        .iter()
-        .find(|machine| machine.kind == Kind::Lead)
-        .map_or("wan", |machine| machine.name.as_str());
+    let leads = manifest.spec.leads();
+    let lead = leads.first().map_or("wan", |machine| machine.name.as_str());
     inside(&lab.netns(lead), || {
         let mut command = Command::new(manifest.binaries.join("weft"));
         command.args(arguments).envs(environment(lab, manifest));
@@ -156,29 +154,47 @@ fn lead(
     machine: &Machine<'_>,
     lease_s: u64,
 ) -> Result<Vec<String>, LabError> {
-    let own = format!("{}:{LEAD_PORT}", machine.address);
+    let (name, port) = (lead_name(machine), spec.lead_port());
+    let family = spec
+        .lead_family()
+        .expect("a checked topology's leads share a family");
+    let advertised = |lead: &Machine<'_>| SocketAddr::new(lead.public(family), port).to_string();
+    let listen = match machine.site.families[..] {
+        [_] => machine.address(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let listen = SocketAddr::new(listen, port).to_string();
     let mesh = lab.path("ca/mesh.json");
-    let data = lab.folder(format!("lead/{}", machine.site.lead))?;
+    let data = lab.folder(format!("lead/{name}"))?;
     let mut command = words(&[
         "weft",
         "lead",
         "--name",
-        &machine.site.lead,
+        name,
         "--lease",
         &format!("{lease_s}s"),
     ]);
     command.extend(words(&["--data", &text(&data), "--mesh", &text(&mesh)]));
     command.extend(words(&["--credentials", &credentials(lab, &machine.name)]));
-    command.extend(words(&["--listen", &own, "--advertise", &own]));
-    for peer in spec
-        .machines()
-        .iter()
-        .filter(|peer| peer.kind == Kind::Lead)
-    {
-        let peer = format!("{}={}:{LEAD_PORT}", peer.site.lead, peer.address);
+    command.extend(words(&[
+        "--listen",
+        &listen,
+        "--advertise",
+        &advertised(machine),
+    ]));
+    for peer in spec.leads() {
+        let peer = format!("{}={}", lead_name(&peer), advertised(&peer));
         command.extend(words(&["--peer", &peer]));
     }
+    if spec.no_relay {
+        command.push("--no-relay".to_owned());
+    }
     Ok(command)
+}
+
+fn lead_name<'spec>(machine: &Machine<'spec>) -> &'spec str {
+    let name = machine.site.lead.as_deref();
+    name.expect("a lead's machine is at a site with a lead")
 }
 
 fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
@@ -186,17 +202,23 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     let config = lab.path(format!("config/{}.yaml", machine.name));
     let run_dir = lab.folder(format!("agent/{}/run", site.name))?;
     let facts = &site.facts;
+    let cpu = site
+        .cpu
+        .map_or(facts.cpu.to_string(), |it| format!("{}m", it.as_milli()));
+    let memory = site.memory.map_or(format!("{}Gi", facts.memory_gib), |it| {
+        format!("{}B", it.get())
+    });
     let nodes: Vec<_> = spec
-        .machines()
+        .machines_at(site)
         .iter()
-        .filter(|node| node.kind == Kind::Node && node.site.number == site.number)
+        .filter(|node| node.kind == Kind::Node)
         .map(|node| {
             json!({
                 "name": node.name,
                 "netns": format!("/run/netns/{}", lab.netns(&node.name)),
                 "cni_socket": socket(lab, &node.name),
-                "cpu": facts.cpu.to_string(),
-                "memory": format!("{}Gi", facts.memory_gib),
+                "cpu": cpu,
+                "memory": memory,
             })
         })
         .collect();
@@ -206,6 +228,8 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
         "facts": {
             "tier": facts.tier,
             "region": facts.region,
+            "labels": facts.labels,
+            "prefixes": facts.prefixes,
             "cpu_price_ueur_h": facts.cpu_price_ueur_h,
             "memory_price_ueur_h": facts.memory_price_ueur_h,
             "egress_price_ueur_gib": facts.egress_price_ueur_gib,
@@ -221,33 +245,34 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     fs::write(&config, format!("{content:#}\n")).map_err(LabError::file(&config))?;
     let mut command = words(&["weft", "agent", "--config", &text(&config)]);
     command.extend(words(&["--credentials", &credentials(lab, &machine.name)]));
-    for lead in lead_addresses(spec) {
-        command.extend(words(&["--lead", &lead]));
+    for lead in spec.lead_addresses(&site.families) {
+        command.extend(words(&["--lead", &lead.to_string()]));
     }
     let state = lab.folder(format!("agent/{}/state", site.name))?;
-    let listen = format!("{}:{AGENT_PORT}", machine.address);
+    let listen = SocketAddr::new(machine.address(), AGENT_PORT).to_string();
     command.extend(words(&["--listen", &listen, "--state", &text(&state)]));
     Ok(command)
 }
 
 fn node(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
     let agent = spec
-        .machines()
+        .machines_at(machine.site)
         .iter()
-        .find(|agent| agent.kind == Kind::Agent && agent.site.number == machine.site.number)
-        .map(|agent| format!("{}:{AGENT_PORT}", agent.address))
+        .find(|agent| agent.kind == Kind::Agent)
+        .map(|agent| SocketAddr::new(agent.address(), AGENT_PORT).to_string())
         .expect("every site has an agent");
     let state = lab.folder(format!("node/{}/state", machine.name))?;
     let bpffs = lab.folder(format!("bpf/{}", machine.name))?;
-    let [.., host] = machine.address.octets();
     // All userspace tunnels on the host share one socket directory, so the name includes the lab's ID.
-    let device = format!("wl{}{}-{host}", lab.id, machine.site.number);
+    let device = format!("wl{}{}-{}", lab.id, machine.site.number, machine.host);
     let mut command = words(&["weft-netmanager", "run", "--node", &machine.name]);
     command.extend(words(&["--agent", &agent]));
     command.extend(words(&["--credentials", &credentials(lab, &machine.name)]));
     command.extend(words(&["--state", &text(&state), "--bpffs", &text(&bpffs)]));
     command.extend(words(&["--socket", &text(&socket(lab, &machine.name))]));
-    command.extend(words(&["--underlay", &machine.address.to_string()]));
+    if spec.layout == Layout::Flat {
+        command.extend(words(&["--underlay", &machine.address().to_string()]));
+    }
     command.extend(words(&["--tunnel-device", &device]));
     Ok(command)
 }
@@ -261,12 +286,10 @@ fn credentials(lab: &Lab, name: &str) -> String {
     text(&lab.path(format!("credentials/{name}")))
 }
 
-fn lead_addresses(spec: &Spec) -> Vec<String> {
-    spec.machines()
-        .iter()
-        .filter(|machine| machine.kind == Kind::Lead)
-        .map(|machine| format!("{}:{LEAD_PORT}", machine.address))
-        .collect()
+/// The leads' addresses in all families.
+pub(crate) fn lead_addresses(spec: &Spec) -> Vec<String> {
+    let addresses = spec.lead_addresses(&[Family::Ipv4, Family::Ipv6]);
+    addresses.iter().map(ToString::to_string).collect()
 }
 
 fn words(words: &[&str]) -> Vec<String> {
@@ -275,4 +298,68 @@ fn words(words: &[&str]) -> Vec<String> {
 
 fn text(path: &Path) -> String {
     path.display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology;
+
+    /// The command line of a lead's or a node's machine.
+    fn command_line(spec: &Spec, name: &str) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let lab = Lab {
+            id: "test".to_owned(),
+            dir: dir.path().to_owned(),
+        };
+        let machine = spec.machine(name);
+        let command = match machine.kind {
+            Kind::Lead => lead(&lab, spec, &machine, 3),
+            _ => node(&lab, spec, &machine),
+        };
+        command.unwrap().join(" ")
+    }
+
+    #[test]
+    fn the_default_lab_uses_only_the_flags_of_the_first_release() {
+        let spec = Spec::default();
+        let (lead, node) = (command_line(&spec, "lead-b"), command_line(&spec, "edge-2"));
+        let flags = "--listen 100.64.2.31:7443 --advertise 100.64.2.31:7443 \
+                     --peer a=100.64.1.31:7443 --peer b=100.64.2.31:7443 --peer c=100.64.3.31:7443";
+        assert!(lead.ends_with(flags), "{lead}");
+        assert!(node.contains("--agent 100.64.3.21:7444"), "{node}");
+        assert!(
+            node.ends_with("--underlay 100.64.3.12 --tunnel-device wltest3-12"),
+            "{node}"
+        );
+    }
+
+    #[test]
+    fn with_a_file_leads_advertise_public_addresses_and_nodes_get_no_network_flag() {
+        let text = "
+            relay: false
+            clusters:
+              - { name: home, lead: true, network: nat }
+              - { name: hub, lead: true, families: [ipv6, ipv4] }
+              - { name: six, families: ipv6 }";
+        let spec = topology::parse(text).unwrap();
+        for (machine, flags) in [
+            (
+                "lead-a",
+                "--listen 192.168.1.3:7443 --advertise 100.64.1.3:7443",
+            ),
+            ("lead-b", "--listen [::]:7443 --advertise 100.64.2.3:7443"),
+            (
+                "lead-b",
+                "--peer a=100.64.1.3:7443 --peer b=100.64.2.3:7443 --no-relay",
+            ),
+            ("six-1", "--agent [2001:db8:0:3::2]:7444"),
+        ] {
+            let line = command_line(&spec, machine);
+            assert!(
+                line.contains(flags) && !line.contains("--underlay"),
+                "{line}"
+            );
+        }
+    }
 }

@@ -1,63 +1,90 @@
 //! A lab's topology: sites, their machines and addresses, and the delays between them. Pure.
-//!
-//! ```text
-//!  100.64.S.0/24   the LAN of site S: .1 its router, .11 .12 nodes, .21 agent, .31 lead
-//!  100.127.S.0/31  the router's line to the WAN: .0 router, .1 WAN
-//! ```
-//!
-//! The space is RFC 6598's, and no machine has a default route: nothing leaves the lab. Labs share the
-//! addresses, not the namespaces.
 
-use std::{net::Ipv4Addr, time::Duration};
+mod address;
+mod facts;
+mod network;
 
-use serde::{Deserialize, Serialize};
+use std::{net::SocketAddr, time::Duration};
 
+use control_core::{
+    goal::{Bytes, Cpu, Latency},
+    report::Tier,
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub(crate) use self::{
+    address::{GENERATIONS, site_of},
+    facts::Facts,
+    network::{Family, Network},
+};
 use crate::error::LabError;
 
-/// The port that leads listen on.
-pub(crate) const LEAD_PORT: u16 = 7443;
 /// The port on which agents listen for nodes.
 pub(crate) const AGENT_PORT: u16 = 7444;
+/// The longest one-way delay.
+pub(crate) const MAX_DELAY: Latency = Latency::us(10_000_000);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) sites: Vec<Site>,
     pub(crate) delays: Vec<Delay>,
+    /// The one-way delay of the pairs that `delays` leaves out.
+    #[serde(default)]
+    pub(crate) default_delay_us: u64,
+    #[serde(default)]
+    pub(crate) layout: Layout,
+    /// The leads run with `--no-relay`.
+    #[serde(default)]
+    pub(crate) no_relay: bool,
 }
 
-/// One cluster, and the location of one lead.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Layout {
+    /// Without a file: no netfilter and no default routes, and nodes are given their addresses. Every release runs in it.
+    #[default]
+    Flat,
+    /// From a file: routers filter, and nodes have a default route and no network flag.
+    Internet,
+}
+
+/// One cluster, and the location of at most one lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Site {
     /// The cluster's name.
     pub(crate) name: String,
     /// The site's number in its addresses.
     pub(crate) number: u8,
-    /// The name of the site's lead.
-    pub(crate) lead: String,
+    /// The name of the site's lead. None is stored as an empty name, which every release can read.
+    #[serde(serialize_with = "write_lead", deserialize_with = "read_lead")]
+    pub(crate) lead: Option<String>,
     pub(crate) nodes: u8,
     /// The facts of the cluster and of each node.
     pub(crate) facts: Facts,
+    #[serde(default)]
+    pub(crate) cpu: Option<Cpu>,
+    #[serde(default)]
+    pub(crate) memory: Option<Bytes>,
+    #[serde(default)]
+    pub(crate) network: Network,
+    /// At least one; IPv4 comes first.
+    #[serde(default = "ipv4_only")]
+    pub(crate) families: Vec<Family>,
+    /// The number of renumberings, modulo [`GENERATIONS`].
+    #[serde(default)]
+    pub(crate) generation: u8,
 }
 
-/// A site's inputs to placement.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Facts {
-    pub(crate) tier: String,
-    pub(crate) region: String,
-    /// Price of one vCPU for an hour, micro-EUR.
-    pub(crate) cpu_price_ueur_h: u64,
-    /// Price of one GiB of memory for an hour, micro-EUR.
-    pub(crate) memory_price_ueur_h: u64,
-    /// Price of one GiB that leaves the cluster, micro-EUR.
-    pub(crate) egress_price_ueur_gib: u64,
-    /// Marginal power of one busy vCPU, milliwatt.
-    pub(crate) cpu_power_mw: u64,
-    /// Carbon intensity, grams of CO2 equivalent per kWh.
-    pub(crate) carbon_g_kwh: u64,
-    /// vCPUs of each node.
-    pub(crate) cpu: u32,
-    /// Memory of each node, GiB.
-    pub(crate) memory_gib: u32,
+fn write_lead<S: Serializer>(lead: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(lead.as_deref().unwrap_or_default())
+}
+
+fn read_lead<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(String::deserialize(deserializer)?).filter(|name| !name.is_empty()))
+}
+
+fn ipv4_only() -> Vec<Family> {
+    vec![Family::Ipv4]
 }
 
 /// The one-way delay between two sites.
@@ -80,17 +107,23 @@ pub(crate) struct Machine<'spec> {
     pub(crate) name: String,
     pub(crate) kind: Kind,
     pub(crate) site: &'spec Site,
-    pub(crate) address: Ipv4Addr,
+    /// The last part of its addresses.
+    pub(crate) host: u8,
 }
 
 impl Default for Spec {
     fn default() -> Self {
-        let site = |number: u8, name: &str, lead: &str, facts: Facts| Site {
+        let site = |number: u8, name: &str, lead: &str, tier: Tier| Site {
             name: name.to_owned(),
             number,
-            lead: lead.to_owned(),
+            lead: Some(lead.to_owned()),
             nodes: 2,
-            facts,
+            facts: Facts::of(tier),
+            cpu: None,
+            memory: None,
+            network: Network::Public,
+            families: ipv4_only(),
+            generation: 0,
         };
         let delay = |a: &str, b: &str, millis: u64| Delay {
             between: [a.to_owned(), b.to_owned()],
@@ -98,166 +131,157 @@ impl Default for Spec {
         };
         Self {
             sites: vec![
-                site(1, "cloud", "a", Facts::cloud()),
-                site(2, "fog", "b", Facts::fog()),
-                site(3, "edge", "c", Facts::edge()),
+                site(1, "cloud", "a", Tier::Cloud),
+                site(2, "fog", "b", Tier::Fog),
+                site(3, "edge", "c", Tier::Edge),
             ],
             delays: vec![
                 delay("cloud", "fog", 10),
                 delay("fog", "edge", 5),
                 delay("cloud", "edge", 15),
             ],
-        }
-    }
-}
-
-impl Facts {
-    fn cloud() -> Self {
-        Self {
-            tier: "cloud".into(),
-            region: "IE".into(),
-            cpu_price_ueur_h: 20_000,
-            memory_price_ueur_h: 2_000,
-            egress_price_ueur_gib: 80_000,
-            cpu_power_mw: 6_000,
-            carbon_g_kwh: 320,
-            cpu: 16,
-            memory_gib: 64,
-        }
-    }
-
-    fn fog() -> Self {
-        Self {
-            tier: "fog".into(),
-            region: "DE".into(),
-            cpu_price_ueur_h: 45_000,
-            memory_price_ueur_h: 5_000,
-            egress_price_ueur_gib: 20_000,
-            cpu_power_mw: 5_000,
-            carbon_g_kwh: 210,
-            cpu: 8,
-            memory_gib: 16,
-        }
-    }
-
-    fn edge() -> Self {
-        Self {
-            tier: "edge".into(),
-            region: "AT".into(),
-            cpu_price_ueur_h: 90_000,
-            memory_price_ueur_h: 9_000,
-            egress_price_ueur_gib: 10_000,
-            cpu_power_mw: 4_000,
-            carbon_g_kwh: 110,
-            cpu: 4,
-            memory_gib: 8,
+            default_delay_us: 0,
+            layout: Layout::Flat,
+            no_relay: false,
         }
     }
 }
 
 impl Site {
-    /// The router on the site's LAN.
-    pub(crate) fn gateway(&self) -> Ipv4Addr {
-        self.host(1)
-    }
-
-    /// The two ends of the router's line to the WAN: the router's and the WAN's.
-    pub(crate) fn line(&self) -> [Ipv4Addr; 2] {
-        [0, 1].map(|end| Ipv4Addr::new(100, 127, self.number, end))
-    }
-
-    fn host(&self, number: u8) -> Ipv4Addr {
-        Ipv4Addr::new(100, 64, self.number, number)
+    /// The name of its router's machine.
+    pub(crate) fn router_name(&self) -> String {
+        format!("router-{}", self.name)
     }
 }
 
 impl Spec {
     /// Every machine on a LAN, in the order in which they are made.
     pub(crate) fn machines(&self) -> Vec<Machine<'_>> {
-        let mut machines = Vec::new();
-        for site in &self.sites {
-            for number in 1..=site.nodes {
-                machines.push(Machine {
-                    name: format!("{}-{number}", site.name),
-                    kind: Kind::Node,
-                    site,
-                    address: site.host(10 + number),
-                });
-            }
-            machines.push(Machine {
-                name: format!("agent-{}", site.name),
-                kind: Kind::Agent,
-                site,
-                address: site.host(21),
-            });
-            machines.push(Machine {
-                name: format!("lead-{}", site.lead),
-                kind: Kind::Lead,
-                site,
-                address: site.host(31),
-            });
+        let sites = self.sites.iter();
+        sites.flat_map(|site| self.machines_at(site)).collect()
+    }
+
+    pub(crate) fn machines_at<'spec>(&self, site: &'spec Site) -> Vec<Machine<'spec>> {
+        // The flat lab's numbers leave room for ten nodes only.
+        let (agent_host, lead_host) = match self.layout {
+            Layout::Flat => (21, 31),
+            Layout::Internet => (2, 3),
+        };
+        let machine = |name, kind, host| Machine {
+            name,
+            kind,
+            site,
+            host,
+        };
+        let node = |number| machine(format!("{}-{number}", site.name), Kind::Node, 10 + number);
+        let agent = machine(format!("agent-{}", site.name), Kind::Agent, agent_host);
+        let lead = site.lead.as_ref();
+        let lead = lead.map(|name| machine(format!("lead-{name}"), Kind::Lead, lead_host));
+        let nodes = (1..=site.nodes).map(node);
+        nodes.chain([agent]).chain(lead).collect()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn machine(&self, name: &str) -> Machine<'_> {
+        let mut machines = self.machines().into_iter();
+        machines.find(|machine| machine.name == name).unwrap()
+    }
+
+    pub(crate) fn leads(&self) -> Vec<Machine<'_>> {
+        let sites = self.sites.iter().filter(|site| site.lead.is_some());
+        let machines = sites.flat_map(|site| self.machines_at(site));
+        machines.filter(|it| it.kind == Kind::Lead).collect()
+    }
+
+    pub(crate) fn lead_port(&self) -> u16 {
+        let needs_443 = |site: &Site| site.network == Network::Tcp443;
+        if self.sites.iter().any(needs_443) {
+            443
+        } else {
+            7443
         }
-        machines
+    }
+
+    /// The first family that all leads have, in which they call each other.
+    pub(crate) fn lead_family(&self) -> Option<Family> {
+        let leads = self.leads();
+        let is_shared = |family: &Family| leads.iter().all(|it| it.site.families.contains(family));
+        [Family::Ipv4, Family::Ipv6].into_iter().find(is_shared)
+    }
+
+    /// The leads' public addresses in these families.
+    pub(crate) fn lead_addresses(&self, families: &[Family]) -> Vec<SocketAddr> {
+        let (leads, port) = (self.leads(), self.lead_port());
+        let mut addresses = Vec::new();
+        for family in families {
+            let having = leads.iter().filter(|it| it.site.families.contains(family));
+            addresses.extend(having.map(|lead| SocketAddr::new(lead.public(*family), port)));
+        }
+        addresses
+    }
+
+    /// The name of the site's line in the WAN's namespace. An interface name has at most 15 characters.
+    pub(crate) fn line_name(&self, site: &Site) -> String {
+        match self.layout {
+            Layout::Flat => site.name.clone(),
+            Layout::Internet => format!("site{}", site.number),
+        }
+    }
+
+    pub(crate) fn site(&self, name: &str) -> Result<&Site, LabError> {
+        let found = self.sites.iter().find(|site| site.name == name);
+        found.ok_or_else(|| LabError::NoSite {
+            name: name.to_owned(),
+            sites: self.site_names(),
+        })
+    }
+
+    pub(crate) fn site_names(&self) -> String {
+        let names: Vec<_> = self.sites.iter().map(|site| site.name.as_str()).collect();
+        names.join(", ")
     }
 
     /// Replaces the delay between two sites by `text`, for instance `cloud-edge=15ms`.
     pub(crate) fn set_delay(&mut self, text: &str) -> Result<(), LabError> {
         let error = || LabError::Delay {
             text: text.to_owned(),
-            sites: self
-                .sites
-                .iter()
-                .map(|site| site.name.as_str())
-                .collect::<Vec<_>>()
-                .join(", "),
+            sites: self.site_names(),
         };
         let (pair, time) = text.split_once('=').ok_or_else(error)?;
-        let (a, b) = pair.split_once('-').ok_or_else(error)?;
-        let one_way_us = micros(time).ok_or_else(error)?;
-        let delay = self.delays.iter_mut().find(|delay| delay.joins(a, b));
-        match delay {
-            Some(delay) => delay.one_way_us = one_way_us,
-            None => return Err(error()),
-        }
+        let time = time.parse::<Latency>().ok().filter(|it| *it <= MAX_DELAY);
+        let one_way_us = time.ok_or_else(error)?.as_us().into();
+        // Names may have hyphens too, so exactly one of them must separate two sites.
+        let pairs: Vec<_> = pair
+            .match_indices('-')
+            .map(|(at, _)| (&pair[..at], &pair[at + 1..]))
+            .filter(|(a, b)| a != b && self.site(a).is_ok() && self.site(b).is_ok())
+            .collect();
+        let [(a, b)] = pairs[..] else {
+            return Err(error());
+        };
+        self.delays.retain(|delay| !delay.joins(a, b));
+        self.delays.push(Delay {
+            between: [a.to_owned(), b.to_owned()],
+            one_way_us,
+        });
         Ok(())
     }
 
-    /// The one-way delay between the sites of these numbers; none within a site.
-    pub(crate) fn delay(&self, from: u8, to: u8) -> Duration {
-        let name = |number: u8| {
-            self.sites
-                .iter()
-                .find(|site| site.number == number)
-                .map_or("", |site| site.name.as_str())
-        };
-        let (from, to) = (name(from), name(to));
-        self.delays
-            .iter()
-            .find(|delay| delay.joins(from, to))
-            .map_or(Duration::ZERO, |delay| {
-                Duration::from_micros(delay.one_way_us)
-            })
+    /// The one-way delay between the sites of these numbers; `None` unless they are two sites of the lab.
+    pub(crate) fn delay(&self, from: u8, to: u8) -> Option<Duration> {
+        let site = |number: u8| self.sites.iter().find(|site| site.number == number);
+        let (a, b) = (&site(from)?.name, &site(to)?.name);
+        let delay = self.delays.iter().find(|delay| delay.joins(a, b));
+        let one_way_us = delay.map_or(self.default_delay_us, |delay| delay.one_way_us);
+        (from != to).then(|| Duration::from_micros(one_way_us))
     }
 }
 
 impl Delay {
-    fn joins(&self, a: &str, b: &str) -> bool {
+    pub(crate) fn joins(&self, a: &str, b: &str) -> bool {
         let [x, y] = &self.between;
         (x == a && y == b) || (x == b && y == a)
     }
-}
-
-/// `15ms`, `700us` or `1s` in microseconds; at most ten seconds.
-fn micros(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
-    let factor = match &text[digits.len()..] {
-        "us" => 1,
-        "ms" => 1_000,
-        "s" => 1_000_000,
-        _ => return None,
-    };
-    let value = digits.parse::<u64>().ok()?.checked_mul(factor)?;
-    (value <= 10_000_000).then_some(value)
 }
 
 #[cfg(test)]
@@ -265,6 +289,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::topology;
 
     #[test]
     fn every_machine_has_a_name_and_an_address_of_its_own() {
@@ -272,7 +297,7 @@ mod tests {
         let machines = spec.machines();
         assert_eq!(machines.len(), 12);
         let names: BTreeSet<_> = machines.iter().map(|machine| &machine.name).collect();
-        let addresses: BTreeSet<_> = machines.iter().map(|machine| machine.address).collect();
+        let addresses: BTreeSet<_> = machines.iter().map(Machine::address).collect();
         assert_eq!((names.len(), addresses.len()), (12, 12));
         assert!(names.contains(&"edge-2".to_owned()));
         assert!(names.contains(&"lead-c".to_owned()));
@@ -281,11 +306,11 @@ mod tests {
     #[test]
     fn a_delay_is_the_same_in_both_directions() {
         let mut spec = Spec::default();
-        assert_eq!(spec.delay(1, 3), Duration::from_millis(15));
-        assert_eq!(spec.delay(3, 1), Duration::from_millis(15));
-        assert_eq!(spec.delay(2, 2), Duration::ZERO);
+        assert_eq!(spec.delay(1, 3), Some(Duration::from_millis(15)));
+        assert_eq!(spec.delay(3, 1), Some(Duration::from_millis(15)));
+        assert_eq!(spec.delay(2, 2), None);
         spec.set_delay("edge-cloud=700us").unwrap();
-        assert_eq!(spec.delay(1, 3), Duration::from_micros(700));
+        assert_eq!(spec.delay(1, 3), Some(Duration::from_micros(700)));
     }
 
     #[test]
@@ -303,5 +328,34 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn a_delay_finds_sites_with_hyphens_in_their_names() {
+        let mut spec =
+            topology::parse("clusters: [{name: vm-a}, {name: vm}, {name: b-c}]").unwrap();
+        spec.set_delay("vm-a-b-c=3ms").unwrap();
+        assert_eq!(spec.delay(3, 1), Some(Duration::from_millis(3)));
+        assert_eq!(spec.delay(3, 2), Some(Duration::ZERO));
+    }
+
+    /// Labs of two versions share one folder, and either version takes a lab that it cannot read for dead.
+    #[test]
+    fn a_site_is_stored_with_the_fields_of_the_first_release() {
+        let first = serde_json::json!({ "name": "cloud", "number": 1, "lead": "a", "nodes": 2, "facts": {
+            "tier": "cloud", "region": "IE", "cpu_price_ueur_h": 20_000, "memory_price_ueur_h": 2_000,
+            "egress_price_ueur_gib": 80_000, "cpu_power_mw": 6_000, "carbon_g_kwh": 320, "cpu": 16, "memory_gib": 64 } });
+        let stored = serde_json::json!({ "sites": [first], "delays": [] });
+        let mut spec: Spec = serde_json::from_value(stored).unwrap();
+        assert_eq!(spec.sites[0], Spec::default().sites[0]);
+        assert_eq!(spec.layout, Layout::Flat);
+        assert_eq!(spec.machine("lead-a").address().to_string(), "100.64.1.31");
+        spec.sites[0].lead = None;
+        let written = serde_json::to_value(&spec).unwrap();
+        for (field, value) in first.as_object().unwrap() {
+            let expected = if field == "lead" { &"".into() } else { value };
+            assert_eq!(&written["sites"][0][field], expected);
+        }
+        assert_eq!(serde_json::from_value::<Spec>(written).unwrap(), spec);
     }
 }

@@ -1,14 +1,17 @@
-//! The processes of a lab, what they are for, and their memory.
+//! The sites, cuts and processes of a lab.
 
 use std::{fs, path::Path};
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     error::LabError,
+    faults::Cut,
     folder::{Lab, Manifest},
+    mesh,
     process::{self, LabProcess},
+    spec::{Machine, Site, Spec},
 };
 
 #[derive(Debug, Serialize)]
@@ -16,7 +19,7 @@ struct Row {
     machine: String,
     /// The node of the pod that it is in.
     node: Option<String>,
-    /// `lead`, `agent`, `netmanager`, `tunnel`, `wan` or `instance`.
+    /// `lead`, `agent`, `netmanager`, `tunnel`, `paths`, `wan` or `instance`.
     kind: &'static str,
     pid: i32,
     command: String,
@@ -34,13 +37,26 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Prints every process of the lab.
+/// Prints the lab's sites, cuts and processes.
 pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
     let mut rows: Vec<Row> = process::of_lab(lab).iter().map(row).collect();
     rows.sort_by(|a, b| (a.kind, &a.machine, a.pid).cmp(&(b.kind, &b.machine, b.pid)));
+    // A lab that lost its manifest may still have processes.
+    let manifest = lab.manifest().ok();
     if format == Format::Json {
-        println!("{}", json!({ "lab": lab.id, "processes": rows }));
+        let mut status = json!({ "lab": lab.id, "processes": rows });
+        if let Some(Manifest { spec, cuts, .. }) = &manifest {
+            status["sites"] = spec.sites.iter().map(|it| site_json(spec, it)).collect();
+            status["leads"] = json!(mesh::lead_addresses(spec));
+            status["cuts"] = json!(cuts);
+        }
+        println!("{status}");
         return Ok(());
+    }
+    if let Some(manifest) = &manifest {
+        show_sites(&manifest.spec);
+        show_cuts(&manifest.cuts);
+        println!();
     }
     println!(
         "{:<11} {:<30} {:>7} {:>9} {:>9}  COMMAND",
@@ -53,6 +69,67 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
         );
     }
     Ok(())
+}
+
+fn site_json(spec: &Spec, site: &Site) -> Value {
+    let machine = |machine: &Machine<'_>| {
+        let (addresses, public): (Vec<_>, Vec<_>) = site
+            .families
+            .iter()
+            .map(|&family| (machine.interface(family).addr(), machine.public(family)))
+            .unzip();
+        json!({ "name": machine.name, "addresses": addresses, "public": public })
+    };
+    json!({
+        "name": site.name,
+        "network": site.network,
+        "families": site.families,
+        "lead": lead_machine(site),
+        "machines": spec.machines_at(site).iter().map(machine).collect::<Value>(),
+    })
+}
+
+fn lead_machine(site: &Site) -> Option<String> {
+    site.lead.as_ref().map(|name| format!("lead-{name}"))
+}
+
+fn show_sites(spec: &Spec) {
+    let width = spec
+        .sites
+        .iter()
+        .map(|site| site.name.len())
+        .fold(4, usize::max);
+    println!("{:<width$}  NETWORK         NODES  LEAD    PUBLIC", "SITE");
+    for site in &spec.sites {
+        let lead = lead_machine(site).unwrap_or_else(|| "-".to_owned());
+        println!(
+            "{:<width$}  {:<14}  {:>5}  {lead:<6}  {}",
+            site.name,
+            site.network.name(),
+            site.nodes,
+            public_addresses(site)
+        );
+    }
+}
+
+/// The public prefixes of the site's nodes, or the one address that they share.
+pub(crate) fn public_addresses(site: &Site) -> String {
+    let addresses = site.families.iter().map(|&family| {
+        match site.translates(family) && !site.network.admits_inbound() {
+            true => site.router(family).to_string(),
+            false => site.public_prefix(family).to_string(),
+        }
+    });
+    addresses.collect::<Vec<_>>().join(", ")
+}
+
+pub(crate) fn show_cuts(cuts: &[Cut]) {
+    if cuts.is_empty() {
+        println!("nothing is cut");
+    }
+    for cut in cuts {
+        println!("cut: {cut}");
+    }
 }
 
 fn row(found: &LabProcess) -> Row {
@@ -87,6 +164,7 @@ pub(crate) fn kind(command: &[String]) -> &'static str {
         (Some("weft"), ["lab", "wan"]) => "wan",
         (Some("weft-netmanager"), ["run", ..]) => "netmanager",
         (Some("weft-netmanager"), ["tunnel", ..]) => "tunnel",
+        (Some("weft-netmanager"), ["paths", ..]) => "paths",
         _ => "instance",
     }
 }
@@ -142,6 +220,7 @@ mod tests {
             ("/t/weft agent --config x", "agent"),
             ("weft-netmanager run --node n", "netmanager"),
             ("/t/weft-netmanager tunnel --name wl0", "tunnel"),
+            ("/t/weft-netmanager paths --state s", "paths"),
             ("/t/weft lab wan --lab abcd", "wan"),
             ("bookinfo load", "instance"),
             ("", "instance"),

@@ -12,8 +12,9 @@
 mod line;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     io::{self, ErrorKind},
+    net::IpAddr,
     os::fd::AsFd,
     time::{Duration, Instant},
 };
@@ -25,39 +26,49 @@ use nix::{
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 use self::line::Line;
-use crate::{error::LabError, folder::Lab, spec::Spec};
+use crate::{
+    error::LabError,
+    folder::Lab,
+    spec::{Spec, site_of},
+};
 
 /// The TUN device in the WAN's namespace.
 pub const DEVICE: &str = "wan";
 /// The largest packet, bytes: that of an Ethernet LAN, and room.
 const LARGEST: usize = 2048;
 
+/// The one-way delay from one site to another, if the WAN joins them.
+type Delays = Box<dyn Fn(u8, u8) -> Option<Duration>>;
+
 /// The lines between all sites.
 struct Wan {
+    delays: Delays,
+    /// Only lines in recent use, because each pass visits all of them.
     lines: BTreeMap<(u8, u8), Line>,
 }
 
 impl Wan {
-    fn new(spec: &Spec) -> Self {
-        let numbers: Vec<_> = spec.sites.iter().map(|site| site.number).collect();
-        Self::between(&numbers, |from, to| spec.delay(from, to))
+    fn new(spec: Spec) -> Self {
+        Self::with(Box::new(move |from, to| spec.delay(from, to)))
     }
 
-    fn between(sites: &[u8], delay: impl Fn(u8, u8) -> Duration) -> Self {
-        let pairs = sites
-            .iter()
-            .flat_map(|from| sites.iter().map(move |to| (*from, *to)));
-        Self {
-            lines: pairs
-                .map(|(from, to)| ((from, to), Line::new(delay(from, to))))
-                .collect(),
-        }
+    fn with(delays: Delays) -> Self {
+        let lines = BTreeMap::new();
+        Self { delays, lines }
     }
 
-    /// Takes a packet onto the line between its sites; one that is not from a site to a site is dropped.
+    /// Takes a packet onto the line between its sites; one that is not from a site to another is dropped.
     fn take(&mut self, packet: &[u8], now: Duration) {
-        if let Some(line) = sites(packet).and_then(|pair| self.lines.get_mut(&pair)) {
-            line.push(packet, now);
+        let Some((from, to)) = sites(packet) else {
+            return;
+        };
+        match self.lines.entry((from, to)) {
+            Entry::Occupied(line) => line.into_mut().push(packet, now),
+            Entry::Vacant(place) => {
+                if let Some(delay) = (self.delays)(from, to) {
+                    place.insert(Line::new(delay)).push(packet, now);
+                }
+            }
         }
     }
 
@@ -67,19 +78,27 @@ impl Wan {
     }
 }
 
-/// The numbers of the sites that an IPv4 packet goes from and to, by the third octets of its addresses.
+/// The numbers of the sites that a packet goes from and to.
 fn sites(packet: &[u8]) -> Option<(u8, u8)> {
-    let header: &[u8; 20] = packet.first_chunk()?;
-    let is_lan = |octets: &[u8]| octets[..2] == [100, 64];
-    (header[0] >> 4 == 4 && is_lan(&header[12..]) && is_lan(&header[16..]))
-        .then_some((header[14], header[18]))
+    let site_at = |offset: usize| {
+        let rest = packet.get(offset..)?;
+        site_of(match packet[0] >> 4 {
+            4 => IpAddr::from(*rest.first_chunk::<4>()?),
+            _ => IpAddr::from(*rest.first_chunk::<16>()?),
+        })
+    };
+    match packet.first()? >> 4 {
+        4 => site_at(12).zip(site_at(16)),
+        6 => site_at(8).zip(site_at(24)),
+        _ => None,
+    }
 }
 
 /// Forwards until it is killed.
 pub(crate) fn run(lab: &str) -> Result<(), LabError> {
     let spec = Lab::find(Some(lab))?.manifest()?.spec;
     tracing::info!(delays = ?spec.delays, "forwarding");
-    forward(&mut Wan::new(&spec))
+    forward(&mut Wan::new(spec))
 }
 
 /// Forwards between sites with one uniform delay, on the device in the caller's namespace, for as long as the device
@@ -88,7 +107,9 @@ pub(crate) fn run(lab: &str) -> Result<(), LabError> {
 /// # Errors
 /// If the device does not exist.
 pub fn forward_between(sites: &[u8], one_way: Duration) -> Result<(), LabError> {
-    forward(&mut Wan::between(sites, |_, _| one_way))
+    let sites = sites.to_vec();
+    let delay = move |from, to| (sites.contains(&from) && sites.contains(&to)).then_some(one_way);
+    forward(&mut Wan::with(Box::new(delay)))
 }
 
 fn forward(wan: &mut Wan) -> Result<(), LabError> {
@@ -133,6 +154,7 @@ fn pass(device: &SyncDevice, wan: &mut Wan) -> io::Result<()> {
                     tracing::warn!(?pair, dropped, "a line is full");
                 }
             }
+            wan.lines.retain(|_, line| line.next().is_some());
         }
     }
 }
@@ -160,20 +182,29 @@ mod tests {
 
     #[test]
     fn a_packet_waits_as_long_as_its_sites_are_apart() {
-        let mut wan = Wan::new(&Spec::default());
+        let mut wan = Wan::new(Spec::default());
         wan.take(&packet([100, 64, 1, 11], [100, 64, 3, 11]), Duration::ZERO);
         assert_eq!(wan.next(), Some(Duration::from_millis(15)));
         wan.take(&packet([100, 64, 3, 11], [100, 64, 2, 11]), Duration::ZERO);
         assert_eq!(wan.next(), Some(Duration::from_millis(5)));
+        let mut version6 = vec![0x60; 8];
+        for site in [1, 2] {
+            version6.extend(std::net::Ipv6Addr::new(0x2001, 0xdb8, 0, site, 0, 0, 0, 11).octets());
+        }
+        let mut wan = Wan::new(Spec::default());
+        wan.take(&version6, Duration::ZERO);
+        assert_eq!(wan.next(), Some(Duration::from_millis(10)));
     }
 
     #[test]
     fn what_is_not_between_two_sites_is_dropped() {
-        let mut wan = Wan::new(&Spec::default());
+        let mut wan = Wan::new(Spec::default());
         for (source, destination) in [
             ([100, 127, 1, 0], [100, 64, 3, 11]),
             ([100, 64, 1, 11], [192, 0, 2, 1]),
             ([100, 64, 9, 1], [100, 64, 1, 1]),
+            ([100, 64, 1, 11], [100, 64, 1, 12]),
+            ([100, 64, 1, 11], [192, 168, 3, 11]),
         ] {
             wan.take(&packet(source, destination), Duration::ZERO);
         }

@@ -1,0 +1,137 @@
+//! Breaks and mends a running lab's network.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::LabError,
+    firewall,
+    folder::Lab,
+    machines,
+    spec::{GENERATIONS, Layout, Network, Site, Spec},
+    tool::Tool,
+};
+
+/// Dropped traffic between two sites, or between one and all others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cut {
+    pub(crate) sites: BTreeSet<String>,
+    pub(crate) traffic: Traffic,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Traffic {
+    All,
+    Udp,
+}
+
+impl fmt::Display for Cut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let traffic = match self.traffic {
+            Traffic::All => "all traffic",
+            Traffic::Udp => "UDP",
+        };
+        let mut sites = self.sites.iter().map(String::as_str);
+        let [a, b] = [(); 2].map(|()| sites.next().unwrap_or("all other sites"));
+        write!(f, "{traffic} between {a} and {b}")
+    }
+}
+
+/// The named sites, if they exist and differ.
+fn chosen(spec: &Spec, names: &[String]) -> Result<BTreeSet<String>, LabError> {
+    let mut sites = BTreeSet::new();
+    for name in names {
+        if !sites.insert(spec.site(name)?.name.clone()) {
+            return Err(LabError::SameSite { name: name.clone() });
+        }
+    }
+    Ok(sites)
+}
+
+/// Adds a cut, in place of an earlier one of the same sites. Returns all cuts.
+pub(crate) fn cut(lab: &Lab, names: &[String], traffic: Traffic) -> Result<Vec<Cut>, LabError> {
+    change_cuts(lab, names, |cuts, sites| {
+        cuts.retain(|cut| cut.sites != sites);
+        cuts.push(Cut { sites, traffic });
+    })
+}
+
+/// Removes the cuts that name all of these sites. Returns the remaining ones.
+pub(crate) fn heal(lab: &Lab, names: &[String]) -> Result<Vec<Cut>, LabError> {
+    change_cuts(lab, names, |cuts, sites| {
+        cuts.retain(|cut| !sites.is_subset(&cut.sites));
+    })
+}
+
+fn change_cuts(
+    lab: &Lab,
+    names: &[String],
+    change: impl FnOnce(&mut Vec<Cut>, BTreeSet<String>),
+) -> Result<Vec<Cut>, LabError> {
+    lab.update(|manifest| {
+        change(&mut manifest.cuts, chosen(&manifest.spec, names)?);
+        let chain = firewall::cuts(&manifest.spec, &manifest.cuts)?;
+        firewall::apply(&lab.netns("wan"), &chain)?;
+        Ok(manifest.cuts.clone())
+    })
+}
+
+/// Empties the connection table of the site's router.
+pub(crate) fn flush(lab: &Lab, name: &str) -> Result<(), LabError> {
+    let spec = lab.manifest()?.spec;
+    let site = spec.site(name)?;
+    if site.network == Network::Public {
+        return Err(LabError::NothingToFlush { name: name.into() });
+    }
+    forget_connections(lab, site)
+}
+
+fn forget_connections(lab: &Lab, site: &Site) -> Result<(), LabError> {
+    Tool::CONNTRACK.run_in(&lab.netns(&site.router_name()), &["-F"], "")
+}
+
+/// Moves the site to its next generation of public addresses, and returns it.
+pub(crate) fn renumber(lab: &Lab, name: &str) -> Result<Site, LabError> {
+    lab.update(|manifest| {
+        let spec = &mut manifest.spec;
+        let old = spec.site(name)?.clone();
+        if spec.layout == Layout::Flat {
+            return Err(LabError::FixedAddresses);
+        }
+        let has_mappings = old.network.translates();
+        if has_mappings {
+            Tool::CONNTRACK.check()?;
+        }
+        let new = Site {
+            generation: (old.generation + 1) % GENERATIONS,
+            ..old.clone()
+        };
+        machines::renumber(lab, spec, &old, &new)?;
+        if has_mappings {
+            forget_connections(lab, &new)?;
+        }
+        spec.sites[usize::from(new.number) - 1] = new.clone();
+        Ok(new)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_needs_different_sites_that_exist() {
+        for (names, message) in [
+            (
+                ["edge", "moon"],
+                "there is no site \"moon\": there are cloud, fog, edge",
+            ),
+            (["edge", "edge"], "edge is named twice"),
+        ] {
+            let error = chosen(&Spec::default(), &names.map(str::to_owned)).unwrap_err();
+            assert!(error.to_string().starts_with(message), "{error}");
+        }
+    }
+}

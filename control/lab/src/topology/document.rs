@@ -1,0 +1,148 @@
+//! A topology file as people write it.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use control_core::{
+    goal::{Bytes, Cpu, Latency, yaml::Numeral},
+    name::Name,
+    report::Tier,
+};
+use ipnet::IpNet;
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, IntoDeserializer, SeqAccess, Visitor, value::SeqAccessDeserializer},
+};
+
+use crate::spec::{Facts, Family, Network};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Document {
+    pub(super) clusters: Vec<Cluster>,
+    pub(super) delays: Option<Vec<WrittenDelay>>,
+    pub(super) default_delay: Option<Parsed<Latency>>,
+    pub(super) relay: Option<bool>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cluster {
+    pub(super) name: Parsed<Name>,
+    pub(super) nodes: Option<Numeral>,
+    pub(super) network: Option<Network>,
+    pub(super) families: Option<Families>,
+    pub(super) lead: Option<bool>,
+    pub(super) cpu: Option<Parsed<Cpu>>,
+    pub(super) memory: Option<Parsed<Bytes>>,
+    facts: Option<WrittenFacts>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WrittenDelay {
+    pub(super) between: Vec<String>,
+    pub(super) delay: Parsed<Latency>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenFacts {
+    tier: Option<Tier>,
+    region: Option<String>,
+    labels: Option<BTreeMap<String, String>>,
+    cpu_price_ueur_h: Option<Rounded>,
+    memory_price_ueur_h: Option<Rounded>,
+    egress_price_ueur_gib: Option<Rounded>,
+    cpu_power_mw: Option<Rounded>,
+    carbon_g_kwh: Option<Rounded>,
+    prefixes: Option<Vec<IpNet>>,
+}
+
+impl Cluster {
+    /// The written facts over the defaults of the tier.
+    pub(super) fn facts(&self) -> Facts {
+        let written = self.facts.clone().unwrap_or_default();
+        let typical = Facts::of(written.tier.unwrap_or(match self.name.0.as_str() {
+            "edge" => Tier::Edge,
+            "fog" => Tier::Fog,
+            _ => Tier::Cloud,
+        }));
+        let or = |number: Option<Rounded>, default| number.map_or(default, |it| it.0);
+        Facts {
+            region: written.region.unwrap_or(typical.region),
+            labels: written.labels.unwrap_or_default(),
+            prefixes: written.prefixes.unwrap_or_default(),
+            cpu_price_ueur_h: or(written.cpu_price_ueur_h, typical.cpu_price_ueur_h),
+            memory_price_ueur_h: or(written.memory_price_ueur_h, typical.memory_price_ueur_h),
+            egress_price_ueur_gib: or(written.egress_price_ueur_gib, typical.egress_price_ueur_gib),
+            cpu_power_mw: or(written.cpu_power_mw, typical.cpu_power_mw),
+            carbon_g_kwh: or(written.carbon_g_kwh, typical.carbon_g_kwh),
+            ..typical
+        }
+    }
+}
+
+/// A scalar, with or without quotes, read by its type's `FromStr`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parsed<T>(pub(super) T);
+
+impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Parsed<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map(Self).map_err(de::Error::custom)
+    }
+}
+
+/// A fact's number, rounded to a whole unit as the agent does.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "Numeral")]
+struct Rounded(u64);
+
+impl TryFrom<Numeral> for Rounded {
+    type Error = String;
+
+    fn try_from(Numeral(text): Numeral) -> Result<Self, String> {
+        match text.parse::<f64>() {
+            Ok(number @ 0.0..=1e15) => Ok(Self(number.round() as u64)),
+            _ => Err(format!(
+                "{text:?} is not a number from 0 to 1e15: write it as in 212 or 212.5, without a unit"
+            )),
+        }
+    }
+}
+
+/// One family or a list of them.
+#[derive(Debug)]
+pub(super) struct Families(pub(super) Vec<Family>);
+
+impl<'de> Deserialize<'de> for Families {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Reader;
+
+        impl<'de> Visitor<'de> for Reader {
+            type Value = Vec<Family>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("ipv4, ipv6 or [ipv4, ipv6]")
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<Vec<Family>, E> {
+                let family = Family::deserialize(text.into_deserializer());
+                family.map(|it| vec![it]).map_err(|_: E| {
+                    E::custom(format!(
+                        "{text:?} is not known: use ipv4, ipv6 or [ipv4, ipv6]"
+                    ))
+                })
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Vec<Family>, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(list))
+            }
+        }
+
+        let mut families = deserializer.deserialize_any(Reader)?;
+        families.sort_unstable();
+        families.dedup();
+        Ok(Self(families))
+    }
+}
