@@ -14,6 +14,7 @@ pub(crate) mod mesh;
 pub(crate) mod moves;
 mod node_lost;
 pub(crate) mod outcome;
+mod paths;
 mod placing;
 mod reaching;
 pub(crate) mod report;
@@ -50,12 +51,13 @@ pub(crate) struct DemoArgs {
 
 /// Builds Weft and shows it.
 pub(crate) fn run(args: &DemoArgs) -> Result<()> {
-    host::check(host::Needs::NETWORK)?;
+    host::check(host::Needs::NETFILTER)?;
     let binaries = match &args.binaries {
         Some(dir) => dir.clone(),
         None => build::demo()?,
     };
-    in_a_lab(args, &binaries, &[], steps)
+    let topology = mesh::topology("edge-nat");
+    in_a_lab(args, &binaries, &["-f", &topology], steps)
 }
 
 /// Goes through `steps` in a lab of its own, and fails if one of their claims did not hold.
@@ -116,6 +118,7 @@ pub(crate) fn in_a_lab(
 fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     placing::show(mesh, report).context("step a")?;
     reaching::show(mesh, report).context("step b")?;
+    paths::show(mesh, report);
     let load = Load::start(mesh)?;
     moves::show(mesh, report, &load).context("step c")?;
     node_lost::show(mesh, report, &load).context("step d")?;

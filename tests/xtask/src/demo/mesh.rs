@@ -269,6 +269,12 @@ impl Drop for Mesh {
     }
 }
 
+/// The path of an example topology. `["-f", PATH]` are the options of [`Mesh::up`] for it.
+pub(crate) fn topology(name: &str) -> String {
+    let file = format!("examples/topologies/{name}.yaml");
+    crate::build::root().join(file).display().to_string()
+}
+
 /// Polls until success; returns the time taken.
 pub(crate) fn wait(
     what: &str,

@@ -36,6 +36,11 @@ impl Outcome {
         Ok(self)
     }
 
+    pub(crate) fn exited(self, code: i32) -> Result<Self> {
+        ensure!(self.status.code() == Some(code), "not {code}: {self}");
+        Ok(self)
+    }
+
     /// Checks that either stream has `words`.
     pub(crate) fn says(self, words: &str) -> Result<Self> {
         let is_said = self.stdout.contains(words) || self.stderr.contains(words);
