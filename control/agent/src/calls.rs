@@ -1,12 +1,13 @@
 //! Serves `weft logs` and `weft exec`. Each call uses its own connection to the lead that forwarded it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use control_api::{
     call::{CallDoorClient, CallOperation, Frame},
     http::Problem,
     stream::Call,
 };
+use netmanager_api::dial::HostPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -36,7 +37,7 @@ impl CallHandler {
     }
 
     /// Serves a call from `lead` in a background task.
-    pub(crate) fn answer(&self, lead: SocketAddr, lines: Arc<dyn LeadConnector>, call: Call) {
+    pub(crate) fn answer(&self, lead: HostPort, lines: Arc<dyn LeadConnector>, call: Call) {
         // The lead enforces the same limit and has already answered its caller.
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             tracing::warn!(%lead, "too many calls at once: one is not answered");
@@ -48,7 +49,7 @@ impl CallHandler {
 
 async fn talk(
     inside: Arc<dyn InstanceAccess>,
-    (lead, lines): (SocketAddr, Arc<dyn LeadConnector>),
+    (lead, lines): (HostPort, Arc<dyn LeadConnector>),
     call: Call,
     _place: OwnedSemaphorePermit,
 ) {
@@ -57,7 +58,7 @@ async fn talk(
     to.try_send(first)
         .expect("the channel is new and has room for eight");
     let answered = async {
-        let channel = connect(lead, lines).await.map_err(|it| it.to_string())?;
+        let channel = connect(&lead, lines).await.map_err(|it| it.to_string())?;
         let mut client = CallDoorClient::new(channel);
         let answer = client.answer(ReceiverStream::new(frames)).await;
         let answer = answer.map_err(|it| it.message().to_owned())?;

@@ -20,19 +20,20 @@ use control_core::{
     report::{EndpointFact, InstanceId, Phase, Report},
 };
 use netmanager_api::{
-    conditions::{BackendLoad, Conditions, NodeCoordinate, STALE},
+    conditions::{BackendLoad, Conditions, NodeCandidates, NodeCoordinate, STALE},
     table::Table,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     admission::Admissions,
-    driver::{AttachedPods, Capacity, Driver, NodePods, State, Statuses},
+    driver::{AttachedPods, Capacity, Driver, ExternalIps, NodePods, State, Statuses},
     lease::Lease,
     load::{CpuSample, Loads},
     nodes::{LastNodeState, Node, NodeAvailability, Nodes},
     policy::Policy,
     reconcile::{Action, Contact, Ledger, Orders, Verdict, View, may_start, reconcile},
+    relays::Relays,
     report::report,
     tables::{NodeTables, known_state},
 };
@@ -74,6 +75,8 @@ pub struct Cluster {
     pub policy: Policy,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
+    pub external_ips: ExternalIps,
+    pub relays: Relays,
     charge: LeadSession,
     orders: Option<Orders>,
     /// Instances whose `Run` changed since the driver last received it.
@@ -121,6 +124,8 @@ impl Cluster {
             nodes,
             policy: Policy::default(),
             has_scheduler: false,
+            external_ips: ExternalIps::new(),
+            relays: Relays::default(),
             orders,
             charge: kept.charge,
             tables,
@@ -187,6 +192,7 @@ impl Cluster {
         let before = self.charge.session.replace(welcome.session);
         self.charge.cut_off |= before.is_some_and(|before| before != welcome.session);
         self.hurried.clear();
+        self.relays.welcomed(welcome.relays);
         self.charge.lease = Some(welcome.lease());
         self.lease_ends = self.lease_ends.max(Some(sent + welcome.lease()));
         self.charge.contact = match welcome.orders_stand {
@@ -272,9 +278,28 @@ impl Cluster {
         gone
     }
 
-    /// Stores the mesh-wide load and coordinates from a lead.
-    pub fn heard(&mut self, conditions: Conditions, now: Instant) {
+    /// Stores the mesh-wide conditions from a lead; returns `true` if they have other candidates than the last.
+    pub fn heard(&mut self, mut conditions: Conditions, now: Instant) -> bool {
+        self.relays.heard(conditions.relays.take());
+        let before = self.fresh_conditions(now).map(|it| &it.candidates[..]);
+        let is_new = before.unwrap_or_default() != conditions.candidates;
         self.heard = Some((conditions, now));
+        is_new
+    }
+
+    fn fresh_conditions(&self, now: Instant) -> Option<&Conditions> {
+        let (conditions, at) = self.heard.as_ref()?;
+        (now.saturating_duration_since(*at) < STALE).then_some(conditions)
+    }
+
+    /// The candidates of the nodes that the leads have numbered.
+    #[must_use]
+    pub fn own_candidates(&self) -> Vec<NodeCandidates> {
+        let of = |(name, node): (&String, &Node)| {
+            let external = self.external_ips.get(name).map_or(&[][..], Vec::as_slice);
+            node.candidates(self.tables.get(name)?.node.number, external)
+        };
+        self.nodes.iter().filter_map(of).collect()
     }
 
     /// Samples the instances' CPU time.
@@ -295,7 +320,7 @@ impl Cluster {
         self.loads.measure(&used, now);
     }
 
-    /// The coordinates of this cluster's nodes and the load of its instances.
+    /// The coordinates and candidates of this cluster's nodes, and the load of its instances.
     #[must_use]
     pub fn own_conditions(&self, now: Instant) -> Conditions {
         let ready = self
@@ -322,21 +347,23 @@ impl Cluster {
         Conditions {
             nodes,
             loads,
-            ..Conditions::default()
+            candidates: self.own_candidates(),
+            relays: None,
         }
     }
 
-    /// The conditions to send to `node`: `own` for this cluster, plus a lead's for other clusters unless they are
-    /// stale.
+    /// The conditions to send to `node`: `own` for this cluster, a lead's for other clusters unless they are stale,
+    /// and the relays.
     #[must_use]
     pub fn conditions(&self, node: &str, own: &Conditions, now: Instant) -> Conditions {
-        let Some(concern) = self.tables.filter(node) else {
-            return Conditions::default();
-        };
-        let heard = self.heard.as_ref();
-        let fresh = heard.filter(|(_, at)| now.saturating_duration_since(*at) < STALE);
-        let others = fresh.map(|(conditions, _)| conditions.clone().of(concern));
-        others.unwrap_or_default().joined(own.clone().of(concern))
+        let concerning = self.tables.filter(node).map(|concern| {
+            let others = self.fresh_conditions(now).map(|it| it.clone().of(concern));
+            others.unwrap_or_default().joined(own.clone().of(concern))
+        });
+        Conditions {
+            relays: self.relays.list(),
+            ..concerning.unwrap_or_default()
+        }
     }
 
     #[must_use]

@@ -2,7 +2,10 @@
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
-use netmanager_api::identity::{Credentials, IdentityError};
+use netmanager_api::{
+    dial::HostPort,
+    identity::{Credentials, IdentityError},
+};
 use tokio::{
     net::TcpListener,
     signal::{
@@ -36,11 +39,11 @@ pub struct Args {
     /// A lead's address; name several, any of them will do.
     #[arg(
         long = "lead",
-        value_name = "IP:PORT",
+        value_name = "HOST:PORT",
         required = true,
         value_delimiter = ','
     )]
-    pub leads: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
     /// The address to listen on for this cluster's NetManagers.
     #[arg(long, value_name = "IP:PORT")]
     pub listen: SocketAddr,

@@ -17,7 +17,7 @@ pub mod kubernetes;
 pub mod life;
 pub mod local;
 
-use std::{collections::BTreeMap, fmt, ops::BitOr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, ops::BitOr, sync::Arc, time::Duration};
 
 use control_api::call::{ExecQuery, Frame, LogsQuery};
 use control_core::{
@@ -41,6 +41,9 @@ pub type VolumeList = Option<Arc<[VolumeReport]>>;
 
 /// Allocatable resources by node.
 pub type Capacity = BTreeMap<String, Requests>;
+
+/// Addresses that lead to a node from outside although no interface has them, by node name.
+pub type ExternalIps = BTreeMap<String, Vec<IpAddr>>;
 
 /// The attached pods of each node that has listed them.
 pub type AttachedPods = BTreeMap<String, NodePods>;
@@ -108,6 +111,12 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Deletes these volumes, each once no instance has it mounted. Replaces the previous order.
     fn delete_volumes(&self, _volumes: &[VolumeId]) {}
+
+    /// The nodes' external addresses, now and whenever they change; `None` if the driver knows of none. With the
+    /// tunnel's port they become a node's first candidates.
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        None
+    }
 
     /// The external scheduler. With `None`, the agent chooses among its configured nodes.
     fn scheduler(&self) -> Option<Scheduler> {

@@ -1,7 +1,7 @@
 //! The agent's event loop: feeds events to the [`Cluster`] and acts on the results.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -9,19 +9,19 @@ use std::{
 use control_api::declared::Exports;
 use control_core::report::Report;
 use netmanager_api::{
-    conditions::{Conditions, REPEAT},
+    conditions::{Conditions, NodeCandidates, REPEAT},
     identity::RevokedList,
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{MissedTickBehavior, interval},
+    time::{self, MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock,
     cluster::Cluster,
-    driver::{Driver, Scheduler, VolumeList, update},
+    driver::{Driver, ExternalIps, Scheduler, VolumeList, update},
     event::{Event, TableSender},
     lead::Outbox,
     lease::Lease,
@@ -33,11 +33,48 @@ use crate::{
 
 /// Interval for sampling load and publishing changed conditions.
 const CONDITIONS: Duration = Duration::from_secs(2);
+/// Delay of conditions that a path may be waiting for. It gathers the changes of many nodes, and limits the rate.
+const URGENT_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct ToNode {
     tables: TableSender,
     conditions: ConditionsPublisher,
+    /// The peers in the last table that was sent; `None` before the first.
+    peers: Option<BTreeSet<u32>>,
+}
+
+/// Publishes candidates and relays without waiting for the next [`CONDITIONS`].
+#[derive(Debug, Default)]
+struct UrgentConditions {
+    candidates: Vec<NodeCandidates>,
+    relays: Option<Vec<String>>,
+    due: Option<time::Instant>,
+}
+
+impl UrgentConditions {
+    fn schedule(&mut self) {
+        self.due
+            .get_or_insert_with(|| time::Instant::now() + URGENT_DELAY);
+    }
+
+    /// Schedules the conditions if the cluster's candidates or relays changed.
+    fn compare(&mut self, cluster: &Cluster) {
+        let (candidates, relays) = (cluster.own_candidates(), cluster.relays.list());
+        if candidates != self.candidates || relays != self.relays {
+            (self.candidates, self.relays) = (candidates, relays);
+            self.schedule();
+        }
+    }
+
+    /// Waits until the conditions are due. Cancel-safe.
+    async fn wait(&mut self) {
+        match self.due {
+            Some(due) => time::sleep_until(due).await,
+            None => std::future::pending().await,
+        }
+        self.due = None;
+    }
 }
 
 /// Publishes conditions on change, and again after [`REPEAT`].
@@ -45,20 +82,30 @@ struct ToNode {
 struct ConditionsPublisher {
     sender: watch::Sender<Conditions>,
     told: Option<Instant>,
+    repeat: Duration,
 }
 
 impl ConditionsPublisher {
     fn new(sender: watch::Sender<Conditions>) -> Self {
-        Self { sender, told: None }
+        Self {
+            sender,
+            told: None,
+            repeat: REPEAT,
+        }
+    }
+
+    /// Shortens the wait for the next repeat to [`CONDITIONS`].
+    fn repeat_soon(&mut self) {
+        self.repeat = CONDITIONS;
     }
 
     fn tell(&mut self, conditions: Conditions, now: Instant) {
         let again = self
             .told
-            .is_none_or(|told| now.saturating_duration_since(told) >= REPEAT);
+            .is_none_or(|told| now.saturating_duration_since(told) >= self.repeat);
         if again || *self.sender.borrow() != conditions {
             self.sender.send_replace(conditions);
-            self.told = Some(now);
+            (self.told, self.repeat) = (Some(now), REPEAT);
         }
     }
 }
@@ -70,7 +117,7 @@ pub struct Engine<D> {
     pub store: Store,
     pub events: mpsc::Receiver<Event>,
     pub outbox: watch::Sender<Outbox>,
-    /// Load and coordinates for the leads.
+    /// Load, coordinates and candidates for the leads.
     pub conditions: watch::Sender<Conditions>,
     /// The revocation list from the leads.
     pub revoked: RevokedList,
@@ -87,6 +134,13 @@ async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
     std::future::pending().await
 }
 
+/// Waits until the nodes' external addresses change; `None` if the driver has none.
+async fn ips_changed(ips: Option<&mut watch::Receiver<ExternalIps>>) -> Option<ExternalIps> {
+    let ips = ips?;
+    ips.changed().await.ok()?;
+    Some(ips.borrow_and_update().clone())
+}
+
 /// Waits until the scheduler's attached pods change; `None` if it has none.
 async fn pods_changed(exports: Option<&mut watch::Receiver<Option<Exports>>>) -> Option<Exports> {
     let exports = exports?;
@@ -100,6 +154,11 @@ impl<D: Driver> Engine<D> {
         let mut statuses = self.driver.statuses();
         let mut scheduler = self.driver.scheduler();
         let mut volumes = self.driver.volumes();
+        let mut external_ips = self.driver.external_ips();
+        external_ips
+            .iter_mut()
+            .for_each(watch::Receiver::mark_changed);
+        let mut urgent = UrgentConditions::default();
         self.cluster.has_scheduler = scheduler.is_some();
         let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
@@ -119,7 +178,12 @@ impl<D: Driver> Engine<D> {
             statuses.mark_unchanged();
             let owed = self.cluster.charge().cut_off;
             let report = self.cluster.step(&self.driver, now);
-            self.send_tables(&streams);
+            if self.send_tables(&mut streams) {
+                urgent.schedule();
+                // A lead answers with the candidates of the new peers.
+                leads.repeat_soon();
+            }
+            urgent.compare(&self.cluster);
             if self.cluster.charge().cut_off != owed {
                 self.store.keep_charge(self.cluster.charge());
             }
@@ -145,14 +209,19 @@ impl<D: Driver> Engine<D> {
             };
             let wake = async {
                 match wakes {
-                    Some(at) => tokio::time::sleep(at.saturating_duration_since(now)).await,
+                    Some(at) => time::sleep(at.saturating_duration_since(now)).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = wake => {}
-                _ = looks.tick() => self.tell(&mut leads, &mut streams),
+                _ = looks.tick() => {
+                    self.cluster.measure(&self.driver, crate::now());
+                    self.tell(&mut leads, &mut streams);
+                }
+                () = urgent.wait() => self.tell(&mut leads, &mut streams),
+                Some(ips) = ips_changed(external_ips.as_mut()) => self.cluster.external_ips = ips,
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 () = changed(volumes.as_mut()) => {}
@@ -164,24 +233,32 @@ impl<D: Driver> Engine<D> {
                     if scheduler.as_ref().is_some_and(is_new) {
                         self.take_nodes(scheduler.as_mut(), &mut streams);
                     }
-                    self.take(event, &mut streams);
+                    self.take(event, &mut streams, &mut urgent);
                     // Drain the queue, so that many messages yield one report.
                     while let Ok(event) = self.events.try_recv() {
-                        self.take(event, &mut streams);
+                        self.take(event, &mut streams, &mut urgent);
                     }
                 }
             }
         }
     }
 
-    /// Sends each connected node its table, if that is new to it.
-    fn send_tables(&self, streams: &BTreeMap<String, ToNode>) {
+    /// Sends each connected node its table, if that is new to it. Returns `true` if one is the first on its stream, or
+    /// has other peers.
+    fn send_tables(&self, streams: &mut BTreeMap<String, ToNode>) -> bool {
+        let mut has_other_peers = false;
         for (node, stream) in streams {
             let table = self.cluster.tables.get(node);
             if stream.tables.borrow().as_ref().map(Arc::as_ptr) != table.map(Arc::as_ptr) {
                 stream.tables.send_replace(table.cloned());
+                let peers = self.cluster.tables.filter(node).map(|it| &it.nodes);
+                if stream.peers.as_ref() != peers {
+                    stream.peers = peers.cloned();
+                    has_other_peers = true;
+                }
             }
         }
+        has_other_peers
     }
 
     /// Adopts the scheduler's current nodes.
@@ -198,10 +275,9 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    /// Samples the load and publishes conditions to leads and nodes.
-    fn tell(&mut self, leads: &mut ConditionsPublisher, streams: &mut BTreeMap<String, ToNode>) {
+    /// Publishes conditions to leads and nodes.
+    fn tell(&self, leads: &mut ConditionsPublisher, streams: &mut BTreeMap<String, ToNode>) {
         let now = now();
-        self.cluster.measure(&self.driver, now);
         let own = self.cluster.own_conditions(now);
         for (node, stream) in streams {
             let conditions = self.cluster.conditions(node, &own, now);
@@ -210,7 +286,12 @@ impl<D: Driver> Engine<D> {
         leads.tell(own, now);
     }
 
-    fn take(&mut self, event: Event, streams: &mut BTreeMap<String, ToNode>) {
+    fn take(
+        &mut self,
+        event: Event,
+        streams: &mut BTreeMap<String, ToNode>,
+        urgent: &mut UrgentConditions,
+    ) {
         let now = now();
         match event {
             Event::Welcomed { welcome, sent } => {
@@ -243,7 +324,12 @@ impl<D: Driver> Engine<D> {
                     self.store.keep_table(&node, &table);
                 }
             }
-            Event::Conditions(conditions) => self.cluster.heard(conditions, now),
+            Event::Conditions(conditions) => {
+                if self.cluster.heard(conditions, now) {
+                    urgent.schedule();
+                }
+            }
+            Event::LeadAddresses(leads) => self.cluster.relays.set_leads(leads),
             Event::Parted => self.cluster.parted(),
             Event::Connected {
                 node,
@@ -255,7 +341,14 @@ impl<D: Driver> Engine<D> {
             } => {
                 tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node is here");
                 let conditions = ConditionsPublisher::new(conditions);
-                streams.insert(node.clone(), ToNode { tables, conditions });
+                streams.insert(
+                    node.clone(),
+                    ToNode {
+                        tables,
+                        conditions,
+                        peers: None,
+                    },
+                );
                 if let Some(state) = self.cluster.nodes.get_mut(&node) {
                     state.connected(stream, hello, now);
                     state.known.marks = marks;

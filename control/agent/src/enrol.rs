@@ -3,7 +3,7 @@
 //! The API server resolves the presented token to its pod's node, and a lead signs a certificate for that node only.
 //! `netmanager_api::enrol` defines the protocol.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use control_api::{
     join::{NodeRequest, RenewDoorClient},
@@ -11,9 +11,12 @@ use control_api::{
 };
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::{Api, Client, api::PostParams};
-use netmanager_api::enrol::{
-    AUDIENCE, EnrolRequest, Enrolled,
-    enrol_door_server::{EnrolDoor, EnrolDoorServer},
+use netmanager_api::{
+    dial::HostPort,
+    enrol::{
+        AUDIENCE, EnrolRequest, Enrolled,
+        enrol_door_server::{EnrolDoor, EnrolDoorServer},
+    },
 };
 use rustls::ServerConfig;
 use tokio::{
@@ -44,7 +47,7 @@ pub(crate) struct Enrolment {
     pub(crate) client: Client,
     /// `NAMESPACE/NAME` of the ServiceAccount whose pods are NetManagers.
     pub(crate) account: String,
-    pub(crate) leads: Vec<SocketAddr>,
+    pub(crate) leads: Vec<HostPort>,
     pub(crate) lines: Arc<dyn LeadConnector>,
 }
 
@@ -114,7 +117,7 @@ impl Enrolment {
         let mut failures = Vec::new();
         for lead in &self.leads {
             let asked = async {
-                let channel = connect(*lead, self.lines.clone()).await;
+                let channel = connect(lead, self.lines.clone()).await;
                 let channel = channel.map_err(|error| Status::unavailable(chain(&error)))?;
                 let request = NodeRequest {
                     node: node.to_owned(),

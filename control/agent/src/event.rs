@@ -33,6 +33,8 @@ pub enum Event {
     Ordered(Assignments),
     Tabled(BTreeMap<String, Table>),
     Conditions(Conditions),
+    /// The leads' addresses as nodes can dial them, `HOST:PORT`.
+    LeadAddresses(Vec<String>),
     /// The lead stream ended.
     Parted,
     /// A node's stream is up.

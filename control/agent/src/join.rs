@@ -10,7 +10,6 @@
 
 use std::{
     fs, io,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -19,11 +18,14 @@ use std::{
 use control_api::join::{
     ALPN, JoinDoorClient, JoinRequest, JoinString, Joined, MESSAGE_LIMIT, NoJoinString,
 };
-use netmanager_api::identity::{
-    Identity, IdentityError, KeyRequest, RevokedList, Role, check_secret_mode,
-    client_by_fingerprints,
-    files::{Files, existing, write_new},
-    fingerprint,
+use netmanager_api::{
+    dial::HostPort,
+    identity::{
+        Identity, IdentityError, KeyRequest, RevokedList, Role, check_secret_mode,
+        client_by_fingerprints,
+        files::{Files, existing, write_new},
+        fingerprint,
+    },
 };
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -52,7 +54,7 @@ pub struct JoinArgs {
 pub struct Member {
     /// The identity in the new certificate.
     pub identity: Identity,
-    pub leads: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +80,7 @@ pub enum JoinError {
     Other(Identity),
     /// The leads refuse it.
     #[error("lead {lead}: {why}")]
-    Refused { lead: SocketAddr, why: String },
+    Refused { lead: HostPort, why: String },
     /// No lead served.
     #[error("no lead let this cluster join:{0}")]
     Nobody(String),
@@ -146,9 +148,14 @@ async fn ask_all(
         let mut failures = String::new();
         let mut may_pass = false;
         for lead in &string.leads {
-            match ask(*lead, string, request, tls.clone()).await {
+            match ask(lead, string, request, tls.clone()).await {
                 Attempt::Done(joined) => return Ok(joined),
-                Attempt::Refused(why) => return Err(JoinError::Refused { lead: *lead, why }),
+                Attempt::Refused(why) => {
+                    return Err(JoinError::Refused {
+                        lead: lead.clone(),
+                        why,
+                    });
+                }
                 Attempt::Failed { why, passes } => {
                     may_pass |= passes;
                     failures += &format!("\n  lead {lead}: {why}");
@@ -163,7 +170,7 @@ async fn ask_all(
 }
 
 async fn ask(
-    lead: SocketAddr,
+    lead: &HostPort,
     string: &JoinString,
     request: &str,
     tls: Arc<ClientConfig>,

@@ -8,7 +8,6 @@ use std::{
     collections::VecDeque,
     hash::{BuildHasher, RandomState},
     io,
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -21,6 +20,7 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
+    dial::{self, HostPort},
     identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
 use rustls::ClientConfig;
@@ -77,10 +77,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> LeadConnection for T {}
 /// Opens connections to leads; the protocol is independent of the transport.
 pub trait LeadConnector: std::fmt::Debug + Send + Sync {
     /// Connects to the lead at this address.
-    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>>;
+    fn dial(&self, lead: HostPort) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>>;
+
+    /// The time after which a dial is given up.
+    fn timeout(&self) -> Duration {
+        CONNECT
+    }
 }
 
-/// Mutual TLS over TCP. A connection closes when the lead's certificate stops being valid.
+/// Mutual TLS over TCP, through a proxy if one is set. A connection closes when the lead's certificate stops being valid.
 #[derive(Clone, Debug)]
 pub struct TlsLeadConnector {
     /// TLS that accepts leads only.
@@ -89,31 +94,40 @@ pub struct TlsLeadConnector {
 }
 
 impl LeadConnector for TlsLeadConnector {
-    fn dial(&self, lead: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>> {
+    fn dial(&self, lead: HostPort) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>> {
         let (tls, revoked) = (TlsConnector::from(self.tls.clone()), self.revoked.clone());
         Box::pin(async move {
-            let tcp = TcpStream::connect(lead).await?;
-            control_api::line::tune(&tcp, 5 * KEEPALIVE)?;
-            let name = SERVER_NAME
-                .try_into()
-                .expect("the server name is a DNS name");
-            let stream = tls.connect(name, tcp).await?;
+            let handshake = |tcp: TcpStream| {
+                let tls = tls.clone();
+                async move {
+                    control_api::line::tune(&tcp, 5 * KEEPALIVE)?;
+                    let name = SERVER_NAME
+                        .try_into()
+                        .expect("the server name is a DNS name");
+                    tls.connect(name, tcp).await
+                }
+            };
+            let stream = dial::connect_with(&lead, handshake).await?;
             let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
             let stream = VerifiedStream::new(stream, Arc::new(shown), revoked);
             Ok(Box::new(stream) as Box<dyn LeadConnection>)
         })
+    }
+
+    fn timeout(&self) -> Duration {
+        dial::TIMEOUT
     }
 }
 
 /// Keeps a stream to one lead, and fails over to the next.
 #[derive(Debug)]
 pub struct LeadClient {
-    pub leads: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
     pub lines: Arc<dyn LeadConnector>,
     pub cluster: String,
     pub facts: watch::Receiver<ClusterFacts>,
     pub outbox: watch::Receiver<Outbox>,
-    /// Load and coordinates to send. Notifies on repeats as well as on changes.
+    /// Load, coordinates and candidates to send. Notifies on repeats as well as on changes.
     pub conditions: watch::Receiver<Conditions>,
     pub events: mpsc::Sender<Event>,
     /// Serves log and exec calls, if the driver supports them.
@@ -151,11 +165,11 @@ impl LeadClient {
         let mut next = random() as usize;
         let mut reached = None;
         loop {
-            let lead = self.leads[next % self.leads.len()];
+            let lead = self.leads[next % self.leads.len()].clone();
             let mut followed = None;
             let parting = tokio::select! {
                 () = shutdown.cancelled() => return,
-                parting = self.follow(lead, &mut reached, &mut followed) => parting,
+                parting = self.follow(&lead, &mut reached, &mut followed) => parting,
             };
             if matches!(parting, DisconnectReason::Over) {
                 return;
@@ -190,7 +204,7 @@ impl LeadClient {
     /// Runs one stream to its end. Sets `followed` if the lead welcomed it.
     async fn follow(
         &mut self,
-        lead: SocketAddr,
+        lead: &HostPort,
         reached: &mut Option<ResumePoint>,
         followed: &mut Option<LastLease>,
     ) -> DisconnectReason {
@@ -227,7 +241,7 @@ impl LeadClient {
     /// Connects, says hello and waits for the welcome.
     async fn open(
         &mut self,
-        lead: SocketAddr,
+        lead: &HostPort,
         reached: Option<ResumePoint>,
     ) -> Result<Stream, DisconnectReason> {
         let channel = connect(lead, self.lines.clone())
@@ -282,7 +296,7 @@ impl LeadClient {
     /// Talks until the stream ends (`Ok`) or breaks.
     async fn exchange(
         &mut self,
-        lead: SocketAddr,
+        lead: &HostPort,
         stream: &mut Stream,
         reached: &mut Option<ResumePoint>,
     ) -> Result<(), DisconnectReason> {
@@ -298,7 +312,10 @@ impl LeadClient {
         let mut has_new_facts = false;
         let mut declaration = None;
         let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
+        let mut has_new_conditions = false;
         self.outbox.mark_changed();
+        // The lead's answer lists the relays.
+        self.conditions.mark_changed();
         loop {
             tokio::select! {
                 message = stream.messages.message() => {
@@ -330,7 +347,7 @@ impl LeadClient {
                         }
                         ToAgent::Call(call) => {
                             if let Some(calls) = &self.calls {
-                                calls.answer(lead, self.lines.clone(), call);
+                                calls.answer(lead.clone(), self.lines.clone(), call);
                             }
                             continue;
                         }
@@ -372,9 +389,12 @@ impl LeadClient {
                 }
                 changed = self.conditions.changed() => {
                     changed.map_err(|_| DisconnectReason::Over)?;
-                    let conditions = self.conditions.borrow_and_update().clone();
-                    // A full queue means a slow lead. Conditions are resent soon.
-                    let _ = stream.sender.try_send(FromAgent::Conditions(conditions));
+                    has_new_conditions = true;
+                }
+                permit = stream.sender.reserve(), if has_new_conditions => {
+                    let permit = permit.map_err(|_| DisconnectReason::Ended)?;
+                    permit.send(FromAgent::Conditions(self.conditions.borrow_and_update().clone()));
+                    has_new_conditions = false;
                 }
                 changed = self.outbox.changed() => {
                     changed.map_err(|_| DisconnectReason::Over)?;
@@ -473,15 +493,16 @@ fn refused(status: tonic::Status) -> DisconnectReason {
 }
 
 pub(crate) async fn connect(
-    lead: SocketAddr,
+    lead: &HostPort,
     lines: Arc<dyn LeadConnector>,
 ) -> Result<Channel, tonic::transport::Error> {
+    let (lead, limit) = (lead.clone(), lines.timeout());
     let connector = tower::service_fn(move |_: Uri| {
-        let dialling = lines.dial(lead);
+        let dialling = lines.dial(lead.clone());
         async { io::Result::Ok(TokioIo::new(dialling.await?)) }
     });
     Endpoint::from_static("http://weft.internal")
-        .connect_timeout(CONNECT)
+        .connect_timeout(limit)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)

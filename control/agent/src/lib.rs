@@ -12,7 +12,7 @@
 //! A simulation replaces three traits: [`lead::LeadConnector`] for connections to leads, [`store::StateStorage`] for storage and
 //! [`driver::Driver`] for instances. The agent uses tokio's clock.
 //!
-//! `calls.rs` serves `weft logs` and `weft exec`.
+//! `calls.rs` serves `weft logs` and `weft exec`. `relays.rs` lists the relays for the nodes.
 //!
 //! `join.rs` exchanges a join token for a certificate, and `renewal.rs` renews it.
 //!
@@ -21,7 +21,6 @@
 #![forbid(unsafe_code)]
 
 use std::{
-    net::SocketAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -29,6 +28,7 @@ use std::{
 
 use netmanager_api::{
     conditions::Conditions,
+    dial::HostPort,
     identity::{Credentials, Identity, IdentityError, Role},
 };
 use tokio::{
@@ -84,6 +84,7 @@ pub mod node_server;
 pub mod nodes;
 pub mod policy;
 pub mod reconcile;
+pub mod relays;
 mod renewal;
 pub mod report;
 mod report_encoder;
@@ -125,7 +126,7 @@ pub struct Agent<D> {
     /// The file to reload the cluster's facts from; `None` disables reloading.
     pub config_file: Option<PathBuf>,
     pub credentials: Credentials,
-    pub leads: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
     /// The listener for NetManagers.
     pub listener: TcpListener,
     /// The listener for Prometheus scrapes.
@@ -223,6 +224,7 @@ impl<D: Driver> Agent<D> {
             }
         };
         let (facts, known_facts) = watch::channel(self.config.facts);
+        let resolving = relays::follow_leads(self.leads.clone(), event.clone());
         let leads = LeadClient {
             leads: self.leads,
             lines,
@@ -251,6 +253,10 @@ impl<D: Driver> Agent<D> {
         let ends = end.clone();
         tasks.spawn(finish(async move {
             ends.run_until_cancelled(renewal.run()).await;
+        }));
+        let ends = end.clone();
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(resolving).await;
         }));
         #[cfg(feature = "kubernetes")]
         if let Some((enrolment, listener, tls)) = enrolment {

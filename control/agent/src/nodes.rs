@@ -11,7 +11,8 @@
 //! Pure: events carry `now`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
@@ -20,13 +21,14 @@ use control_core::{
     report::{EndpointFact, InstanceId},
 };
 use netmanager_api::{
+    conditions::{MAX_CANDIDATES, NodeCandidates},
     identity::RevocationKey,
     stream::{Endpoint, FromNode, Hello, InstanceRef, Measured},
     table::Revision,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::smooth::Smoother;
+use crate::{report::PathFilter, smooth::Smoother};
 
 /// A node that is silent this long is not ready; its NetManager sends a message every second.
 pub const SILENCE: Duration = Duration::from_secs(3);
@@ -54,6 +56,8 @@ pub struct Node {
     pub measured: Measured,
     /// Its round-trip times without the noise.
     pub rtt: Smoother,
+    /// Its paths as reported.
+    pub paths: PathFilter,
     /// Start of its unready period as the leads count it; neither a hello nor an agent restart resets it. Updated by
     /// [`Node::note`].
     pub unready: Option<Instant>,
@@ -100,6 +104,7 @@ impl Node {
             known,
             measured: Measured::default(),
             rtt: Smoother::default(),
+            paths: PathFilter::default(),
             unready: None,
             link,
         }
@@ -108,13 +113,43 @@ impl Node {
     /// Registers a new stream, which supersedes any older one.
     pub fn connected(&mut self, stream: u64, hello: Hello, now: Instant) {
         // Its endpoints stay as they were until it lists them: a NetManager that starts again takes them over.
-        self.known.applied = hello.applied;
-        self.known.hello = Some(hello);
+        self.greeted(hello);
         self.link = Link::Up {
             stream,
             since: now,
             heard: now,
         };
+    }
+
+    fn greeted(&mut self, hello: Hello) {
+        let is_same_tunnel = self.known.hello.as_ref().is_some_and(|before| {
+            before.public_key == hello.public_key && before.tunnel_port == hello.tunnel_port
+        });
+        if !is_same_tunnel {
+            self.measured.candidates.clear();
+        }
+        self.known.applied = hello.applied;
+        self.known.hello = Some(hello);
+    }
+
+    /// The candidates of its tunnel, `external` first; `None` if it has none. They stand while its NetManager is away,
+    /// because the tunnel does.
+    #[must_use]
+    pub fn candidates(&self, number: u32, external: &[IpAddr]) -> Option<NodeCandidates> {
+        let hello = self.known.hello.as_ref()?;
+        let with_port = |ip: &IpAddr| SocketAddr::new(*ip, hello.tunnel_port);
+        let own = self.measured.candidates.iter().copied();
+        let mut seen = BTreeSet::new();
+        let all = external.iter().map(with_port).chain(own);
+        let addresses: Vec<_> = all
+            .filter(|it| seen.insert(*it))
+            .take(MAX_CANDIDATES)
+            .collect();
+        (!addresses.is_empty()).then(|| NodeCandidates {
+            node: number,
+            public_key: hello.public_key.clone(),
+            addresses,
+        })
     }
 
     /// Handles a message; returns `false` if `stream` is superseded.
@@ -128,10 +163,7 @@ impl Node {
             _ => return false,
         }
         match message {
-            FromNode::Hello(hello) => {
-                self.known.applied = hello.applied;
-                self.known.hello = Some(hello);
-            }
+            FromNode::Hello(hello) => self.greeted(hello),
             FromNode::Endpoints { endpoints } => {
                 self.known.endpoints = endpoints;
                 self.has_listed = true;
@@ -139,6 +171,7 @@ impl Node {
             FromNode::Applied { revision } => self.known.applied = Some(revision),
             FromNode::Measured(measured) => {
                 self.rtt.measure(&measured.rtt_us);
+                self.paths.measure(&measured, &self.rtt.reported(), now);
                 self.measured = measured;
             }
         }
@@ -279,6 +312,40 @@ mod tests {
         };
         assert!(node.said(1, applied, now));
         assert_eq!(node.standing(now), NodeAvailability::Ready);
+    }
+
+    #[test]
+    fn candidates_are_bounded_and_never_pass_to_another_tunnel() {
+        let now = Instant::now();
+        let mut node = Node::new(Requests::default(), LastNodeState::default(), now);
+        let at = |last: u8| SocketAddr::from(([192, 0, 2, last], 51_900));
+        let external = [at(3).ip()];
+        assert_eq!(node.candidates(7, &external), None);
+        node.connected(1, hello(None), now);
+        let measured = Measured {
+            candidates: (1..100).map(at).collect(),
+            ..Measured::default()
+        };
+        node.said(1, FromNode::Measured(measured), now);
+        node.connected(2, hello(None), now);
+        let addresses = node.candidates(7, &external).unwrap().addresses;
+        assert_eq!(addresses[..4], [3, 1, 2, 4].map(at));
+        assert_eq!(addresses.len(), MAX_CANDIDATES);
+
+        let renewed = Hello {
+            public_key: "next".to_owned(),
+            tunnel_port: 51_901,
+            ..hello(None)
+        };
+        node.said(2, FromNode::Hello(renewed), now);
+        let want = NodeCandidates {
+            node: 7,
+            public_key: "next".to_owned(),
+            addresses: vec![SocketAddr::new(external[0], 51_901)],
+        };
+        assert_eq!(node.candidates(7, &external), Some(want));
+        node.shut_out(now);
+        assert_eq!(node.candidates(7, &external), None);
     }
 
     #[test]

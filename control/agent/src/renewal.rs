@@ -5,13 +5,15 @@
 //! directly (`weft renew`). No lead can replace the agent's trusted authorities.
 
 use std::{
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use control_api::join::{RenewDoorClient, RenewRequest};
-use netmanager_api::identity::{CertificateInfo, Credentials, IdentityError, KeyRequest};
+use netmanager_api::{
+    dial::HostPort,
+    identity::{CertificateInfo, Credentials, IdentityError, KeyRequest},
+};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -28,7 +30,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct Renewal {
     pub(crate) credentials: Arc<Credentials>,
-    pub(crate) leads: Vec<SocketAddr>,
+    pub(crate) leads: Vec<HostPort>,
     pub(crate) lines: Arc<dyn LeadConnector>,
     /// The Secret of which the credentials are a read-only mount.
     #[cfg(feature = "kubernetes")]
@@ -86,7 +88,7 @@ impl Renewal {
     async fn renew(&self) -> Result<(), String> {
         let mut failures = Vec::new();
         for lead in &self.leads {
-            match self.ask(*lead).await {
+            match self.ask(lead).await {
                 Ok(()) => {
                     tracing::info!(%lead, "the own certificate is renewed");
                     return Ok(());
@@ -97,7 +99,7 @@ impl Renewal {
         Err(failures.join("; "))
     }
 
-    async fn ask(&self, lead: SocketAddr) -> Result<(), RenewalError> {
+    async fn ask(&self, lead: &HostPort) -> Result<(), RenewalError> {
         let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
         let channel = connect(lead, self.lines.clone()).await?;
         let mut door = RenewDoorClient::new(channel);

@@ -10,10 +10,10 @@
 //! The private key stays with the agent. A CSR (RFC 2986) proves possession; its other fields are ignored. The admin
 //! hands over a [`JoinString`].
 
-use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use control_core::name::Name;
-use netmanager_api::identity::fingerprint;
+use netmanager_api::{dial::HostPort, identity::fingerprint};
 use serde::{Deserialize, Serialize};
 
 /// The ALPN protocol by which a client without a certificate reaches the join service.
@@ -70,14 +70,16 @@ pub struct Certificate {
 /// Everything that a new cluster needs to join.
 ///
 /// ```text
-///  weft-join://edge:SECRET@192.0.2.1:7000,192.0.2.2:7000/SHA256[+SHA256]
+///  weft-join://edge:SECRET@192.0.2.1:7000,lead.example.com:7000/SHA256[+SHA256]
 /// ```
+///
+/// Agents of 0.1.0 read it only if it has no host name.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinString {
     pub cluster: Name,
     /// The token's secret, hexadecimal digits.
     pub secret: String,
-    pub leads: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
     /// SHA-256 of each trusted authority: two during a rotation.
     pub authorities: BTreeSet<String>,
 }
@@ -131,7 +133,7 @@ impl FromStr for JoinString {
         let (token, rest) = rest.split_once('@').ok_or(NoJoinString("no @"))?;
         let (cluster, secret) = token.split_once(':').ok_or(NoJoinString("no token"))?;
         let (leads, authorities) = rest.split_once('/').ok_or(NoJoinString("no authority"))?;
-        let leads: Result<Vec<SocketAddr>, _> = leads.split(',').map(str::parse).collect();
+        let leads: Result<Vec<HostPort>, _> = leads.split(',').map(str::parse).collect();
         let authorities: BTreeSet<_> = authorities.split('+').map(str::to_owned).collect();
         if !is_hash(secret) {
             return Err(NoJoinString("its secret is not whole"));
@@ -144,7 +146,7 @@ impl FromStr for JoinString {
                 .parse()
                 .map_err(|_| NoJoinString("no cluster's name"))?,
             secret: secret.to_owned(),
-            leads: leads.map_err(|_| NoJoinString("no lead's address"))?,
+            leads: leads.map_err(|_| NoJoinString("a lead's address is not HOST:PORT"))?,
             authorities,
         })
     }
@@ -176,12 +178,17 @@ mod tests {
         let whole = JoinString {
             cluster: "edge".parse().unwrap(),
             secret: "5".repeat(DIGITS),
-            leads: ["192.0.2.1:7000", "[2001:db8::1]:7000"]
-                .map(|it| it.parse().unwrap())
-                .to_vec(),
+            leads: [
+                "192.0.2.1:7000",
+                "[2001:db8::1]:7000",
+                "lead.example.com:443",
+            ]
+            .map(|it| it.parse().unwrap())
+            .to_vec(),
             authorities: ["a", "b"].map(|it| it.repeat(DIGITS)).into(),
         };
         let text = whole.to_string();
+        assert!(text.contains("@192.0.2.1:7000,[2001:db8::1]:7000,lead.example.com:443/"));
         assert_eq!(text.parse(), Ok(whole.clone()));
         assert_eq!(format!(" {text}\n").parse(), Ok(whole.clone()));
         for cut in 0..text.len() {

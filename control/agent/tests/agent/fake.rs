@@ -43,7 +43,7 @@ use tonic::{
     Request, Response, Status, Streaming,
     transport::{Endpoint, Server, Uri},
 };
-use weft_agent::driver::{self, Driver, State, Statuses, VolumeList};
+use weft_agent::driver::{self, Driver, ExternalIps, State, Statuses, VolumeList};
 
 use crate::authority::Signer;
 
@@ -390,6 +390,7 @@ pub(crate) struct FakeDriver {
     told: Arc<Mutex<Vec<DriverCall>>>,
     statuses: watch::Sender<Statuses>,
     pub(crate) volumes: watch::Sender<VolumeList>,
+    pub(crate) external_ips: watch::Sender<ExternalIps>,
     /// The volumes that it was last told to delete.
     pub(crate) unwanted: watch::Sender<Vec<VolumeId>>,
     /// Since when every serving instance uses half a processor.
@@ -402,6 +403,7 @@ impl FakeDriver {
             told: Arc::default(),
             statuses: watch::Sender::new(Statuses::new()),
             volumes: watch::Sender::default(),
+            external_ips: watch::Sender::default(),
             unwanted: watch::Sender::default(),
             began: Instant::now(),
         }
@@ -484,6 +486,10 @@ impl Driver for FakeDriver {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.statuses.subscribe()
+    }
+
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        Some(self.external_ips.subscribe())
     }
 
     fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {

@@ -112,7 +112,7 @@ impl Lead {
             cluster: "edge".parse().unwrap(),
             secret: "5".repeat(64),
             // The first does not answer.
-            leads: vec!["127.0.0.1:1".parse().unwrap(), self.address],
+            leads: vec!["127.0.0.1:1".parse().unwrap(), self.address.into()],
             authorities: fingerprints_of_file(&ca).unwrap().into_iter().collect(),
         }
     }

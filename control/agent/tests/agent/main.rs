@@ -11,6 +11,7 @@ mod join;
 mod log;
 mod node_messages;
 mod offline;
+mod paths;
 mod renewal;
 mod volumes;
 
@@ -109,7 +110,7 @@ impl Running {
             config: Config::parse(CONFIG, Path::new("agent.yaml")).unwrap(),
             config_file,
             credentials,
-            leads,
+            leads: leads.into_iter().map(Into::into).collect(),
             listener,
             metrics: Some(scrapers),
             state,

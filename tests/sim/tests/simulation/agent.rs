@@ -1,14 +1,14 @@
 //! A simulated agent host: the real stream, engine and store over a simulated network, driver and state directory. Its
 //! clock drifts.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use control_core::{
     goal::{Bytes, Cpu, Requests},
     report::{ClusterFacts, Tier},
 };
 use futures::future::BoxFuture;
-use netmanager_api::{conditions::Conditions, identity::RevokedList};
+use netmanager_api::{conditions::Conditions, dial::HostPort, identity::RevokedList};
 use tokio::{
     runtime::Runtime,
     sync::{mpsc, watch},
@@ -69,10 +69,8 @@ pub(crate) struct AgentHost {
 struct ToLeads(Lines);
 
 impl weft_agent::lead::LeadConnector for ToLeads {
-    fn dial(
-        &self,
-        lead: SocketAddr,
-    ) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
+    fn dial(&self, lead: HostPort) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
+        let lead = lead.socket_addr().expect("simulated leads have no names");
         let dialling = self.0.clone().dial(host_at(lead));
         Box::pin(async { Ok(Box::new(dialling.await?) as Box<dyn LeadConnection>) })
     }
@@ -192,7 +190,7 @@ impl AgentHost {
         let (said, tapped) = mpsc::channel(EVENTS);
         let leads = LeadClient {
             declared: None,
-            leads: (0..self.leads).map(address).collect(),
+            leads: (0..self.leads).map(|it| address(it).into()).collect(),
             lines: Arc::new(ToLeads(self.lines.clone())),
             cluster: name,
             facts: watch::channel(facts()).1,

@@ -103,7 +103,7 @@ impl Agent {
         let (unmeasured, conditions) = watch::channel(Default::default());
         let client = LeadClient {
             declared: None,
-            leads: common.leads.clone(),
+            leads: common.leads.iter().map(|it| (*it).into()).collect(),
             lines: Arc::new(TlsLeadConnector {
                 tls,
                 revoked: RevokedList::default(),
