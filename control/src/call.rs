@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Read, Write, stderr, stdin, stdout},
-    net::SocketAddr,
     str::FromStr,
     sync::Arc,
     thread,
@@ -17,6 +16,7 @@ use control_api::{
     http::{Binding, List},
 };
 use control_core::name::{NameError, ServiceName};
+use netmanager_api::dial::HostPort;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -91,7 +91,7 @@ impl Instance {
 /// A responsive lead and the credentials for it.
 #[derive(Clone)]
 struct CallRoute {
-    lead: SocketAddr,
+    lead: HostPort,
     proof: Arc<RequestAuth>,
 }
 
@@ -125,7 +125,7 @@ impl CallRoute {
     ) -> anyhow::Result<Lines> {
         let body = body.unwrap_or_else(|| mpsc::channel(1).1);
         let request = self.proof.request(ask)?.map(|_| body);
-        let answer = talk(dial_by(self.proof.tls.clone(), self.lead), request);
+        let answer = talk(dial_by(self.proof.tls.clone(), &self.lead), request);
         let answer = timeout(ANSWER, answer).await;
         let answer =
             answer.map_err(|_| anyhow!("lead {}: no answer within {ANSWER:?}", self.lead))?;

@@ -4,7 +4,6 @@ use std::{
     fmt::Write,
     hash::{BuildHasher, RandomState},
     io::{self, ErrorKind},
-    net::SocketAddr,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -16,6 +15,7 @@ use control_api::{
     line::change_time,
 };
 use http::{Method, Request, StatusCode, header::AUTHORIZATION};
+use netmanager_api::dial::HostPort;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use weft_lead::dial::{dial_for, follow};
@@ -112,13 +112,13 @@ impl Leads {
         &self,
         proof: &RequestAuth,
         ask: &ApiRequest<'_>,
-    ) -> anyhow::Result<(SocketAddr, Bytes)> {
+    ) -> anyhow::Result<(HostPort, Bytes)> {
         let mut failures = String::new();
         // Whether a failed attempt may have taken effect.
         let mut may_be_done = false;
         for lead in &self.leads {
-            match one(*lead, proof, ask).await {
-                Ok((status, body)) if status.is_success() => return Ok((*lead, body)),
+            match one(lead, proof, ask).await {
+                Ok((status, body)) if status.is_success() => return Ok((lead.clone(), body)),
                 Ok((
                     status @ (StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS),
                     body,
@@ -171,7 +171,7 @@ fn own_key() -> String {
 }
 
 async fn one(
-    lead: SocketAddr,
+    lead: &HostPort,
     proof: &RequestAuth,
     ask: &ApiRequest<'_>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
@@ -198,7 +198,13 @@ async fn one(
                 None => format!("failed to reach it: {cause}"),
             };
             Err(match cause.downcast_ref::<io::Error>() {
-                Some(cause) if cause.kind() == ErrorKind::ConnectionRefused => {
+                // `NotFound` is a name without an address.
+                Some(cause)
+                    if matches!(
+                        cause.kind(),
+                        ErrorKind::ConnectionRefused | ErrorKind::NotFound
+                    ) =>
+                {
                     anyhow!(NoLeadReached(text))
                 }
                 _ => anyhow!(text),

@@ -1,7 +1,6 @@
 //! `weft cluster`: lists, invites, drains and removes clusters.
 
 use std::{
-    net::SocketAddr,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -18,6 +17,7 @@ use control_api::{
     volume::Volume,
 };
 use control_core::{feature::Feature, name::Name};
+use netmanager_api::dial::HostPort;
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs},
@@ -91,14 +91,14 @@ pub(crate) struct Invite {
     #[arg(long, conflicts_with_all = ["minutes", "out"])]
     withdraw: bool,
     /// The leads' addresses as the joining machine reaches them, such as a load balancer or node ports; defaults to the
-    /// addresses that the leads use among themselves.
+    /// names or addresses that the leads advertise.
     #[arg(
         long,
-        value_name = "IP:PORT",
+        value_name = "HOST:PORT",
         env = "WEFT_LEADS_OUTSIDE",
         value_delimiter = ','
     )]
-    at: Vec<SocketAddr>,
+    at: Vec<HostPort>,
     /// Write the string to this new file, readable only by its owner, instead of standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -126,7 +126,7 @@ impl Invite {
             .items
             .iter()
             .filter(|lead| lead.answers && lead.issuer_ends_ms.is_some())
-            .map(|lead| lead.address)
+            .flat_map(|lead| join_addresses(lead.address.into(), lead.advertised.as_deref()))
             .collect();
         ensure!(
             !signing.is_empty(),
@@ -166,6 +166,15 @@ impl Invite {
             print!("{content}");
         }
         Ok(())
+    }
+}
+
+/// The addresses of one lead for a join string. A name that only nearby machines know comes with its address.
+fn join_addresses(address: HostPort, advertised: Option<&str>) -> Vec<HostPort> {
+    match advertised.and_then(|it| it.parse::<HostPort>().ok()) {
+        Some(name) if name.is_local_name() => vec![name, address],
+        Some(advertised) => vec![advertised],
+        None => vec![address],
     }
 }
 
@@ -426,6 +435,20 @@ impl Forget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_join_string_has_what_a_lead_advertises() {
+        for (advertised, want) in [
+            (None, "[10.0.0.1:7]"),
+            (Some("192.0.2.1:7"), "[192.0.2.1:7]"),
+            (Some("lead.example.com:7"), "[lead.example.com:7]"),
+            (Some("lead:7"), "[lead:7, 10.0.0.1:7]"),
+            (Some("a/b@c:7"), "[10.0.0.1:7]"),
+        ] {
+            let all = join_addresses("10.0.0.1:7".parse().unwrap(), advertised);
+            assert_eq!(format!("{all:?}"), want);
+        }
+    }
 
     #[test]
     fn what_stays_in_a_cluster_is_named_and_counted() {

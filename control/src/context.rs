@@ -4,7 +4,7 @@
 //! current: home
 //! contexts:
 //!   home: { leads: ["192.0.2.1:7000"], credentials: user-ann }
-//!   ci: { leads: ["192.0.2.1:7001"], token: ci.token, ca: ca.crt }
+//!   ci: { leads: ["lead.example.com:7001"], token: ci.token, ca: ca.crt }
 //! ```
 //!
 //! The file is `WEFT_CONFIG`, else `weft/config.yaml` in `XDG_CONFIG_HOME` or `~/.config`. Paths in it are relative to
@@ -13,7 +13,6 @@
 use std::{
     collections::BTreeMap,
     env, fs, io,
-    net::SocketAddr,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf, absolute},
 };
@@ -21,6 +20,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use control_core::goal::decode;
+use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
 
 /// Lead addresses and credentials.
@@ -28,9 +28,9 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
     /// A lead's address; several are tried in turn.
-    #[arg(long = "lead", value_name = "IP:PORT", value_delimiter = ',')]
+    #[arg(long = "lead", value_name = "HOST:PORT", value_delimiter = ',')]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) leads: Vec<SocketAddr>,
+    pub(crate) leads: Vec<HostPort>,
     /// The folder with tls.crt, tls.key and ca.crt, role user.
     #[arg(long, value_name = "DIR", conflicts_with = "token")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_file_reads_as_it_is_written_and_names_what_is_beside_it() {
-        let text = "current: a\ncontexts:\n  a:\n    leads: ['[::1]:7000']\n    credentials: ann\n";
+        let text = "current: a\ncontexts:\n  a:\n    leads: ['[::1]:7000', 'lead.example.com:443']\n    credentials: ann\n";
         let all = Contexts::parse(text, Path::new("/x")).unwrap();
         let context = all.current().unwrap().unwrap();
         assert_eq!(context.credentials, Some("/x/ann".into()));

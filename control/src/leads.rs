@@ -1,12 +1,13 @@
 //! `weft lead`: runs a lead or changes the group's membership.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use ::http::Method;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::http::{Changed, Drained, Lead as Shown, LeadAdded, LeadRequest, List};
 use control_core::name::Name;
+use netmanager_api::dial::HostPort;
 
 use crate::{backup::Recover, client::ApiRequest, daemon, show, user::Common};
 
@@ -81,8 +82,8 @@ struct Add {
     /// The new lead's name, as in its certificate.
     name: Name,
     /// The address at which the other leads reach the new one (its --advertise).
-    #[arg(long, value_name = "IP:PORT")]
-    address: SocketAddr,
+    #[arg(long, value_name = "HOST:PORT")]
+    address: HostPort,
     /// Wait up to this long until it votes.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
@@ -109,8 +110,8 @@ struct Replace {
     #[arg(long, value_name = "NAME")]
     with: Name,
     /// The address at which the other leads reach the new one (its --advertise).
-    #[arg(long, value_name = "IP:PORT")]
-    address: SocketAddr,
+    #[arg(long, value_name = "HOST:PORT")]
+    address: HostPort,
     /// Wait up to this long until the new lead votes and the old one has left.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeSet,
     fmt, fs,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -12,9 +11,12 @@ use std::{
 use anyhow::{Context as _, bail};
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use http::HeaderValue;
-use netmanager_api::identity::{
-    BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode, client_without_certificate,
-    fingerprints_of_file,
+use netmanager_api::{
+    dial::HostPort,
+    identity::{
+        BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode,
+        client_without_certificate, fingerprints_of_file,
+    },
 };
 use rustls::ClientConfig;
 
@@ -23,7 +25,7 @@ use crate::context::{Context, Contexts};
 /// Lead addresses and credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Leads {
-    pub(crate) leads: Vec<SocketAddr>,
+    pub(crate) leads: Vec<HostPort>,
     asker: CredentialSource,
 }
 
@@ -57,11 +59,11 @@ struct Flags {
     /// A lead's address; several are tried in turn.
     #[arg(
         long = "lead",
-        value_name = "IP:PORT",
+        value_name = "HOST:PORT",
         env = "WEFT_LEAD",
         value_delimiter = ','
     )]
-    leads: Vec<SocketAddr>,
+    leads: Vec<HostPort>,
     /// The folder with tls.crt, tls.key and ca.crt, role user.
     #[arg(long, value_name = "DIR", env = "WEFT_CREDENTIALS")]
     credentials: Option<PathBuf>,
@@ -125,7 +127,7 @@ impl Flags {
         };
         if leads.is_empty() {
             bail!(
-                "no lead is named: --lead IP:PORT, WEFT_LEAD=IP:PORT, or a context (weft context set)"
+                "no lead is named: --lead HOST:PORT, WEFT_LEAD=HOST:PORT, or a context (weft context set)"
             );
         }
         let asker = self.asker(is_typed, named.as_ref(), current.as_ref())?;
@@ -211,12 +213,24 @@ pub(crate) struct RequestAuth {
 }
 
 impl Leads {
-    /// The SHA-256 fingerprints of the authorities that this client trusts.
-    pub(crate) fn authorities(&self) -> anyhow::Result<BTreeSet<String>> {
-        let path = match &self.asker {
+    /// The file with this client's certificate; `None` with a token.
+    pub(crate) fn certificate_file(&self) -> Option<PathBuf> {
+        match &self.asker {
+            CredentialSource::Token { .. } => None,
+            CredentialSource::Certificate(dir) => Some(dir.join("tls.crt")),
+        }
+    }
+
+    pub(crate) fn ca_file(&self) -> PathBuf {
+        match &self.asker {
             CredentialSource::Token { ca, .. } => ca.clone(),
             CredentialSource::Certificate(dir) => dir.join("ca.crt"),
-        };
+        }
+    }
+
+    /// The SHA-256 fingerprints of the authorities that this client trusts.
+    pub(crate) fn authorities(&self) -> anyhow::Result<BTreeSet<String>> {
+        let path = self.ca_file();
         let prints = fingerprints_of_file(&path)
             .with_context(|| format!("{} does not serve as the CA", path.display()))?;
         Ok(prints.into_iter().collect())

@@ -59,7 +59,12 @@ pub use crate::{
         timers::Timers,
     },
     members::{About, Member, MemberError, Roster, Seat, Step, agreed_level},
-    net::{Network, PostError, link::APPEND, moves::Moves, server::Server},
+    net::{
+        Network, PostError,
+        link::APPEND,
+        moves::{Hosts, Moves},
+        server::Server,
+    },
     propose::{Done, Log, ProposeError, Proposer},
     recover::{RecoverError, Recovery, Survivor},
     replica::Replica,

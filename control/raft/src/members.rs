@@ -82,6 +82,12 @@ pub struct About {
     /// Expiry of its issuing certificate. `None` if it issues no certificates.
     #[serde(default)]
     pub issuer_ends_ms: Option<u64>,
+    /// Expiry of its own certificate. `None` if not reported.
+    #[serde(default)]
+    pub certificate_ends_ms: Option<u64>,
+    /// Its wall clock. `None` if not reported.
+    #[serde(default)]
+    pub time_ms: Option<u64>,
     /// Its disk space. `None` if unknown or not reported.
     #[serde(default)]
     pub room: Option<DiskReserve>,
@@ -91,6 +97,9 @@ pub struct About {
     /// Its round trip and timeouts. `None` if not reported.
     #[serde(default)]
     pub pace: Option<PaceReport>,
+    /// The `HOST:PORT` that it was told to advertise. `None` if there is none or it is not reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertised: Option<String>,
 }
 
 /// The membership and replication progress at one moment.
@@ -453,9 +462,12 @@ mod tests {
                 applied: 0,
                 authorities: Vec::new(),
                 issuer_ends_ms: None,
+                certificate_ends_ms: None,
+                time_ms: None,
                 room: None,
                 checkpoints: None,
                 pace: None,
+                advertised: None,
             };
             (id, Some(about))
         };

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use crate::{
     DialError, Grants, LogId, Member, Pace, Vote, decode, encode,
     log::writer::{DiskStallError, UnflushedLog},
-    net::moves::Moves,
+    net::moves::{Hosts, Moves},
     snapshot::transfer::SentOffsets,
     world::Wire,
 };
@@ -102,6 +102,8 @@ pub struct Network {
     pub(crate) unflushed: UnflushedLog,
     /// Peers whose address differs from the one in the membership.
     pub moves: Moves,
+    /// The hosts that the leads advertise, this one among them.
+    pub hosts: Hosts,
 }
 
 impl Network {
@@ -114,6 +116,7 @@ impl Network {
             grants: Grants::default(),
             unflushed: UnflushedLog::default(),
             moves: Moves::default(),
+            hosts: Hosts::default(),
         }
     }
 

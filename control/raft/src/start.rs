@@ -79,7 +79,7 @@ pub enum StartError {
     },
     /// A first start, with no group to form or join.
     #[error(
-        "{dir} holds no data: a lead that joins needs --join NAME=IP:PORT of a lead of the group, the first leads --mesh FILE and one --peer NAME=IP:PORT per lead, this one ({name}) among them"
+        "{dir} holds no data: a lead that joins needs --join NAME=HOST:PORT of a lead of the group, the first leads --mesh FILE and one --peer NAME=HOST:PORT per lead, this one ({name}) among them"
     )]
     NoGroup {
         dir: String,

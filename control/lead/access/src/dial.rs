@@ -1,4 +1,6 @@
 //! Client connections to a lead: HTTP/2 over mutual TLS, reconnected on failure.
+//!
+//! Users may dial a name and go through a proxy. Leads dial each other directly, by the addresses in the membership.
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +21,11 @@ use control_raft::{Boxed, Wire};
 use futures::StreamExt;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use netmanager_api::identity::{
-    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+use netmanager_api::{
+    dial::{HostPort, TIMEOUT, connect_with},
+    identity::{
+        CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+    },
 };
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -30,7 +35,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
-/// The limit of one connection attempt, TLS included.
+/// The limit of one connection attempt between leads, TLS included.
 const CONNECT: Duration = Duration::from_secs(2);
 /// Keep-alive interval and timeout.
 const PROBE: Duration = Duration::from_secs(2);
@@ -45,6 +50,12 @@ const ANSWER_LIMIT: usize = 64 << 20;
 type Connecting =
     Pin<Box<dyn Future<Output = io::Result<TokioIo<VerifiedStream<TlsStream<TcpStream>>>>> + Send>>;
 
+#[derive(Clone, Debug)]
+enum Route {
+    BetweenLeads(SocketAddr),
+    FromUser(HostPort),
+}
+
 /// A lazy connection to a server whose role passes `accept`. It closes when the server's certificate expires or is
 /// revoked.
 ///
@@ -56,36 +67,45 @@ pub fn dial(
     accept: impl Fn(&Role) -> bool + Send + Sync + 'static,
 ) -> Result<Channel, IdentityError> {
     let tls = credentials.client(&[b"h2"], accept)?;
-    Ok(lazily(tls, credentials.revoked(), address, PROBE))
+    Ok(lazily(
+        tls,
+        credentials.revoked(),
+        Route::BetweenLeads(address),
+        PROBE,
+    ))
 }
 
-/// A lazy connection for a client without a revocation list.
-pub fn dial_by(tls: Arc<ClientConfig>, address: SocketAddr) -> Channel {
+/// A lazy connection for a user, who has no revocation list.
+pub fn dial_by(tls: Arc<ClientConfig>, address: impl Into<HostPort>) -> Channel {
     dial_for(tls, address, 0)
 }
 
 /// The same for sending `upload` bytes.
-pub fn dial_for(tls: Arc<ClientConfig>, address: SocketAddr, upload: usize) -> Channel {
+pub fn dial_for(tls: Arc<ClientConfig>, address: impl Into<HostPort>, upload: usize) -> Channel {
     let ping = PROBE + line::transfer_time(upload).min(line::BUSY_PING);
-    lazily(tls, RevokedList::default(), address, ping)
+    lazily(
+        tls,
+        RevokedList::default(),
+        Route::FromUser(address.into()),
+        ping,
+    )
 }
 
 /// `ping` is the limit of a ping's answer.
-fn lazily(
-    tls: Arc<ClientConfig>,
-    revoked: RevokedList,
-    address: SocketAddr,
-    ping: Duration,
-) -> Channel {
+fn lazily(tls: Arc<ClientConfig>, revoked: RevokedList, route: Route, ping: Duration) -> Channel {
+    let (address, limit) = match &route {
+        Route::BetweenLeads(address) => (address.to_string(), CONNECT),
+        Route::FromUser(address) => (address.to_string(), TIMEOUT),
+    };
     Endpoint::from_shared(format!("https://{address}"))
         .expect("an address and a scheme are a URI")
-        .connect_timeout(CONNECT)
+        .connect_timeout(limit)
         .http2_keep_alive_interval(PROBE)
         .keep_alive_timeout(ping)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true)
         .connect_with_connector_lazy(tower::service_fn(move |_| {
-            connect(tls.clone(), revoked.clone(), address)
+            connect(tls.clone(), revoked.clone(), route.clone())
         }))
 }
 
@@ -228,7 +248,12 @@ impl Connections {
             let tls = self.credentials.client(&[b"h2"], is_it);
             let tls = tls.expect("the credentials opened this lead's own door before");
             let ping = if is_bulk { line::BUSY_PING } else { PROBE };
-            lazily(tls, self.credentials.revoked(), address, ping)
+            lazily(
+                tls,
+                self.credentials.revoked(),
+                Route::BetweenLeads(address),
+                ping,
+            )
         };
         // Requests in flight finish on the old connection.
         let now = self.credentials.generation();
@@ -257,12 +282,20 @@ impl Wire for Connections {
     }
 }
 
-fn connect(tls: Arc<ClientConfig>, revoked: RevokedList, address: SocketAddr) -> Connecting {
+fn connect(tls: Arc<ClientConfig>, revoked: RevokedList, route: Route) -> Connecting {
     Box::pin(async move {
-        let tcp = TcpStream::connect(address).await?;
-        line::tune(&tcp, SILENCE)?;
-        let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
-        let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+        let handshake = |tcp: TcpStream| {
+            let tls = TlsConnector::from(tls.clone());
+            async move {
+                line::tune(&tcp, SILENCE)?;
+                let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
+                tls.connect(name, tcp).await
+            }
+        };
+        let stream = match route {
+            Route::BetweenLeads(address) => handshake(TcpStream::connect(address).await?).await?,
+            Route::FromUser(address) => connect_with(&address, handshake).await?,
+        };
         let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
         Ok(TokioIo::new(VerifiedStream::new(
             stream,

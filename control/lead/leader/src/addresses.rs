@@ -6,13 +6,17 @@
 //! ```
 //!
 //! The certificate of c is shown by the announcement, and again by the answer at Y. Where all leads have other addresses at once,
-//! each finds the others by what its command line says of them.
+//! each finds the others by what its command line says of them, or by the names that they advertised.
+//!
+//! The membership holds only IP addresses, which leads of 0.1.0 can read. Names are followed here: a lead resolves its own
+//! again, and that of a peer which is silent.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use control_raft::{Member, Network, PULSE, Pulse};
-use futures::future::join_all;
-use tokio::{net::lookup_host, time::sleep};
+use futures::future::{join, join_all};
+use netmanager_api::dial::HostPort;
+use tokio::time::sleep;
 
 use crate::Lead;
 
@@ -20,43 +24,71 @@ use crate::Lead;
 pub(crate) const HERE: &str = "/raft/v1/here";
 const ROUND: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(2);
+/// Rounds between two lookups of the own name, and between two requests for the peers' names.
+const NAME_ROUNDS: u64 = 5;
 
 /// Announces `own` if the membership has another address for this lead, and looks for silent peers at the hosts in
-/// `told`.
-pub async fn run(lead: Arc<Lead>, own: SocketAddr, told: BTreeMap<String, String>) {
+/// `told`. This lead's entry in `told` is the host that it advertises; `own` follows it.
+pub async fn run(lead: Arc<Lead>, mut own: SocketAddr, told: BTreeMap<String, String>) {
+    let told: BTreeMap<_, HostPort> = told
+        .into_iter()
+        .filter_map(|(name, host)| Some((name, host.parse().ok()?)))
+        .collect();
     // A wildcard address cannot be announced.
-    let has_address = !own.ip().is_unspecified() && own.port() != 0;
-    loop {
+    let is_address = |it: SocketAddr| !it.ip().is_unspecified() && it.port() != 0;
+    let advertised = told.get(&lead.name).filter(|host| {
+        host.socket_addr()
+            .is_none_or(|it| it == own && is_address(it))
+    });
+    let hosts = &lead.network.hosts;
+    hosts.set(&lead.name, advertised.map(ToString::to_string));
+    for round in 0_u64.. {
         sleep(ROUND).await;
+        let follows_names = round.is_multiple_of(NAME_ROUNDS);
         let members = lead.members_by_id();
         let me = members.iter().find(|(id, _)| *id == lead.id);
         let was = me.map(|(_, me)| me.address);
-        let moved = was.filter(|was| has_address && *was != own);
+        if let Some(host) = advertised.filter(|_| follows_names)
+            && let Ok(current) = host.resolve_like(was.unwrap_or(own)).await
+        {
+            own = current;
+        }
+        let moved = was.filter(|was| is_address(own) && *was != own);
         let others = members.iter().filter(|(id, _)| *id != lead.id);
+        let asked = others.clone().filter(|_| follows_names);
+        let learnt = join_all(asked.map(|(id, other)| learn(&lead, *id, other)));
         let looked = others.map(|(id, other)| {
-            let place = told.get(&other.name).map(String::as_str);
-            look(&lead, (*id, other), place, moved.map(|was| (was, own)))
+            let name = lead.name_of(other);
+            let mut places = Vec::from_iter(told.get(&other.name).cloned().into_iter().chain(name));
+            places.dedup();
+            look(&lead, (*id, other), places, moved.map(|was| (was, own)))
         });
-        join_all(looked).await;
+        join(learnt, join_all(looked)).await;
         lead.write_moves().await;
     }
 }
 
-/// Looks for a lead where it was last, and then at `place`; announces to it where this one was and is.
+/// Asks a peer for the host that it advertises. A silent one keeps its last.
+async fn learn(lead: &Lead, id: u64, other: &Member) {
+    if let Some(about) = lead.about_of(id, other).await {
+        lead.network.hosts.set(&other.name, about.advertised);
+    }
+}
+
+/// Looks for a lead where it was last, and then at `places`; announces to it where this one was and is.
 async fn look(
     lead: &Lead,
     (id, other): (u64, &Member),
-    place: Option<&str>,
+    places: Vec<HostPort>,
     own: Option<(SocketAddr, SocketAddr)>,
 ) {
     let network = &lead.network;
     let known = network.moves.now(&other.name, other.address);
-    if let Some(place) = place
-        && !is_at(network, (id, other), known).await
-        && let Ok(places) = lookup_host(place).await
-    {
+    if !places.is_empty() && !is_at(network, (id, other), known).await {
         for place in places {
-            find(network, (id, other), place).await;
+            for address in place.resolve().await.unwrap_or_default() {
+                find(network, (id, other), address).await;
+            }
         }
     }
     let Some((was, own)) = own else {
@@ -88,6 +120,26 @@ async fn is_at(network: &Network, (id, member): (u64, &Member), address: SocketA
 }
 
 impl Lead {
+    /// The host name that a member advertises, if it has one.
+    fn name_of(&self, member: &Member) -> Option<HostPort> {
+        let host: HostPort = self.network.hosts.get(&member.name)?.parse().ok()?;
+        host.name().is_some().then_some(host)
+    }
+
+    /// A member's host name, or else its address.
+    pub fn host_of(&self, member: &Member) -> HostPort {
+        self.name_of(member).unwrap_or(member.address.into())
+    }
+
+    /// The address for the membership of a new lead at `host`, in the family of the group if it has one.
+    ///
+    /// # Errors
+    /// When the name does not resolve.
+    pub async fn resolve(&self, host: &HostPort) -> io::Result<SocketAddr> {
+        let member = self.members().pop().unwrap_or_default();
+        host.resolve_like(member.address).await
+    }
+
     /// Hears from the lead `name` that it is at `address`; whether it has moved there.
     pub(crate) async fn hear_of(&self, name: &str, address: SocketAddr) -> bool {
         let members = self.members_by_id().into_iter();

@@ -37,16 +37,19 @@ impl Lead {
             room: self.rooms.borrow().own,
             checkpoints: Some(self.checks.known()),
             pace: Some(self.pace.told()),
+            advertised: self.network.hosts.get(&self.name),
             authorities: self
                 .issuer
                 .get()
                 .map(|issuer| issuer.verifier.authorities())
                 .unwrap_or_default(),
             issuer_ends_ms: self.issuer.get().and_then(Issuer::ends_ms),
+            certificate_ends_ms: self.issuer.get().and_then(Issuer::holder_ends_ms),
+            time_ms: Some(self.time_of_day.now_ms()),
         }
     }
 
-    async fn about_of(&self, id: u64, member: &Member) -> Option<About> {
+    pub(crate) async fn about_of(&self, id: u64, member: &Member) -> Option<About> {
         if id == self.id {
             return Some(self.about());
         }

@@ -1,4 +1,4 @@
-//! Addresses of peers that have moved since the membership was written.
+//! Addresses of peers that have moved since the membership was written, and the hosts at which to look for them.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +9,25 @@ use std::{
 /// The current address of each moved lead, by name and former address.
 #[derive(Clone, Debug, Default)]
 pub struct Moves(Arc<Mutex<BTreeMap<(String, SocketAddr), SocketAddr>>>);
+
+/// The `HOST:PORT` of each lead that has one, by name. The membership holds only IP addresses.
+#[derive(Clone, Debug, Default)]
+pub struct Hosts(Arc<Mutex<BTreeMap<String, String>>>);
+
+impl Hosts {
+    pub fn get(&self, name: &str) -> Option<String> {
+        let hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        hosts.get(name).cloned()
+    }
+
+    pub fn set(&self, name: &str, host: Option<String>) {
+        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match host {
+            Some(host) => hosts.insert(name.to_owned(), host),
+            None => hosts.remove(name),
+        };
+    }
+}
 
 impl Moves {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, SocketAddr), SocketAddr>> {

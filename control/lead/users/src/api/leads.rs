@@ -25,10 +25,12 @@ fn show(seat: &Seat, all: &[Seat]) -> Shown {
         (false, true) => "voter",
         (false, false) => "learner",
     };
+    let advertised = seat.about.as_ref().and_then(|it| it.advertised.clone());
     Shown {
         name: seat.member.name.clone(),
         id: seat.id,
         address: seat.member.address,
+        advertised: advertised.filter(|it| *it != seat.member.address.to_string()),
         role: role.to_owned(),
         answers: seat.about.is_some(),
         log_index: seat.matched,
@@ -37,6 +39,8 @@ fn show(seat: &Seat, all: &[Seat]) -> Shown {
         disk: seat.about.as_ref().and_then(|about| about.room).map(disk),
         timers: seat.about.as_ref().and_then(|about| about.pace).map(timers),
         issuer_ends_ms: seat.about.as_ref().and_then(|about| about.issuer_ends_ms),
+        certificate_ends_ms: seat.about.as_ref().and_then(|it| it.certificate_ends_ms),
+        time_ms: seat.about.as_ref().and_then(|about| about.time_ms),
         state: seat.about.as_ref().and_then(|about| state(about, all)),
         authorities: seat
             .about
@@ -126,7 +130,10 @@ pub(super) async fn add(
         let rule = "a name is 1 to 63 of a-z, 0-9 and '-', first and last a letter or digit";
         return Err(Refusal::field("name", &request.name, rule));
     }
-    let address = request.address;
+    let address = lead.resolve(&request.address).await.map_err(|error| {
+        let rule = format!("{error}; name a host that the leads resolve, or IP:PORT");
+        Refusal::field("address", &request.address.to_string(), rule)
+    })?;
     if address.port() == 0 || address.ip().is_unspecified() {
         let rule = "the other leads cannot reach it there: name an address and a port";
         return Err(Refusal::field("address", &address.to_string(), rule));
@@ -161,7 +168,7 @@ fn join(lead: &Lead, leaving: u64, own: u64) -> Vec<String> {
     let members = lead.members_by_id().into_iter();
     members
         .filter(|(id, _)| *id != leaving && *id != own)
-        .map(|(_, member)| format!("{}={}", member.name, member.address))
+        .map(|(_, member)| format!("{}={}", member.name, lead.host_of(&member)))
         .collect()
 }
 

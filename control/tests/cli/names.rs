@@ -1,0 +1,86 @@
+//! Leads that are known by host names.
+
+use std::{
+    fs::{self, File},
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use crate::{LIMIT, Leads, done, refused, text};
+
+impl Leads {
+    fn start_named(&mut self, name: &str, listen: usize, arguments: &str) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
+        command
+            .current_dir(self.dir.path())
+            .args(["lead", "--name", name, "--data", &format!("data-{name}")])
+            .args(["--credentials", &format!("lead-{name}")])
+            .args(["--listen", &self.addresses[listen].to_string()])
+            .args(arguments.split(' '))
+            .stderr(File::create(self.log(name)).unwrap());
+        self.running.push(command.spawn().unwrap());
+    }
+}
+
+#[test]
+fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
+    let mut leads = Leads::new();
+    let dir = leads.dir.path().to_owned();
+    let words = |line: &str| done(&dir, &line.split(' ').collect::<Vec<_>>());
+    words("cert --ca ca --role lead --name a --issuer --out lead-a");
+    let [a, b] = [0, 1].map(|it| format!("localhost:{}", leads.addresses[it].port()));
+    leads.start_named("a", 0, &format!("--mesh ca/mesh.json --peer a={a}"));
+    leads.start_named("b", 1, &format!("--advertise {b} --join a={a}"));
+
+    let added = leads.answer(&["lead", "add", "b", "--address", &b, "--wait", "60s"]);
+    assert_eq!(added["address"], leads.addresses[1].to_string());
+    assert_eq!(added["join"][0], format!("a={a}"));
+    let listed = leads.answer(&["lead", "list"]);
+    assert_eq!(listed["items"][1]["advertised"], b);
+
+    let invite = ["cluster", "join-string", "edge", "--out", "edge.join"];
+    let end = Instant::now() + LIMIT;
+    // The feature level may not allow invitations yet.
+    loop {
+        let output = leads.ask(&invite);
+        if output.status.success() {
+            break;
+        }
+        assert!(Instant::now() < end, "{}", text(&output.stderr));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let string = fs::read_to_string(dir.join("edge.join")).unwrap();
+    let want = format!("@{a},{}/", leads.addresses[0]);
+    assert!(string.contains(&want), "{string}");
+    let joined = Command::new(env!("CARGO_BIN_EXE_weft"))
+        .current_dir(&dir)
+        .args(["agent", "join", "--out", "edge"])
+        .stdin(File::open(dir.join("edge.join")).unwrap())
+        .output()
+        .unwrap();
+    let said = text(&joined.stdout) + &text(&joined.stderr);
+    assert!(said.contains(&format!("--lead {a} ")), "{said}");
+    words(&format!("status --lead {b} --credentials user-ann"));
+}
+
+#[test]
+fn a_bad_address_is_refused_with_the_flag_the_value_and_the_form() {
+    let dir = tempfile::tempdir().unwrap();
+    for command in [
+        "status --lead",
+        "agent --lead",
+        "context set home --lead",
+        "lead --advertise",
+        "lead add d --address",
+        "cluster join-string edge --at",
+    ] {
+        let mut arguments: Vec<_> = command.split(' ').collect();
+        let flag = arguments[arguments.len() - 1];
+        arguments.push("localhost");
+        let (code, error) = refused(dir.path(), &arguments);
+        assert_eq!(code, 2, "{error}");
+        for needle in [flag, "'localhost'", "it has no port: write HOST:PORT"] {
+            assert!(error.contains(needle), "{command}: {error}");
+        }
+    }
+}
