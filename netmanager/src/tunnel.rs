@@ -2,58 +2,73 @@
 //!
 //! ```text
 //!  weft-netmanager run ... --starts, finds again--> weft-netmanager tunnel --name weft0 ...
-//!        |                                            [tun] <-> gotatun <-> [udp]
+//!        |                                            [tun] <-> [worker] <-> [udp]
 //!        '----- wireguard-control (UAPI socket) ----> [uapi]
 //! ```
 //!
 //! The process outlives the daemon: a TUN device dies with its owner, and the sessions with it. It knows its
 //! key, its port and nothing else; peers come through its socket. It adds no addresses and no routes. While
 //! it is dead the daemon's `unreachable` routes keep overlay traffic from leaving in clear.
+//!
+//! A worker runs each train to completion: it reads it, encrypts or decrypts it under one lock of its peer, and writes
+//! it on. The kernel spreads outgoing flows and incoming senders over the workers by hash, so a flow keeps its order.
+//! Handshakes, sessions, the replay window and cookies are gotatun's. The main thread has the UAPI and the timers.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
+    thread,
+    time::Duration,
 };
 
-use gotatun::{
-    device::{DeviceBuilder, uapi::UapiServer},
-    packet::PacketBufPool,
-    x25519::StaticSecret,
-};
 use tokio::{
     runtime,
     signal::unix::{SignalKind, signal},
+    task::JoinSet,
 };
 
+use self::device::{Device, Identity};
 use crate::wireguard::key::{KeyError, PrivateKey};
 
-mod checksum;
+mod coalesce;
+mod device;
 mod fragment;
+mod inbound;
 mod keeper;
+mod outbound;
+mod outbox;
+mod packet;
+mod peer;
+mod peers;
+mod queue;
+mod segment;
 mod supervisor;
 mod tun;
 mod uapi;
 mod udp;
+mod worker;
 
 pub(crate) use tun::without_link_local;
 
+pub(crate) use keeper::start_paths;
 pub use keeper::{Options as KeeperOptions, keep};
+pub(crate) use supervisor::open_log;
 pub use supervisor::{Launch, Supervisor, SupervisorError};
 pub use uapi::{UapiError, socket_path};
 
-/// The default log filter. gotatun's device logs an error for every packet to a peer whose endpoint is still unknown.
-pub const LOG: &str = "info,gotatun=error,gotatun::device=off";
+/// The default log filter.
+pub const LOG: &str = "info,gotatun=error";
 
-/// Bytes of a packet buffer: a packet of an underlay with MTU 1500 fits, a larger one grows its buffer.
-const BUFFER: usize = 2048;
-/// Buffers that a pool keeps between bursts.
-const POOL_BUFFERS: usize = 512;
-/// Worker threads: one for each direction.
-const WORKERS: usize = 2;
-/// Buffers for packets of one process' side of the tunnel.
-type PacketPool = PacketBufPool<BUFFER>;
+/// Workers at most, unless `--threads` asks for more: each may queue 4 MiB.
+const MAX_DEFAULT_WORKERS: usize = 8;
+/// Interval of the peers' timers; gotatun's clock advances only then.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval of reading the device's MTU, which the daemon changes with the underlay's, and of pruning indices.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(3);
+/// A thread that panics ends the tunnel, so its locks need no recovery.
+const POISONED: &str = "no thread of a running tunnel has panicked";
 
 /// Bytes that WireGuard adds around an inner packet: 40 IPv6, 8 UDP, 16 header, 16 tag.
 const OVERHEAD: u32 = 80;
@@ -88,6 +103,18 @@ pub struct Options {
     /// MTU of the device.
     #[arg(long, default_value_t = mtu_over(1500))]
     pub mtu: u16,
+    /// Threads that carry packets, 1 to 64 [default: one for every two CPUs, at most 8].
+    #[arg(long, env = "WEFT_TUNNEL_THREADS", value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub threads: Option<u8>,
+}
+
+impl Options {
+    /// Half of the CPUs by default: the traffic's own ends need the others.
+    fn workers(&self) -> usize {
+        let cpus = thread::available_parallelism().map_or(1, usize::from);
+        let default = (cpus / 2).clamp(1, MAX_DEFAULT_WORKERS);
+        self.threads.map_or(default, usize::from)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +144,7 @@ pub enum TunnelError {
     Listen {
         port: u16,
         #[source]
-        source: gotatun::device::Error,
+        source: io::Error,
     },
     /// It ran and then lost its device.
     #[error("the tunnel lost its device")]
@@ -151,8 +178,7 @@ pub fn run(options: &Options) -> Result<(), TunnelError> {
     let _ = nix::unistd::setsid();
     let _lock = lock(options)?;
     let key = PrivateKey::load_or_create(&key_path(&options.state))?;
-    runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
+    runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(system("start the runtime"))?
@@ -189,44 +215,60 @@ fn lock(options: &Options) -> Result<File, TunnelError> {
 async fn carry(options: &Options, key: &PrivateKey) -> Result<(), TunnelError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(system("handle SIGTERM"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("handle SIGINT"))?;
-    let door = uapi::UapiListener::open(&options.name).await?;
-    let mut tun = tun::open(&options.name, options.mtu)
+    let uapi = uapi::UapiListener::open(&options.name).await?;
+    let queues = tun::open(&options.name, options.mtu, options.workers())
         .map_err(system(format!("make the TUN device {}", options.name)))?;
-    let (client, server) = UapiServer::new();
-    let listen = |source| TunnelError::Listen {
-        port: options.port,
-        source,
-    };
-    let device = DeviceBuilder::new()
-        .with_udp(udp::Udp)
-        .with_ip_pair(tun.writer, tun.reader)
-        .with_private_key(StaticSecret::from(key.bytes()))
-        .with_listen_port(options.port)
-        .with_uapi(server)
-        .build()
-        .await
-        .map_err(listen)?;
-    // A device without peers does not listen yet; a change of its set of peers, even from none to none, makes it.
-    device.clear_peers().await.map_err(listen)?;
-    tracing::info!(name = options.name, port = options.port, mtu = options.mtu, key = %key.public(), "the tunnel is up");
+    let (port, threads) = (options.port, queues.len());
+    let identity = Identity::new(key.bytes());
+    let device = Arc::new(Device::new(identity, options.mtu, threads));
+    device
+        .listen(port)
+        .map_err(|source| TunnelError::Listen { port, source })?;
+    // The runtime waits for the workers, also when this thread panics.
+    let closing = CloseOnDrop(&device);
+    let mut workers = JoinSet::new();
+    for (number, queue) in queues.iter().cloned().enumerate() {
+        let device = Arc::clone(&device);
+        workers.spawn_blocking(move || worker::run(&device, &queue, number));
+    }
+    tracing::info!(name = options.name, port, mtu = options.mtu, threads, key = %key.public(), "the tunnel is up");
 
-    let device = Arc::new(device);
     let ended = tokio::select! {
-        () = door.serve(Arc::clone(&device), client) => Ok(()),
+        () = uapi.serve(&device) => Ok(()),
+        () = run_timers(&device, &queues[0]) => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
-        end = tun.tasks.join_next() => {
+        end = workers.join_next() => {
             tracing::error!(?end, "the TUN device is gone");
             Err(TunnelError::Lost)
         }
     };
-    drop(door);
-    if let Some(device) = Arc::into_inner(device) {
-        device.stop().await;
-    }
-    tun.tasks.shutdown().await;
+    drop((uapi, closing));
+    workers.shutdown().await;
     tracing::info!(name = options.name, "the tunnel is down");
     ended
+}
+
+struct CloseOnDrop<'a>(&'a Device);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// Runs until it is dropped.
+async fn run_timers(device: &Device, tun: &tun::TunQueue) {
+    loop {
+        for _ in 0..UPKEEP_INTERVAL.as_millis() / TICK_INTERVAL.as_millis() {
+            tokio::time::sleep(TICK_INTERVAL).await;
+            device.tick();
+        }
+        device.identity.indices.prune();
+        if let Ok(mtu) = tun.mtu() {
+            device.mtu.store(mtu, Ordering::Relaxed);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -258,6 +300,7 @@ mod tests {
             state: dir.path().to_owned(),
             port: 0,
             mtu: 1420,
+            threads: None,
         };
         let first = lock(&options).unwrap();
         let error = lock(&options).unwrap_err();

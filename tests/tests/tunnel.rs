@@ -27,6 +27,8 @@ use weft_tests::{
 
 #[path = "tunnel/machine.rs"]
 mod machine;
+#[path = "tunnel/workers.rs"]
+mod workers;
 
 use machine::{Machine, connected, connected_by, exchange, listen, stream};
 

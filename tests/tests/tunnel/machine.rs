@@ -6,6 +6,7 @@ use std::{
     future::Future,
     io::{self, Read, Write},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream},
+    process::Command,
     sync::atomic::{AtomicU32, Ordering},
     thread,
     time::{Duration, Instant},
@@ -17,14 +18,14 @@ use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage}
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use weft_netmanager::{
-    tunnel::pid_path,
+    tunnel::{pid_path, socket_path},
     wireguard::{
         Config, Device, Kind, Report, Tunnels, TunnelsError, WireGuard,
         key::PublicKey,
         peers::{PeerOp, WantedPeer},
     },
 };
-use weft_tests::{Netns, binary, topology::pair};
+use weft_tests::{Netns, Process, binary, topology::pair, wait_for};
 
 /// A peer that does not answer within this is gone.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -75,11 +76,16 @@ pub(crate) fn connected_by(label: &str, kind: Option<Kind>) -> (Machine, Machine
             machine.start();
             machine
         });
-    a.apply_peer(&b).unwrap();
-    b.apply_peer(&a).unwrap();
-    a.routes_to(&b);
-    b.routes_to(&a);
+    introduce(&mut a, &mut b);
     (a, b)
+}
+
+/// Makes two running machines each other's peers.
+pub(crate) fn introduce(a: &mut Machine, b: &mut Machine) {
+    a.apply_peer(b).unwrap();
+    b.apply_peer(a).unwrap();
+    a.routes_to(b);
+    b.routes_to(a);
 }
 
 impl Machine {
@@ -92,6 +98,19 @@ impl Machine {
 
     fn start(&mut self) {
         self.port = self.ensure().unwrap().port;
+    }
+
+    /// Starts the tunnel as the test's child, with more `flags`; the daemon finds it running.
+    pub(crate) fn start_with(&mut self, flags: &[&str]) -> Process {
+        let mut command = Command::new(&self.config.program);
+        command.args(["tunnel", "--port", "0", "--name", &self.device]);
+        command.args(flags).arg("--state").arg(&self.config.state);
+        let process = self.netns.spawn(&mut command).unwrap();
+        wait_for("the tunnel's socket", crate::SOON, || {
+            socket_path(&self.device).exists().then_some(())
+        });
+        self.start();
+        process
     }
 
     /// A machine whose tunnel is not started yet.
