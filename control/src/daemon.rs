@@ -1,12 +1,18 @@
 //! The `weft lead` daemon, and setup shared by all daemons.
 
-use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    num::{NonZeroU32, NonZeroU64},
+    path::PathBuf,
+    time::Duration,
+};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use control_core::goal::{Bytes, time};
+use netmanager_api::dial::HostPort;
 use tokio::{
-    net::lookup_host,
     runtime::{Builder, Runtime},
     signal::unix::{SignalKind, signal},
     time::sleep,
@@ -14,7 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use weft_lead::{DATABASE, Options, REQUESTS, Timers};
 
-use crate::heap;
+use crate::{heap, relay};
 
 /// Retry interval for host names that do not resolve.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -37,10 +43,10 @@ pub(crate) struct Daemon {
     /// The address to listen on for users, agents and leads.
     #[arg(long, value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// The address at which other leads reach it; defaults to --listen, or to its --peer entry if --listen is a
+    /// The name or address at which other leads and joining clusters reach it; defaults to --listen, or to its --peer entry if --listen is a
     /// wildcard.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host)]
-    advertise: Option<String>,
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<HostPort>,
     /// The address to listen on for control API requests with tokens (weft token); off by default.
     #[arg(long, value_name = "IP:PORT")]
     listen_tokens: Option<SocketAddr>,
@@ -57,10 +63,10 @@ pub(crate) struct Daemon {
     /// A member of a new group, including this lead; the first start needs the same list on every lead. On later starts
     /// it helps to find leads whose addresses changed.
     #[arg(long = "peer", value_name = "NAME=HOST:PORT", value_parser = peer, conflicts_with = "join")]
-    peers: Vec<(String, String)>,
+    peers: Vec<(String, HostPort)>,
     /// A lead of the group that this one joins; needed on the first start of a lead that was added.
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = peer, value_delimiter = ',')]
-    join: Vec<(String, String)>,
+    join: Vec<(String, HostPort)>,
     /// The time after which a silent cluster is lost; read on the first start only.
     #[arg(long, default_value = "10s", value_parser = duration)]
     lease: Duration,
@@ -85,6 +91,15 @@ pub(crate) struct Daemon {
         value_delimiter = ','
     )]
     shares: Vec<weft_lead::Share>,
+    /// Do not relay between nodes that have no direct path. Give all leads the same.
+    #[arg(long)]
+    no_relay: bool,
+    /// The cap of all traffic that this lead relays; keep it below the bandwidth of its link.
+    #[arg(long, value_name = "BANDWIDTH", default_value = "200Mbps", value_parser = relay::rate)]
+    relay_rate: NonZeroU64,
+    /// The cap of the relayed traffic that one node sends through this lead.
+    #[arg(long, value_name = "BANDWIDTH", default_value = "100Mbps", value_parser = relay::rate)]
+    relay_node_rate: NonZeroU64,
 }
 
 impl Daemon {
@@ -93,16 +108,19 @@ impl Daemon {
         let peers: BTreeMap<_, _> = self.peers.into_iter().collect();
         ensure!(peers.len() == count, "--peer names a lead twice");
         let join: BTreeMap<_, _> = self.join.into_iter().collect();
-        let hosts = peers.clone().into_iter().chain(join.clone()).collect();
+        let own = BTreeMap::from_iter(self.advertise.map(|it| (self.name.clone(), it)));
+        let hosts = peers.iter().chain(&join).chain(&own);
+        let hosts = hosts
+            .map(|(name, host)| (name.clone(), host.to_string()))
+            .collect();
         heap::be_fast();
         let runtime = runtime()?;
         let places = async {
             // Only a first start needs them all.
             let is_first = !self.data.join(DATABASE).exists();
-            let peers = addresses(peers, is_first).await;
-            let join = addresses(join, is_first).await;
-            let own = BTreeMap::from_iter(self.advertise.map(|it| (self.name.clone(), it)));
-            let own = addresses(own, true).await.remove(&self.name);
+            let peers = addresses(peers, self.listen, is_first).await;
+            let join = addresses(join, self.listen, is_first).await;
+            let own = addresses(own, self.listen, true).await.remove(&self.name);
             let listed = peers.get(&self.name).copied();
             let own = own.or(listed.filter(|_| self.listen.ip().is_unspecified()));
             (peers, join, own)
@@ -129,6 +147,11 @@ impl Daemon {
             reserve: self.disk_reserve.map(Bytes::get),
             requests_per_second: self.requests_per_second,
             shares: self.shares,
+            relay: (!self.no_relay).then(|| weft_relay::Limits {
+                rate_bps: Some(self.relay_rate),
+                node_rate_bps: Some(self.relay_node_rate),
+                ..weft_relay::Limits::default()
+            }),
         };
         runtime.block_on(async {
             let shutdown = CancellationToken::new();
@@ -146,7 +169,7 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
         .context("failed to start the runtime")
 }
 
-fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
+pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
     let catch = |kind| signal(kind).context("failed to wait for signals");
     let (mut interrupt, mut terminate) = (
         catch(SignalKind::interrupt())?,
@@ -167,42 +190,25 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn peer(text: &str) -> anyhow::Result<(String, String)> {
+fn peer(text: &str) -> anyhow::Result<(String, HostPort)> {
     let (name, place) = text
         .split_once('=')
         .ok_or_else(|| anyhow!("expected NAME=HOST:PORT"))?;
-    Ok((name.to_owned(), host(place)?))
+    Ok((name.to_owned(), place.parse()?))
 }
 
-/// An address or the name of a host, with a port.
-fn host(text: &str) -> anyhow::Result<String> {
-    let (name, port) = text.rsplit_once(':').context("expected HOST:PORT")?;
-    let is_name = |part: &str| {
-        (1..=63).contains(&part.len())
-            && part
-                .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
-    };
-    let is_host = || {
-        let mut parts = name.strip_suffix('.').unwrap_or(name).split('.');
-        let is_address = name.bytes().all(|it| it.is_ascii_digit() || it == b'.');
-        name.len() < 256 && !is_address && parts.all(is_name)
-    };
-    ensure!(
-        text.parse::<SocketAddr>().is_ok() || port.parse::<u16>().is_ok() && is_host(),
-        "expected an address or the name of a host, and a port"
-    );
-    Ok(text.to_owned())
-}
-
-/// Resolves the leads' hosts, by lead name. With `all`, retries until every host resolves.
-async fn addresses(hosts: BTreeMap<String, String>, all: bool) -> BTreeMap<String, SocketAddr> {
+/// Resolves the leads' hosts, by lead name, preferring the family of `listen`. With `all`, retries until every host
+/// resolves.
+async fn addresses(
+    hosts: BTreeMap<String, HostPort>,
+    listen: SocketAddr,
+    all: bool,
+) -> BTreeMap<String, SocketAddr> {
     let mut found = BTreeMap::new();
     for (lead, host) in hosts {
         let mut said = false;
         loop {
-            let looked = lookup_host(&host).await.map(|mut places| places.next());
-            if let Ok(Some(place)) = looked {
+            if let Ok(place) = host.resolve_like(listen).await {
                 found.insert(lead, place);
                 break;
             }
@@ -210,7 +216,7 @@ async fn addresses(hosts: BTreeMap<String, String>, all: bool) -> BTreeMap<Strin
                 break;
             }
             if !std::mem::replace(&mut said, true) {
-                tracing::warn!(lead, host, "waiting for the address of this host");
+                tracing::warn!(lead, %host, "waiting for the address of this host");
             }
             sleep(AGAIN).await;
         }
@@ -244,7 +250,7 @@ mod tests {
     fn a_peer_has_a_name_and_an_address() {
         for good in ["[::1]:7", "192.0.2.1:7", "weft-0.weft.svc:7", "host:7"] {
             let (name, place) = peer(&format!("a={good}")).unwrap();
-            assert_eq!((&*name, &*place), ("a", good));
+            assert_eq!((&*name, &*place.to_string()), ("a", good));
         }
         for bad in [
             "a",

@@ -228,7 +228,7 @@ fn pods_of(
 fn for_nodes(revoked: &Revoked) -> Revoked {
     let concerns = |holder: &str| {
         let holder: Result<Identity, _> = holder.parse();
-        holder.is_ok_and(|it| matches!(it.role, Role::Agent { .. } | Role::Lead { .. }))
+        holder.is_ok_and(|it| !matches!(it.role, Role::Node { .. } | Role::User { .. }))
     };
     Revoked::of(&revoked.holders, &revoked.certificates, concerns)
 }

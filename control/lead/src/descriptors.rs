@@ -15,9 +15,15 @@ const OWN: usize = 256;
 /// The lowest useful connection limit of the main listener.
 const FEWEST: usize = 64;
 
-/// Raises the soft limit as needed and returns the main listener's connection limit.
-pub(crate) fn raise() -> Result<usize, LeadError> {
-    let wanted = (CONNECTIONS + CONNECTIONS_BY_TOKEN + OWN) as u64;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConnectionLimits {
+    pub(crate) main: usize,
+    pub(crate) relay: usize,
+}
+
+/// Raises the soft limit as needed, also for `relay` connections of nodes.
+pub(crate) fn raise(relay: usize) -> Result<ConnectionLimits, LeadError> {
+    let wanted = (CONNECTIONS + relay + CONNECTIONS_BY_TOKEN + OWN) as u64;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let reachable = maximum.unwrap_or(u64::MAX).min(wanted);
     let mut limit = current.unwrap_or(u64::MAX);
@@ -31,27 +37,31 @@ pub(crate) fn raise() -> Result<usize, LeadError> {
             Err(error) => tracing::warn!(%error, limit, "failed to raise the limit of descriptors"),
         }
     }
-    let room = room(limit).ok_or(LeadError::Descriptors {
+    let room = room(limit, relay).ok_or(LeadError::Descriptors {
         limit,
         needed: (FEWEST + CONNECTIONS_BY_TOKEN + OWN) as u64,
         wanted,
     })?;
-    if room < CONNECTIONS {
+    if room.main < CONNECTIONS || room.relay < relay / 2 {
         tracing::warn!(
             limit,
             wanted,
-            connections = room,
+            connections = room.main,
+            relay_connections = room.relay,
             "few descriptors: raise the hard limit (LimitNOFILE= of systemd)"
         );
     }
     Ok(room)
 }
 
-/// The main listener's connection limit; `None` if it would be too low.
-fn room(limit: u64) -> Option<usize> {
+/// `None` if the main listener's limit would be too low. The relay gets what that leaves, or a quarter if that is more.
+fn room(limit: u64, relay: usize) -> Option<ConnectionLimits> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let room = limit.checked_sub(CONNECTIONS_BY_TOKEN + OWN)?;
-    (room >= FEWEST).then_some(room.min(CONNECTIONS))
+    let quarter = room.checked_sub(FEWEST)? / 4;
+    let relay = relay.min(room.saturating_sub(CONNECTIONS).max(quarter));
+    let main = (room - relay).min(CONNECTIONS);
+    Some(ConnectionLimits { main, relay })
 }
 
 #[cfg(test)]
@@ -68,7 +78,19 @@ mod tests {
             (4_608, Some(4_096)),
             (u64::MAX, Some(4_096)),
         ] {
-            assert_eq!(room(limit), want, "{limit}");
+            assert_eq!(room(limit, 0).map(|it| it.main), want, "{limit}");
+        }
+    }
+
+    #[test]
+    fn the_relay_has_descriptors_of_its_own() {
+        for (limit, main, relay) in [
+            (576, 64, 0),
+            (1_024, 400, 112),
+            (8_192, 4_096, 3_584),
+            (u64::MAX, 4_096, 16_384),
+        ] {
+            assert_eq!(room(limit, 16_384), Some(ConnectionLimits { main, relay }));
         }
     }
 }

@@ -38,6 +38,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use weft_lead_access::{dial::Connections, limits::Limits, oidc::Provider};
 use weft_lead_authority::{AuthorityError, MeshFile};
+use weft_relay::{Relay, RelayThread};
 
 use crate::listener::{Listener, joins::JoinListener};
 
@@ -83,6 +84,8 @@ pub struct Options {
     pub requests_per_second: NonZeroU32,
     /// The namespaces in which clusters may export Services and keep goals.
     pub shares: Vec<Share>,
+    /// `None` turns the relay on its port off.
+    pub relay: Option<weft_relay::Limits>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -125,6 +128,8 @@ pub enum LeadError {
         needed: u64,
         wanted: u64,
     },
+    #[error("failed to start the relay's thread")]
+    Relay(#[source] std::io::Error),
     #[error(transparent)]
     Start(#[from] StartError),
     /// Raft cannot go on, mostly because the disk failed.
@@ -167,25 +172,17 @@ impl LeadError {
 /// # Errors
 /// When something it needs is missing or wrong (nothing runs then), or when the disk fails later.
 pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), LeadError> {
-    let door = listen(options.listen).await?;
+    let door = listen(options.listen)?;
     let listeners = Listeners {
         door,
-        tokens: listen_if_asked(options.tokens).await?,
-        metrics: listen_if_asked(options.metrics).await?,
+        tokens: options.tokens.map(listen).transpose()?,
+        metrics: options.metrics.map(listen).transpose()?,
     };
     serve(options, listeners, shutdown).await
 }
 
-async fn listen_if_asked(address: Option<SocketAddr>) -> Result<Option<TcpListener>, LeadError> {
-    match address {
-        Some(address) => listen(address).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-async fn listen(address: SocketAddr) -> Result<TcpListener, LeadError> {
-    let listener = TcpListener::bind(address).await;
-    listener.map_err(|source| LeadError::Listen { address, source })
+fn listen(address: SocketAddr) -> Result<TcpListener, LeadError> {
+    weft_relay::listen(address).map_err(|source| LeadError::Listen { address, source })
 }
 
 /// Sockets that listen already.
@@ -208,7 +205,7 @@ pub async fn serve(
     listeners: Listeners,
     shutdown: CancellationToken,
 ) -> Result<(), LeadError> {
-    let connections = descriptors::raise()?;
+    let connections = descriptors::raise(options.relay.map_or(0, |it| it.connections))?;
     let bad_credentials = |source| LeadError::Credentials {
         dir: options.credentials.clone(),
         source,
@@ -220,6 +217,13 @@ pub async fn serve(
     let tls = listener::tls(&credentials).map_err(bad_credentials)?;
     let tls_for_tokens = listener::tls_for_tokens(&credentials).map_err(bad_credentials)?;
     let tls_for_joins = listener::joins::tls(&credentials).map_err(bad_credentials)?;
+    let mut relay = None;
+    if let Some(mut limits) = options.relay {
+        limits.connections = connections.relay;
+        let server = Relay::new(&credentials, limits).map_err(bad_credentials)?;
+        let thread = RelayThread::spawn(server).await;
+        relay = Some(Arc::new(thread.map_err(LeadError::Relay)?));
+    }
     let (revoked, following) = (credentials.revoked(), credentials.follow());
     let credentials = Arc::new(credentials);
     let database = options.data.join(control_raft::FILE);
@@ -258,7 +262,7 @@ pub async fn serve(
     let following = async move { end.run_until_cancelled(following).await };
     running.tasks.spawn(following);
     if let Some(listener) = listeners.metrics {
-        running.export(listener, credentials, database);
+        running.export(listener, credentials, database, relay.clone());
     }
     let limits = Arc::new(Limits::new(options.requests_per_second).sharing(options.shares));
     let door = Listener {
@@ -270,7 +274,8 @@ pub async fn serve(
             tls_for_joins,
             running.clusters.join_routes(),
         )),
-        connections,
+        relay: relay.map(|thread| running.offer_relay(thread)),
+        connections: connections.main,
         strangers: limits::STRANGERS,
         limits: limits.clone(),
     };
@@ -282,6 +287,7 @@ pub async fn serve(
             revoked: None,
             routes: running.token_routes(oidc),
             joins: None,
+            relay: None,
             connections: listener::CONNECTIONS_BY_TOKEN,
             strangers: limits::STRANGERS_BY_TOKEN,
             limits,

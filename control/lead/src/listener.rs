@@ -7,6 +7,7 @@
 //! ```
 //!
 //! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].
+//! One that selects the relay protocol moves to the relay's thread before the handshake, and counts against its limits.
 //!
 //! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 
@@ -61,6 +62,7 @@ use weft_lead_leader::{
     Lead,
     metrics::{Area, Counters},
 };
+use weft_relay::RelayThread;
 
 use crate::listener::joins::JoinListener;
 
@@ -86,11 +88,18 @@ pub(crate) struct Listener {
     pub(crate) routes: Router,
     /// The join service on the same port.
     pub(crate) joins: Option<JoinListener>,
+    pub(crate) relay: Option<LeadRelay>,
     /// Maximum concurrent connections; further clients wait.
     pub(crate) connections: usize,
     /// Maximum connections without a certificate per address.
     pub(crate) strangers: u32,
     pub(crate) limits: Arc<Limits>,
+}
+
+/// The relay on the same port.
+pub(crate) struct LeadRelay {
+    pub(crate) thread: Arc<RelayThread>,
+    pub(crate) lead: Arc<Lead>,
 }
 
 pub(crate) fn tls(credentials: &Credentials) -> Result<Arc<ServerConfig>, IdentityError> {
@@ -145,6 +154,7 @@ impl Listener {
             revoked: self.revoked,
             routes: self.routes,
             joins: self.joins,
+            relay: self.relay,
             strangers: KeyedSemaphore::new(self.strangers),
             limits: self.limits,
         });
@@ -202,6 +212,7 @@ struct ListenerState {
     revoked: Option<RevokedList>,
     routes: Router,
     joins: Option<JoinListener>,
+    relay: Option<LeadRelay>,
     strangers: Arc<KeyedSemaphore<IpAddr>>,
     limits: Arc<Limits>,
 }
@@ -211,8 +222,9 @@ impl ListenerState {
     async fn connection(&self, tcp: TcpStream, peer: SocketAddr, stranger: KeyedPermit<IpAddr>) {
         // Tuning is best effort.
         let _ = line::tune(&tcp, 2 * PROBE);
-        let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp)).await {
-            Ok(Ok(accepted)) => accepted,
+        let (stream, joins) = match timeout(HANDSHAKE, self.accept(tcp, peer)).await {
+            Ok(Ok(Some(accepted))) => accepted,
+            Ok(Ok(None)) => return,
             // A port probe.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 return tracing::debug!(%peer, "gone before the TLS handshake");
@@ -250,18 +262,26 @@ impl ListenerState {
         speak(VerifiedStream::new(stream, shown, revoked), peer, routes).await;
     }
 
-    /// Runs the handshake. Also returns the join service if the client selected it.
+    /// Runs the handshake. Also returns the join service if the client selected it. `None` if the relay took the
+    /// connection.
     async fn accept(
         &self,
         tcp: TcpStream,
-    ) -> io::Result<(TlsStream<TcpStream>, Option<&JoinListener>)> {
+        peer: SocketAddr,
+    ) -> io::Result<Option<(TlsStream<TcpStream>, Option<&JoinListener>)>> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        if let Some(LeadRelay { thread, lead }) = &self.relay
+            && weft_relay::is_asked_for(&start.client_hello())
+        {
+            let leads = lead.members().len().max(1) as u32;
+            return thread.take(start, peer, leads).map(|()| None);
+        }
         let joins = self
             .joins
             .as_ref()
             .filter(|_| joins::is_asked_for(&start.client_hello()));
         let tls = joins.map_or(&self.tls, |joins| &joins.tls);
-        Ok((start.into_stream(tls.clone()).await?, joins))
+        Ok(Some((start.into_stream(tls.clone()).await?, joins)))
     }
 }
 

@@ -119,6 +119,7 @@ mod tests {
             reserve: None,
             requests_per_second: crate::REQUESTS,
             shares: Vec::new(),
+            relay: None,
         };
         let members = [("a", 1), ("b", 2), ("c", 3)];
         let members = members.map(|(name, number)| (name.to_owned(), address(number)));

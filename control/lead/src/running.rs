@@ -25,8 +25,12 @@ use weft_lead_leader::{
     peers,
 };
 use weft_lead_users::{api::Users, watches::Watches};
+use weft_relay::RelayThread;
 
-use crate::{LeadError, StartError, listener};
+use crate::{
+    LeadError, StartError,
+    listener::{self, LeadRelay},
+};
 
 /// Timeout for the tasks to stop.
 const END: Duration = Duration::from_secs(5);
@@ -109,6 +113,7 @@ impl Running {
         listener: TcpListener,
         credentials: Arc<Credentials>,
         database: PathBuf,
+        relay: Option<Arc<RelayThread>>,
     ) {
         let exporter = Arc::new(Exporter {
             lead: self.lead.clone(),
@@ -116,11 +121,24 @@ impl Running {
             database,
         });
         let scrape = move || {
-            let exporter = exporter.clone();
-            async move { exporter.scrape().await }
+            let (exporter, relay) = (exporter.clone(), relay.clone());
+            async move {
+                let relayed = match relay {
+                    Some(relay) => relay.metrics(exporter.lead.name.clone()).await,
+                    None => String::new(),
+                };
+                relayed + &exporter.scrape().await
+            }
         };
         let serving = metrics::serve(listener, scrape);
         self.tasks.spawn(until(self.shutdown.clone(), serving));
+    }
+
+    /// Tells agents of the relay, and returns the listener's way to it.
+    pub(crate) fn offer_relay(&self, thread: Arc<RelayThread>) -> LeadRelay {
+        self.clusters.offer_relay();
+        let lead = self.lead.clone();
+        LeadRelay { thread, lead }
     }
 
     /// Keeps `list` in sync with the replica.

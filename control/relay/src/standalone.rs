@@ -32,7 +32,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_stream::{StreamExt, wrappers::IntervalStream};
-use tonic::transport::Endpoint;
+use tonic::{Status, transport::Endpoint};
 
 use crate::{Limits, Relay, RelayError, listen};
 
@@ -155,7 +155,8 @@ impl Announcer {
             let Err(error) = self.follow(lead).await;
             if warned[index].is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
                 warned[index] = Some(Instant::now());
-                let error: &(dyn Error + 'static) = &*error;
+                let status = error.downcast_ref::<Status>();
+                let error = status.map_or_else(|| error.to_string(), |it| it.message().to_owned());
                 tracing::warn!(%lead, error, "failed to announce the relay");
             }
             drop(error);

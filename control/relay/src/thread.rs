@@ -14,8 +14,9 @@ use tokio_rustls::StartHandshake;
 
 use crate::Relay;
 
-/// A busy thread at this level gets a tenth of the time of a normal one (sched(7)).
-const NICENESS: i32 = 10;
+/// A busy thread at this level gets two thirds of the time of a normal one (sched(7)). With much less, a busy lead
+/// delays relayed probes until their peers count as unreachable.
+const NICENESS: i32 = 2;
 
 /// Dropping it ends the thread and closes its connections.
 #[derive(Debug)]

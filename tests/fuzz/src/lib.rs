@@ -10,6 +10,7 @@ mod address;
 mod cni;
 mod leads;
 mod programs;
+mod relay;
 mod requests;
 mod stream;
 mod table;
@@ -23,7 +24,7 @@ pub struct Target {
 }
 
 /// Every target; the last needs root.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 15] = [
     Target {
         name: "address",
         run: address::run,
@@ -63,6 +64,10 @@ pub const TARGETS: [Target; 14] = [
     Target {
         name: "names",
         run: leads::names,
+    },
+    Target {
+        name: "relay",
+        run: relay::run,
     },
     Target {
         name: "stream",

@@ -1,7 +1,7 @@
 //! All authorisation rules.
 //!
 //! ```text
-//!  a certificate's role --admit--> one group of routes: leads, agents, or the control API
+//!  a certificate's role --admit--> one group of routes: leads, agents, relays, or the control API
 //!  in the control API   --authorise--> (access, the route's permission, namespace) --> allowed, or what it takes
 //! ```
 //!
@@ -26,12 +26,14 @@ pub fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
             "weft.agent.v1.LeadDoor" | "weft.agent.v1.RenewDoor" | "weft.agent.v1.CallDoor",
             Role::Agent { .. },
         )
+        | ("weft.relay.v1.Registry", Role::Relay { .. })
         | ("raft" | "weft.lead.v1.RelayDoor", Role::Lead { .. }) => Ok(()),
         ("v1" | "openapi.json", _) => Err("user"),
         ("weft.agent.v1.LeadDoor" | "weft.agent.v1.RenewDoor" | "weft.agent.v1.CallDoor", _) => {
             Err("agent")
         }
         ("raft" | "weft.lead.v1.RelayDoor", _) => Err("lead"),
+        ("weft.relay.v1.Registry", _) => Err("relay"),
         _ => Err("nobody"),
     }
 }
@@ -96,6 +98,7 @@ mod tests {
         let name = || "x".to_owned();
         let roles = [
             ("lead", Role::Lead { name: name() }),
+            ("relay", Role::Relay { name: name() }),
             ("agent", Role::Agent { cluster: name() }),
             (
                 "node",
@@ -120,6 +123,7 @@ mod tests {
             ("/weft.agent.v1.RenewDoor/Renew", "agent"),
             ("/weft.agent.v1.CallDoor/Answer", "agent"),
             ("/weft.lead.v1.RelayDoor/Relay", "lead"),
+            ("/weft.relay.v1.Registry/Announce", "relay"),
             // It is behind another handshake.
             ("/weft.join.v1.JoinDoor/Join", "nobody"),
             ("/raft/v1/append", "lead"),

@@ -144,6 +144,12 @@ impl Issuer {
         shown.map(|shown| shown.expires_ms)
     }
 
+    /// Expiry of the lead's own certificate, likewise.
+    pub fn holder_ends_ms(&self) -> Option<u64> {
+        let shown = CertificateInfo::of_file(&self.dir.join("tls.crt")).ok();
+        shown.map(|shown| shown.expires_ms)
+    }
+
     /// The trust bundle, PEM.
     pub fn authorities(&self) -> Result<String, IssueError> {
         self.read("ca.crt")
@@ -346,7 +352,7 @@ mod tests {
         let (issuer, now_ms) = (mesh.issuer(), now_ms());
         let node = identity("weft://demo/node/edge/n1");
         issuer.sign(&node, &request(&key), now_ms, now_ms).unwrap();
-        for who in ["user/eve", "lead/a", "lead/b", "user/eve/viewer"] {
+        for who in ["user/eve", "lead/a", "lead/b", "relay/r", "user/eve/viewer"] {
             let who = identity(&format!("weft://demo/{who}"));
             let error = issuer
                 .sign(&who, &request(&key), now_ms, now_ms)

@@ -17,7 +17,7 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -28,15 +28,13 @@ use control_core::{
     base::{ClusterState, KnowledgeBase},
     command::{Command, Outcome, Refusal},
     feature::Feature,
-    index::DirtyTables,
     name::Name,
     report::{Changes, ClusterFacts, Report},
-    table::RemoteRefs,
     volume::VolumeReport,
 };
 use control_raft::ProposeError;
 use netmanager_api::{
-    conditions::{Conditions, ConditionsFilter},
+    conditions::Conditions,
     identity::{CertificateInfo, Identity, Role},
 };
 use tokio::{
@@ -53,6 +51,7 @@ use weft_lead_leader::{
 
 use crate::{Clusters, tables::SentState};
 
+mod conditions;
 mod declared;
 mod facts;
 pub(crate) mod jobs;
@@ -166,7 +165,8 @@ async fn session(
     }
     let knows = (hello.takes_calls, hello.version.clone());
     let takes_jobs = hello.takes_jobs;
-    let (welcome, mut sent) = register(lead, cluster, hello).await?;
+    let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
+    welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
     sent.withholds_jobs = !takes_jobs;
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected");
@@ -196,13 +196,7 @@ async fn session(
         facts,
         volumes,
     };
-    let exchange = Exchange {
-        lead,
-        cluster,
-        session,
-        concern: ConditionsFilter::default(),
-        seen: None,
-    };
+    let exchange = conditions::Exchange::new(lead, cluster, session);
     tokio::select! {
         ended = listen(limits, cluster, inbound, heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
@@ -465,68 +459,6 @@ async fn renew(
         }
     }
     Ok(())
-}
-
-/// Sends an agent's conditions to the leader, and the mesh's conditions back.
-struct Exchange<'a> {
-    lead: &'a Lead,
-    cluster: &'a Name,
-    session: u64,
-    /// The nodes and backends that the cluster's tables refer to.
-    concern: ConditionsFilter,
-    /// The log index at which `concern` was computed.
-    seen: Option<u64>,
-}
-
-impl Exchange<'_> {
-    async fn run(
-        mut self,
-        mut newest: watch::Receiver<Conditions>,
-        outbound: &Sender,
-    ) -> Result<(), Status> {
-        while newest.changed().await.is_ok() {
-            let conditions = newest.borrow_and_update().clone();
-            let ask = Ask::Exchange {
-                cluster: self.cluster.clone(),
-                session: self.session,
-                conditions,
-            };
-            match self.lead.ask(ask).await {
-                Ok(Answer::Conditions(all)) => {
-                    self.look();
-                    let concerning = all.of(&self.concern);
-                    send(outbound, ToAgent::Conditions(concerning)).await?;
-                }
-                Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
-                // The agent repeats itself; meanwhile its nodes go on with what they have.
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::debug!(cluster = %self.cluster, %error, "no conditions");
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Recomputes the filter if the tables may have changed.
-    fn look(&mut self) {
-        let (cluster, seen) = (self.cluster, self.seen);
-        let is_same = |base: &KnowledgeBase| {
-            let changed = seen.map(|seen| base.tables_changed(cluster, seen));
-            changed.is_some_and(|changed| changed == DirtyTables::Nodes(Vec::new()))
-        };
-        let (seen, named) = self.lead.replica.read(|base| {
-            let named = (!is_same(base)).then(|| RemoteRefs::of(base, cluster));
-            (base.index, named)
-        });
-        self.seen = Some(seen);
-        if let Some(named) = named {
-            self.concern = ConditionsFilter {
-                nodes: named.nodes,
-                backends: named.endpoints,
-            };
-        }
-    }
 }
 
 /// Sends updates whenever the replica changes, and publishes the resume point in `reached`.

@@ -1,4 +1,5 @@
-//! A lead's services for clusters: agents' streams, joins, certificate renewals and calls to instances.
+//! A lead's services for clusters: agents' streams, joins, certificate renewals, calls to instances and relays'
+//! announcements.
 #![forbid(unsafe_code)]
 
 mod agents;
@@ -8,17 +9,22 @@ mod claims;
 #[path = "../../leader/src/fixture.rs"]
 mod fixture;
 mod joins;
+mod relays;
 pub mod revoked;
 pub mod rollout;
 mod tables;
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::available_parallelism,
 };
 
 use axum::{Router, extract::DefaultBodyLimit};
 use control_api::{
+    announce::{MAX_ANNOUNCEMENT, registry_server::RegistryServer},
     call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
     join::{self, join_door_server::JoinDoorServer, renew_door_server::RenewDoorServer},
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
@@ -39,6 +45,8 @@ pub struct Clusters {
     turns: Arc<Semaphore>,
     /// For relaying calls to other leads; unset if the lead runs without TLS.
     credentials: Arc<OnceLock<Arc<Credentials>>>,
+    /// True if this lead relays nodes' datagrams on its port.
+    has_relay: Arc<AtomicBool>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -52,6 +60,7 @@ impl Clusters {
             calls: Arc::default(),
             turns: Arc::new(Semaphore::new(turns)),
             credentials: Arc::default(),
+            has_relay: Arc::default(),
             tasks,
             shutdown,
         }
@@ -62,12 +71,19 @@ impl Clusters {
         self.credentials.get_or_init(|| credentials);
     }
 
-    /// The gRPC services for agents and relaying leads.
+    /// Tells agents that their nodes may use the leads as relays.
+    pub fn offer_relay(&self) {
+        self.has_relay.store(true, Ordering::Relaxed);
+    }
+
+    /// The gRPC services for agents, relays and other leads' calls.
     pub fn routes(&self) -> Router {
         let agents = LeadDoorServer::new(self.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT);
+        let relays = RegistryServer::new(self.clone()).max_decoding_message_size(MAX_ANNOUNCEMENT);
         tonic::service::Routes::new(agents)
+            .add_service(relays)
             .add_service(RenewDoorServer::new(Renewals::new(self.lead.clone())))
             .add_service(CallDoorServer::new(self.clone()))
             .add_service(RelayDoorServer::new(self.clone()))

@@ -1,10 +1,13 @@
-//! Propagates revocations from the Knowledge Base to the listeners and the agents.
+//! Propagates revocations from the Knowledge Base to the listeners, the agents and the relays.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use control_api::announce;
 use control_core::{base::KnowledgeBase, name::Name};
 use control_raft::Replica;
-use netmanager_api::identity::{Revoked, RevokedList, fingerprint};
+use netmanager_api::identity::{Identity, Revoked, RevokedList, Role, fingerprint};
+use tokio::sync::mpsc;
+use tonic::Status;
 use weft_lead_leader::Lead;
 
 /// Changes within this time are looked at together: the log may be busy with other things.
@@ -36,7 +39,7 @@ impl Revocations {
     }
 }
 
-/// Caches the revocations that concern an agent: those of leads, of its nodes, and of its own earlier certificates.
+/// Caches the revocations that concern an agent: those of leads and relays, of its nodes, and of its own earlier certificates.
 #[derive(Debug, Default)]
 pub(crate) struct RevocationFilter {
     looked_at: Option<Revocations>,
@@ -75,10 +78,14 @@ impl RevocationFilter {
         if self.looked_at.as_ref().is_none_or(|last| !last.is(&known)) {
             let mesh = base.mesh.as_ref().map_or("", |mesh| &mesh.name);
             let leads = format!("weft://{mesh}/lead/");
+            let relays = format!("weft://{mesh}/relay/");
             let nodes = format!("weft://{mesh}/node/{cluster}/");
             let agent = format!("weft://{mesh}/agent/{cluster}");
             let concerns = |holder: &str| {
-                holder == agent || holder.starts_with(&leads) || holder.starts_with(&nodes)
+                holder == agent
+                    || [&leads, &relays, &nodes]
+                        .iter()
+                        .any(|it| holder.starts_with(*it))
             };
             self.found = ClusterRevocations::new(known.where_holder(concerns), &agent);
             self.looked_at = Some(known);
@@ -103,6 +110,32 @@ pub async fn follow(lead: Arc<Lead>, list: RevokedList) {
         if shown.as_ref().is_none_or(|shown| !shown.is(&known)) {
             list.set(known.where_holder(|_| true));
             shown = Some(known);
+        }
+        if applied.changed().await.is_err() {
+            return;
+        }
+        tokio::time::sleep(COALESCE).await;
+    }
+}
+
+/// Sends the revocations of nodes and leads, at once and whenever they may have changed, until the relay is gone.
+pub(crate) async fn send_to_relay(
+    lead: &Lead,
+    outbound: &mpsc::Sender<Result<announce::Revocations, Status>>,
+) {
+    let mut applied = lead.replica.watch();
+    let mut sent: Option<Revocations> = None;
+    loop {
+        let known = lead.replica.read(Revocations::of);
+        if sent.replace(known.clone()).is_none_or(|it| !it.is(&known)) {
+            let role = |holder: &str| holder.parse().map(|it: Identity| it.role);
+            let revoked = known.where_holder(|holder| {
+                matches!(role(holder), Ok(Role::Node { .. } | Role::Lead { .. }))
+            });
+            let message = Ok(announce::Revocations { revoked });
+            if outbound.send(message).await.is_err() {
+                return;
+            }
         }
         if applied.changed().await.is_err() {
             return;
@@ -144,6 +177,7 @@ mod tests {
             "lead/a",
             "node/edge/n1",
             "node/edge-2/n1",
+            "relay/r",
             "user/ann",
         ] {
             revoke(&mut base, &format!("weft://demo/{holder}"));
@@ -152,12 +186,13 @@ mod tests {
             "weft://demo/agent/edge",
             "weft://demo/lead/a",
             "weft://demo/node/edge/n1",
+            "weft://demo/relay/r",
         ];
         assert_eq!(look(&base), want);
         // The same list: it is not looked through for a cluster that nothing new concerns.
         let fog = "fog".parse().unwrap();
-        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 3);
+        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 4);
         revoke(&mut base, "weft://demo/user/bob");
-        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 1);
+        assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 2);
     }
 }

@@ -329,9 +329,10 @@ impl Lead {
         conditions: Conditions,
     ) -> Result<Conditions, AskError> {
         self.check_session(&cluster, session)?;
-        let own = self
+        let mut own = self
             .replica
             .read(|base| conditions::own(base, &cluster, conditions));
+        self.note_candidates(std::mem::take(&mut own.candidates));
         let mut board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
         board.put(cluster, own, Instant::now());
         Ok(board.all())

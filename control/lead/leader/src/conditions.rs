@@ -6,8 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_core::{base::KnowledgeBase, name::Name};
-use netmanager_api::conditions::{Conditions, STALE};
+use netmanager_api::conditions::{Conditions, MAX_CANDIDATES, STALE};
 use tokio::time::Instant;
+
+/// Length of a WireGuard key in base64.
+const KEY_LENGTH: usize = 44;
 
 #[derive(Debug, Default)]
 pub(crate) struct MeshConditions {
@@ -45,6 +48,14 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
         let node = base.mesh.as_ref().and_then(|mesh| mesh.node_of(load.addr6));
         node.is_some_and(|node| numbers.contains(&node))
     });
+    let mut unnamed = numbers;
+    conditions.candidates.retain_mut(|it| {
+        it.addresses.truncate(MAX_CANDIDATES);
+        it.addresses.shrink_to_fit();
+        it.public_key.len() <= KEY_LENGTH && unnamed.remove(&it.node)
+    });
+    // Relays announce themselves, with their own certificates.
+    conditions.relays = None;
     conditions
 }
 
@@ -52,7 +63,7 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
 mod tests {
     use std::time::Duration;
 
-    use netmanager_api::conditions::{BackendLoad, Coordinate, NodeCoordinate};
+    use netmanager_api::conditions::{BackendLoad, Coordinate, NodeCandidates, NodeCoordinate};
 
     use super::*;
     use crate::fixture::{base, edge, report};
@@ -99,5 +110,31 @@ mod tests {
             own(&base, &stranger, conditions(1, 10)),
             Conditions::default()
         );
+    }
+
+    #[test]
+    fn candidates_are_bounded_and_an_agent_names_no_relay() {
+        let mut base = base();
+        report(&mut base, &["n1", "n2"], 100);
+        let candidates = |node, key_length, count| NodeCandidates {
+            node,
+            public_key: "k".repeat(key_length),
+            addresses: vec![([192, 0, 2, 1], 1).into(); count],
+        };
+        let said = Conditions {
+            candidates: vec![
+                candidates(1, KEY_LENGTH, 100),
+                candidates(1, KEY_LENGTH, 1),
+                candidates(2, KEY_LENGTH + 1, 1),
+                candidates(3, KEY_LENGTH, 1),
+            ],
+            relays: Some(vec!["192.0.2.9:443".to_owned()]),
+            ..Conditions::default()
+        };
+        let kept = Conditions {
+            candidates: vec![candidates(1, KEY_LENGTH, MAX_CANDIDATES)],
+            ..Conditions::default()
+        };
+        assert_eq!(own(&base, &edge(), said), kept);
     }
 }

@@ -16,6 +16,7 @@ use weft_lead_authority::issuer::Issuer;
 use crate::{
     clocks::Clocks, conditions::MeshConditions, disk::watch::DiskState, drain,
     forwarder::Forwarder, grounds::GroundsStore, leases::Leases, metrics::Counters,
+    rendezvous::Rendezvous,
 };
 
 /// Progress of the control loop.
@@ -49,6 +50,7 @@ pub struct Lead {
     pub(crate) election: Election,
     pub(crate) leases: Mutex<Leases>,
     pub(crate) board: Mutex<MeshConditions>,
+    pub(crate) rendezvous: watch::Sender<Rendezvous>,
     pub counters: Arc<Counters>,
     /// Inputs of recent placement decisions.
     pub(crate) grounds: Arc<GroundsStore>,

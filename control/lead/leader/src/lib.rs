@@ -22,5 +22,6 @@ pub mod members;
 pub mod metrics;
 pub mod peers;
 mod probe;
+mod rendezvous;
 
-pub use crate::lead::Lead;
+pub use crate::{lead::Lead, rendezvous::Rendezvous};

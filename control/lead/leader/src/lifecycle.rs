@@ -27,7 +27,7 @@ use crate::{
     leases::Leases,
     members,
     metrics::{CountedLog, Counters, TimedStorage},
-    probe,
+    probe, rendezvous,
 };
 
 /// Settings that do not depend on sockets or files.
@@ -119,6 +119,7 @@ pub async fn start(
         election: election.clone(),
         leases: Leases::default().into(),
         board: MeshConditions::default().into(),
+        rendezvous: watch::Sender::default(),
         grounds: Arc::new(keeper),
         counters,
         planned: watch::Sender::new(PlanProgress::default()),
@@ -148,6 +149,7 @@ pub async fn start(
     let looking = disk::watch::run(lead.clone(), storage, reserve);
     tasks.spawn(until(shutdown.clone(), looking));
     tasks.spawn(until(shutdown.clone(), grounds::run(lead.clone(), unkept)));
+    tasks.spawn(until(shutdown.clone(), rendezvous::run(lead.clone())));
     let control = control::run(lead.clone(), settings.mesh);
     tasks.spawn(until(shutdown.clone(), control));
     Ok((lead, trouble))

@@ -18,7 +18,7 @@ use crate::{
     ask::{Answer, Ask, AskError, MemberKey},
     grounds::{self, Entry},
     join::SEAT,
-    members,
+    members, rendezvous,
 };
 
 /// The largest message of a lead, bytes.
@@ -37,6 +37,8 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(addresses::HERE, post(here))
         .route(grounds::TELL, post(hear_grounds))
         .route(grounds::FIND, post(find_grounds))
+        .route(rendezvous::POLL, post(poll_rendezvous))
+        .route(rendezvous::ANNOUNCE, post(announce))
         .layer(DefaultBodyLimit::max(LIMIT))
         .with_state(lead)
 }
@@ -70,6 +72,13 @@ fn is_member(lead: &Lead, identity: &Identity) -> bool {
     let members = lead.members();
     let mut members = members.iter();
     members.any(|member| is_named(identity, &member.name))
+}
+
+fn admit_member(lead: &Lead, identity: &Identity) -> Result<(), (StatusCode, String)> {
+    match is_member(lead, identity) {
+        true => Ok(()),
+        false => Err(stranger(identity)),
+    }
 }
 
 fn is_named(identity: &Identity, lead: &str) -> bool {
@@ -125,13 +134,31 @@ async fn hear_grounds(
     Extension(identity): Extension<Identity>,
     body: Bytes,
 ) -> Reply {
-    if !is_member(&lead, &identity) {
-        return Err(stranger(&identity));
-    }
+    admit_member(&lead, &identity)?;
     let entry: Entry = read(&body)?;
     write(&lead.grounds.hear(entry, lead.clock.now_ms()).await)
 }
 
 async fn find_grounds(State(lead): State<Arc<Lead>>, body: Bytes) -> Reply {
     write(&lead.grounds.find(read(&body)?).await)
+}
+
+async fn poll_rendezvous(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    write(&lead.poll_rendezvous(read(&body)?).await)
+}
+
+async fn announce(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    let (name, addresses) = read(&body)?;
+    lead.note_relay(name, addresses);
+    write(&())
 }

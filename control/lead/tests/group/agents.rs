@@ -68,6 +68,7 @@ fn node() -> NodeReport {
         reached: Vec::new(),
         draining_flows: Vec::new(),
         used4: Vec::new(),
+        ..NodeReport::default()
     }
 }
 
@@ -107,7 +108,7 @@ pub(crate) struct TestAgent {
     asked: Arc<AtomicU64>,
     renewed: u64,
     pub(crate) reached: Option<ResumePoint>,
-    conditions: Conditions,
+    pub(crate) conditions: Conditions,
     pub(crate) calls: Vec<Call>,
     pub(crate) addresses: Addresses,
     pub(crate) goals: GoalStates,

@@ -352,6 +352,7 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     for (identity, ask) in [
         ("weft://demo/user/eve", "GET /v1/backup"),
         ("weft://demo/user/eve/viewer", "GET /v1/status"),
+        ("weft://demo/relay/r", "GET /v1/status"),
         ("weft://demo/lead/a", "POST /raft/v1/vote"),
         ("weft://demo/lead/z", "POST /raft/v1/ask"),
     ] {

@@ -66,10 +66,11 @@ pub(crate) struct TestMesh {
     /// Those that joined later.
     joining: BTreeSet<String>,
     running: BTreeMap<String, Running>,
-    /// The disk reserve in bytes. This and the next two apply to leads started afterwards.
+    /// The disk reserve in bytes. This and the next three apply to leads started afterwards.
     pub(crate) reserve: Option<u64>,
     pub(crate) requests_per_second: NonZeroU32,
     pub(crate) oidc: Option<PathBuf>,
+    pub(crate) relay: Option<weft_relay::Limits>,
 }
 
 impl TestMesh {
@@ -141,6 +142,7 @@ impl TestMesh {
             reserve: None,
             requests_per_second: REQUESTS,
             oidc: None,
+            relay: Some(weft_relay::Limits::default()),
         };
         for (name, listener) in listeners {
             if running.contains(&name.as_str()) {
@@ -211,6 +213,7 @@ impl TestMesh {
             tokens: None,
             metrics: None,
             oidc: self.oidc.clone(),
+            relay: self.relay,
             mesh: Some(self.dir.path().join("ca/mesh.json")),
             peers: match self.joining.contains(name) {
                 true => BTreeMap::new(),

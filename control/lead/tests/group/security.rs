@@ -34,7 +34,7 @@ pub(crate) async fn start(leads: &[&str]) -> TestMesh {
     mesh
 }
 
-async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
+pub(crate) async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
     let (status, changed): (_, Changed) = mesh.post(lead, "/v1/revocations", body).await;
     assert_eq!((status, changed.changed), (StatusCode::OK, true), "{body}");
 }

@@ -1,0 +1,140 @@
+//! Sends an agent's conditions to the leader, and the mesh's conditions back.
+//!
+//! Each message of the agent is answered. In between, the last answer is sent again as soon as the relays or the
+//! candidates of the cluster's peers differ, also because the cluster has a new peer.
+
+use control_api::stream::ToAgent;
+use control_core::{base::KnowledgeBase, index::DirtyTables, name::Name, table::RemoteRefs};
+use netmanager_api::conditions::{Conditions, ConditionsFilter};
+use tokio::{
+    sync::watch,
+    time::{Duration, Instant, sleep, sleep_until},
+};
+use tonic::Status;
+use weft_lead_leader::{
+    Lead,
+    ask::{Answer, Ask, AskError},
+};
+
+use super::{Sender, send, unavailable};
+
+/// Least interval between unrequested updates of one agent.
+const PUSH_INTERVAL: Duration = Duration::from_millis(100);
+/// Least interval at which new tables recompute the filter, which costs as much as a table.
+const FILTER_INTERVAL: Duration = Duration::from_millis(500);
+/// The same per cluster of the mesh, so that all streams together do so at most 100 times a second.
+const FILTER_INTERVAL_PER_CLUSTER: Duration = Duration::from_millis(10);
+
+pub(super) struct Exchange<'a> {
+    lead: &'a Lead,
+    cluster: &'a Name,
+    session: u64,
+    /// The nodes and backends that the cluster's tables refer to.
+    filter: ConditionsFilter,
+    /// The log index at which `filter` was computed.
+    seen: Option<u64>,
+}
+
+impl<'a> Exchange<'a> {
+    pub(super) fn new(lead: &'a Lead, cluster: &'a Name, session: u64) -> Self {
+        Self {
+            lead,
+            cluster,
+            session,
+            filter: ConditionsFilter::default(),
+            seen: None,
+        }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut newest: watch::Receiver<Conditions>,
+        outbound: &Sender,
+    ) -> Result<(), Status> {
+        let (mut rendezvous, mut applied) = (self.lead.rendezvous(), self.lead.replica.watch());
+        let mut sent: Option<Conditions> = None;
+        let mut filter_at = Instant::now();
+        loop {
+            let pushed = async {
+                sleep(PUSH_INTERVAL).await;
+                rendezvous.changed().await
+            };
+            let has_new_tables = async {
+                sleep_until(filter_at).await;
+                applied.changed().await
+            };
+            let answer = tokio::select! {
+                biased;
+                said = newest.changed() => {
+                    if said.is_err() {
+                        return Ok(());
+                    }
+                    let conditions = newest.borrow_and_update().clone();
+                    self.ask(conditions).await?
+                }
+                Ok(()) = has_new_tables, if sent.is_some() => {
+                    let clusters = self.lead.replica.read(|base| base.clusters.len() as u32);
+                    filter_at = Instant::now() + FILTER_INTERVAL.max(clusters * FILTER_INTERVAL_PER_CLUSTER);
+                    self.update_filter();
+                    None
+                }
+                Ok(()) = pushed, if sent.is_some() => None,
+            };
+            let is_answer = answer.is_some();
+            let Some(mut conditions) = answer.or_else(|| sent.clone()) else {
+                continue;
+            };
+            {
+                let rendezvous = rendezvous.borrow_and_update();
+                conditions.candidates = rendezvous.candidates_of(&self.filter.nodes);
+                conditions.relays = Some(rendezvous.relays());
+            }
+            if is_answer || sent.as_ref() != Some(&conditions) {
+                sent = Some(conditions.clone());
+                send(outbound, ToAgent::Conditions(conditions)).await?;
+            }
+        }
+    }
+
+    /// The part of the mesh's conditions that concerns the cluster; `None` without a leader.
+    async fn ask(&mut self, conditions: Conditions) -> Result<Option<Conditions>, Status> {
+        let ask = Ask::Exchange {
+            cluster: self.cluster.clone(),
+            session: self.session,
+            conditions,
+        };
+        match self.lead.ask(ask).await {
+            Ok(Answer::Conditions(all)) => {
+                self.update_filter();
+                Ok(Some(all.of(&self.filter)))
+            }
+            Err(error @ AskError::SessionOver { .. }) => Err(unavailable(error)),
+            // The agent repeats itself; meanwhile its nodes go on with what they have.
+            Ok(_) => Ok(None),
+            Err(error) => {
+                tracing::debug!(cluster = %self.cluster, %error, "no conditions");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Recomputes the filter if the tables may have changed.
+    fn update_filter(&mut self) {
+        let (cluster, seen) = (self.cluster, self.seen);
+        let is_same = |base: &KnowledgeBase| {
+            let changed = seen.map(|seen| base.tables_changed(cluster, seen));
+            changed.is_some_and(|changed| changed == DirtyTables::Nodes(Vec::new()))
+        };
+        let (seen, named) = self.lead.replica.read(|base| {
+            let named = (!is_same(base)).then(|| RemoteRefs::of(base, cluster));
+            (base.index, named)
+        });
+        self.seen = Some(seen);
+        if let Some(named) = named {
+            self.filter = ConditionsFilter {
+                nodes: named.nodes,
+                backends: named.endpoints,
+            };
+        }
+    }
+}
