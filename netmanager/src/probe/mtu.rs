@@ -3,7 +3,7 @@
 //! ```text
 //!             answer at `low`                     three misses at the size that is in use
 //!  searching ------------------> settled ------------------------> doubted
-//!      ^   sizes between low and high                                | the floor is answered: the path has shrunk
+//!      ^   sizes between low and high                                | the floor passes and that size fails again
 //!      '-------------------------------------------------------------'   (if not, the peer is silent: nothing changes)
 //! ```
 //!
@@ -60,12 +60,15 @@ enum Phase {
     Settled { raise: Duration },
     /// The current MTU failed; checking whether any size passes.
     Doubted,
+    /// The floor passed, maybe because an outage has just ended: the current MTU gets one more try, with this timeout.
+    Rechecking(Duration),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Open {
     sequence: u64,
     sent: Duration,
+    expires: Duration,
     size: u32,
 }
 
@@ -120,12 +123,19 @@ impl Paths {
         self.most = most;
     }
 
+    /// Probes for a larger size at once, because packets to `node` take another way.
+    pub fn search_again(&mut self, node: u32, now: Duration) {
+        if let Some(path) = self.peers.get_mut(&node) {
+            *path = Path::new(self.most, path.mtu, now);
+        }
+    }
+
     /// The next deadline for [`Paths::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         self.peers
             .values()
-            .map(|path| path.open.map_or(path.due, |open| open.sent + TIMEOUT))
+            .map(|path| path.open.map_or(path.due, |open| open.expires))
             .min()
     }
 
@@ -134,16 +144,21 @@ impl Paths {
         let (rest, most) = (self.rest(), self.most);
         let mut probes = Vec::new();
         for (node, path) in &mut self.peers {
-            if path.open.is_some_and(|open| now >= open.sent + TIMEOUT) {
+            if path.open.is_some_and(|open| now >= open.expires) {
                 path.missed(now, rest);
             }
             if path.open.is_some() || now < path.due {
                 continue;
             }
             self.sequence += 1;
+            let timeout = match path.phase {
+                Phase::Rechecking(timeout) => timeout,
+                _ => TIMEOUT,
+            };
             let open = Open {
                 sequence: self.sequence,
                 sent: now,
+                expires: now + timeout,
                 size: path.size(now, most),
             };
             path.open = Some(open);
@@ -164,12 +179,12 @@ impl Paths {
         };
         let Some(open) = path
             .open
-            .take_if(|open| open.sequence == sequence && now < open.sent + TIMEOUT)
+            .take_if(|open| open.sequence == sequence && now < open.expires)
         else {
             return false;
         };
         let before = path.mtu;
-        path.passed(open.size, now, rest);
+        path.passed(open, now, rest);
         path.mtu != before
     }
 
@@ -219,7 +234,7 @@ impl Path {
             self.phase = Phase::Searching;
         }
         match self.phase {
-            Phase::Settled { .. } => self.mtu,
+            Phase::Settled { .. } | Phase::Rechecking(_) => self.mtu,
             Phase::Doubted => PATH_FLOOR,
             // Nothing was refused yet.
             Phase::Searching if self.high == most + 1 => most,
@@ -228,20 +243,18 @@ impl Path {
         }
     }
 
-    fn passed(&mut self, size: u32, now: Duration, rest: Duration) {
+    fn passed(&mut self, open: Open, now: Duration, rest: Duration) {
         self.lost = 0;
         match self.phase {
             Phase::Settled { .. } => self.due = now + rest,
             Phase::Doubted => {
-                self.high = self.mtu;
-                self.low = PATH_FLOOR;
-                self.mtu = PATH_FLOOR;
-                self.search(now, rest);
+                self.phase = Phase::Rechecking(TIMEOUT.min(TIMEOUT / 2 + (now - open.sent)));
+                self.due = now;
             }
-            Phase::Searching => {
+            Phase::Searching | Phase::Rechecking(_) => {
                 // Nothing smaller than what is in use is asked for.
-                self.low = size;
-                self.mtu = size;
+                self.low = open.size;
+                self.mtu = open.size;
                 self.search(now, rest);
             }
         }
@@ -253,7 +266,7 @@ impl Path {
         };
         self.lost += 1;
         self.due = now;
-        if self.lost < TRIES {
+        if self.lost < TRIES && !matches!(self.phase, Phase::Rechecking(_)) {
             return;
         }
         self.lost = 0;
@@ -263,6 +276,12 @@ impl Path {
             Phase::Doubted => {
                 self.phase = Phase::Settled { raise: now + RAISE };
                 self.due = now + rest;
+            }
+            Phase::Rechecking(_) => {
+                self.high = self.mtu;
+                self.low = PATH_FLOOR;
+                self.mtu = PATH_FLOOR;
+                self.search(now, rest);
             }
             // It may be the peer that is silent.
             Phase::Searching if open.size <= self.mtu => self.phase = Phase::Doubted,

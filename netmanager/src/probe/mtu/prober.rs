@@ -17,7 +17,12 @@ use std::{
 
 use ebpf_common::{addr::Mesh6, layout::PATH_PORT};
 use rustix::net::sockopt::{Ipv6PathMtuDiscovery, set_ipv6_mtu_discover};
-use tokio::{net::UdpSocket, sync::watch, task::JoinHandle, time::sleep_until};
+use tokio::{
+    net::UdpSocket,
+    sync::{mpsc, watch},
+    task::JoinHandle,
+    time::sleep_until,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::Paths;
@@ -43,6 +48,7 @@ type Targets = (BTreeSet<u32>, u32);
 #[derive(Debug)]
 pub struct PathProbes {
     targets: watch::Sender<Targets>,
+    rerouted: mpsc::UnboundedSender<u32>,
     task: JoinHandle<()>,
 }
 
@@ -61,7 +67,9 @@ impl PathProbes {
         let socket = UdpSocket::bind((endpoint(mesh, node), PATH_PORT)).await?;
         set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
         let (targets, wanted) = watch::channel((BTreeSet::new(), 0));
+        let (rerouted, reroutes) = mpsc::unbounded_channel();
         let prober = Prober {
+            reroutes,
             mesh,
             socket,
             began: Instant::now(),
@@ -69,7 +77,16 @@ impl PathProbes {
             message: vec![0; MOST],
         };
         let task = tokio::spawn(prober.run(wanted, narrow, shutdown));
-        Ok(Self { targets, task })
+        Ok(Self {
+            targets,
+            rerouted,
+            task,
+        })
+    }
+
+    /// Measures the path to `node` again.
+    pub fn search_again(&self, node: u32) {
+        let _ = self.rerouted.send(node);
     }
 
     /// Measures the paths to exactly `nodes` from now on, up to `most` bytes.
@@ -113,6 +130,7 @@ fn decode(bytes: &[u8]) -> Option<(u8, u64)> {
 }
 
 struct Prober {
+    reroutes: mpsc::UnboundedReceiver<u32>,
     mesh: Mesh6,
     socket: UdpSocket,
     began: Instant,
@@ -145,6 +163,7 @@ impl Prober {
                     let now = self.now();
                     self.paths.set(nodes, most, now);
                 }
+                Some(node) = self.reroutes.recv() => self.paths.search_again(node, self.now()),
                 received = self.socket.recv_from(&mut self.message) => match received {
                     Ok((len, from)) => self.heard(len, from).await,
                     // An ICMP error for one of our probes, which counts as lost anyway.

@@ -155,6 +155,27 @@ fn one_or_two_lost_probes_change_nothing() {
 }
 
 #[test]
+fn an_outage_of_any_length_leaves_the_mtu_alone() {
+    for lost in TRIES..5 * TRIES {
+        let mut world = World::new(DEVICE, DEVICE);
+        world.pass(LONG);
+        world.lose = lost;
+        world.pass(LONG);
+        assert_eq!((world.mtu(), world.lose), (DEVICE, 0), "{lost} lost");
+    }
+}
+
+#[test]
+fn another_way_to_a_peer_is_searched_at_once() {
+    let mut world = World::new(DEVICE, 1300);
+    world.pass(LONG);
+    world.carries = DEVICE;
+    world.paths.search_again(PEER, world.now);
+    world.pass(Duration::from_millis(20));
+    assert_eq!(world.mtu(), DEVICE);
+}
+
+#[test]
 fn late_foreign_and_repeated_answers_count_for_nothing() {
     let mut paths = Paths::default();
     paths.set([PEER], DEVICE, Duration::ZERO);
