@@ -8,17 +8,18 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand, ValueEnum, builder::RangedI64ValueParser};
-use netmanager_api::cni::DEFAULT_SOCKET;
+use netmanager_api::{cni::DEFAULT_SOCKET, dial::HostPort};
 use tokio::runtime;
 
 use crate::{
-    daemon::{self, Settings, TunnelSettings},
+    daemon::{self, Settings, TraversalSettings, TunnelSettings},
     datapath::{HookMode, Sizes, hand_back, remove_pins},
     enrol::Enrolment,
     follow::Agent,
     guard,
     install::Install,
     links::Links,
+    paths::{self, candidates::Advertised},
     store::{Store, StoreError},
     tunnel,
     wireguard::{Tunnels, WireGuard},
@@ -38,6 +39,8 @@ enum Command {
     Run(Box<Run>),
     /// Runs a userspace tunnel; started by `run`, and outlives it.
     Tunnel(tunnel::Options),
+    /// Finds direct paths to peers and relays the others; started by `run`, and outlives it.
+    Paths(paths::Options),
     /// Starts userspace tunnels for a NetManager that runs in another container.
     Tunnels(tunnel::KeeperOptions),
     /// Blocks mesh traffic from leaving by a default route until `run` starts; use it early in boot.
@@ -96,6 +99,13 @@ struct Run {
     /// Address by which other nodes reach this one, best first; else those of the default route's link.
     #[arg(long)]
     underlay: Vec<IpAddr>,
+    /// A public address that leads to the tunnel, such as a forwarded port; a renewal also uses the next port. Needed
+    /// only if the node cannot learn it from a relay.
+    #[arg(long, value_name = "IP[:PORT]", requires = "credentials")]
+    advertise: Vec<Advertised>,
+    /// A relay to use besides those that the agent names.
+    #[arg(long, value_name = "HOST:PORT", requires = "credentials")]
+    relay: Vec<HostPort>,
     #[command(flatten)]
     install: CniFolders,
     /// Serve Prometheus metrics on this address (IP:PORT).
@@ -225,6 +235,8 @@ struct Downgrade {
 impl Downgrade {
     fn execute(&self) -> anyhow::Result<()> {
         let _lock = Store::open(&self.state)?;
+        let stopped = current_thread()?.block_on(paths::process::stop(&self.state));
+        stopped.context("failed to stop the path manager")?;
         Ok(hand_back(&self.bpffs)?)
     }
 }
@@ -245,6 +257,7 @@ impl Cli {
                 Ok(())
             }
             Command::Tunnel(options) => Ok(tunnel::run(&options)?),
+            Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
             Command::Guard(options) => current_thread()?.block_on(options.execute()),
             Command::Downgrade(options) => options.execute(),
@@ -280,6 +293,7 @@ impl Remove {
             is_renewed: false,
             keeper: self.tunnels,
         };
+        let stopped = paths::process::stop(&self.state).await;
         let mut tunnel = Ok(());
         for generation in 0..2 {
             let place = settings.place(generation, &self.state, tunnel::mtu_over(1_500));
@@ -301,12 +315,18 @@ impl Remove {
         node?;
         pods?;
         installed?;
+        stopped.context("failed to stop the path manager")?;
         Ok(tunnel?)
     }
 }
 
 impl Run {
     fn settings(self) -> Settings {
+        let traversal = TraversalSettings {
+            credentials: self.credentials.clone(),
+            advertised: self.advertise,
+            relays: self.relay.iter().map(ToString::to_string).collect(),
+        };
         let agent = self
             .agent
             .zip(self.credentials)
@@ -350,6 +370,7 @@ impl Run {
                 is_renewed: self.renew_tunnel,
                 keeper: self.tunnels,
             },
+            traversal,
             underlay: self.underlay,
             install: self.install.install(),
             metrics: self.metrics,

@@ -42,13 +42,16 @@ mod attach;
 mod conditions;
 mod explain;
 mod node;
-mod paths;
+mod path_mtu;
 mod prefixes;
 mod report;
 mod sweep;
+mod traversal;
 mod tunnels;
 
 use node::Node;
+use traversal::Traversal;
+pub use traversal::TraversalSettings;
 pub use tunnels::TunnelSettings;
 
 /// Interval of periodic work.
@@ -79,6 +82,7 @@ pub struct Settings {
     /// Names of the two ends of the node endpoint: the one with the addresses, the one with the program.
     pub endpoint_names: (String, String),
     pub tunnel: TunnelSettings,
+    pub traversal: TraversalSettings,
     /// Addresses by which other nodes reach this one; empty asks the kernel.
     pub underlay: Vec<IpAddr>,
     /// `None` if the plugin is installed externally.
@@ -190,10 +194,13 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     let (table_sender, mut tables) = mpsc::channel(4);
     let (told, mut conditions) = watch::channel(Conditions::default());
     let (identified, mut pods) = watch::channel(None);
+    let (revoked, revocations) = watch::channel(Default::default());
+    let traversal = Traversal::start(&mut tasks, &settings, &store, revocations).await?;
+    let mut path_status = traversal.status.clone();
     let tunnel = tunnels::spawn(
         &mut tasks,
         &settings,
-        store.clone(),
+        (store.clone(), path_status.clone()),
         mtu as u16,
         shutdown.clone(),
     )?;
@@ -214,6 +221,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         mtu,
         underlay,
         tunnel,
+        traversal,
         outbox,
         gauges,
         deaths,
@@ -232,6 +240,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
             tables: table_sender.clone(),
             conditions: told,
             pods: identified,
+            revoked,
         };
         tasks.spawn(follow::follow(agent, outgoing, inbox));
     }
@@ -269,6 +278,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
                 node.links_changed().await;
             }
             Ok(()) = carried.changed() => node.reconcile().await,
+            Ok(()) = path_status.changed() => node.paths_changed(),
             () = node.observed() => node.take_sight().await,
             Ok(()) = narrowed.changed() => node.reconcile().await,
             _ = ticks.tick() => node.tick().await,

@@ -66,6 +66,8 @@ pub struct Inbox {
     pub conditions: watch::Sender<Conditions>,
     /// Instances by pod UID; `None` until the agent sends them.
     pub pods: watch::Sender<Option<Pods>>,
+    /// Every revocation that the node has heard of.
+    pub revoked: watch::Sender<Revoked>,
 }
 
 /// The agent's address and this node's credentials.
@@ -213,6 +215,7 @@ async fn session(
                     // Merge: an agent that just joined, or uses a lagging lead, may have an incomplete list.
                     revoked.join(newer);
                     way.revoked.set(revoked.clone());
+                    inbox.revoked.send_replace(revoked.clone());
                 }
                 None => return Err(FollowError::Ended("without a reason".to_owned())),
             },

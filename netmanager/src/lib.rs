@@ -21,6 +21,7 @@ pub mod janitor;
 pub mod links;
 pub mod metrics;
 pub mod observe;
+pub mod paths;
 pub mod plan;
 pub mod policy;
 pub mod probe;

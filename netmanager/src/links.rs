@@ -275,7 +275,8 @@ pub fn watch_links() -> Result<(watch::Receiver<u64>, JoinHandle<()>), LinksErro
         let connection = tokio::spawn(connection);
         while let Some((message, _)) = messages.next().await {
             match message.payload {
-                InnerMessage(NewRoute(_)) => {}
+                // A default route selects the underlay.
+                InnerMessage(NewRoute(route)) if route.header.destination_prefix_length > 0 => {}
                 InnerMessage(DelRoute(route)) if route.header.protocol != PROTOCOL => {}
                 _ => sender.send_modify(|count| *count += 1),
             }

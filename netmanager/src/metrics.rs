@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use netmanager_api::{metrics, table::Revision};
+use netmanager_api::{
+    metrics,
+    table::{PeerPath, Revision},
+};
 use tokio::{
     net::TcpListener,
     sync::{mpsc, oneshot, watch},
@@ -39,6 +42,8 @@ pub struct Gauges {
     pub unreachable: usize,
     /// Round-trip times by node number, microseconds.
     pub rtt_us: BTreeMap<u32, u32>,
+    /// Paths by node number; `None` is direct.
+    pub paths: BTreeMap<u32, Option<PeerPath>>,
     /// The largest packet that the tunnel takes, bytes; 0 while there is none.
     pub tunnel_mtu: u32,
     /// Entries in use, of the maps that user space fills.

@@ -26,6 +26,7 @@ mod link;
 pub mod peers;
 
 pub use device::WireGuard;
+pub(crate) use device::{read_peers, set_endpoints};
 use key::{KeyError, PublicKey};
 use peers::{PeerOp, PresentPeer, WantedPeer};
 
@@ -57,7 +58,8 @@ pub trait Tunnels: Send {
 }
 
 /// The WireGuard implementation behind a device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// The kernel.
     Kernel,

@@ -88,6 +88,7 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
         tables: sender,
         conditions: told,
         pods: watch::Sender::new(None),
+        revoked: watch::Sender::default(),
     };
     Follower {
         tables,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 mod trace;
 
-pub use trace::{Backend, BackendRoute, Outcome, Trace, TraceRequest};
+pub use trace::{Backend, BackendRoute, NodePath, Outcome, Trace, TraceRequest};
 
 pub const DEFAULT_SOCKET: &str = "/run/weft/observe.sock";
 /// The longest line either side accepts, bytes.

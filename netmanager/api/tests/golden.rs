@@ -384,6 +384,7 @@ fn the_observe_door_speaks_as_before() {
     ];
     for (name, outcome) in outcomes {
         let trace = Trace {
+            paths: Vec::new(),
             node: "n1".into(),
             from: "shop/client".into(),
             source: "10.16.0.2:40000".parse().unwrap(),

@@ -84,6 +84,7 @@ impl ConditionsCache {
 impl Node {
     /// Conditions came from the agent.
     pub(super) async fn take_conditions(&mut self, conditions: Conditions) {
+        self.take_hints(&conditions);
         let now = monotonic();
         self.told.hear(conditions, now);
         let mut sight = self.sight.clone();

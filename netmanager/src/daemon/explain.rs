@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::SystemTime};
 
 use ebpf_common::{addr::NODE_ENDPOINT, layout::Endpoint};
-use netmanager_api::observe::{BackendRoute, Outcome, Trace, TraceRequest, is_named};
+use netmanager_api::{
+    observe::{BackendRoute, NodePath, Outcome, Trace, TraceRequest, is_named},
+    table::{PathState, PeerPath},
+};
 
 use super::node::Node;
 use crate::{
@@ -66,7 +69,8 @@ impl Node {
             endpoint: &endpoint,
             names: &names,
         };
-        let trace = trace::trace(&live, asker, &request)?;
+        let mut trace = trace::trace(&live, asker, &request)?;
+        trace.paths = self.paths_to(&trace.outcome, &names);
         let probe = request.probe.then(|| Plan {
             netns,
             is_tcp: request.protocol == "tcp",
@@ -75,6 +79,20 @@ impl Node {
             elsewhere: elsewhere(&trace),
         });
         Ok(TraceWithProbe { trace, probe })
+    }
+
+    /// The known paths to the nodes of an outcome's backends.
+    fn paths_to(&self, outcome: &Outcome, names: &Names) -> Vec<NodePath> {
+        let backends = outcome.backends();
+        let paths = self.known_paths().into_iter().filter_map(|(node, detail)| {
+            Some(NodePath {
+                node: names.peers.get(&node)?.clone(),
+                state: detail.as_ref().map_or(PathState::Direct, PeerPath::state),
+                detail,
+            })
+        });
+        let is_used = |path: &NodePath| backends.iter().any(|it| it.node == path.node);
+        paths.filter(is_used).collect()
     }
 
     /// The endpoint of a pod, by its name or the last part of it, and its network namespace.

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings, conditions::ConditionsCache, monotonic, paths::Paths,
-    prefixes::without_ipv4, tunnels::TunnelHandle, wall_ms,
+    DaemonError, Settings, conditions::ConditionsCache, monotonic, path_mtu::Paths,
+    prefixes::without_ipv4, traversal::Traversal, tunnels::TunnelHandle, wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -56,6 +56,7 @@ pub(super) struct Parts {
     pub(super) mtu: u32,
     pub(super) underlay: Vec<IpAddr>,
     pub(super) tunnel: TunnelHandle,
+    pub(super) traversal: Traversal,
     pub(super) outbox: watch::Sender<Outbox>,
     pub(super) gauges: watch::Sender<Gauges>,
     pub(super) deaths: watch::Sender<Arc<DeadBackends>>,
@@ -265,6 +266,7 @@ impl Node {
     pub(super) async fn links_changed(&mut self) {
         self.endpoint = None;
         self.follow_mtu().await;
+        self.follow_addresses().await;
         self.collect_garbage().await;
         self.reconcile().await;
         // Without a usable table, reconciliation has not restored the guards.
@@ -297,6 +299,22 @@ impl Node {
             );
             self.parts.mtu = found;
             self.parts.tunnel.set_mtu(found as u16);
+        }
+    }
+
+    /// Adopts the current addresses of the default route's link, unless `--underlay` names some. The last ones stay
+    /// while there are none.
+    async fn follow_addresses(&mut self) {
+        if !self.parts.settings.underlay.is_empty() {
+            return;
+        }
+        match self.parts.links.underlay_addresses().await {
+            Ok(found) if found.is_empty() || found == self.parts.underlay => {}
+            Ok(found) => {
+                tracing::info!(underlay = ?found, "the node's addresses changed");
+                self.parts.underlay = found;
+            }
+            Err(error) => tracing::warn!(error = chain(&error), "failed to list addresses"),
         }
     }
 
@@ -339,6 +357,7 @@ impl Node {
         if is_resync || self.trouble.is_some() || self.planner.is_resting() {
             self.reconcile().await;
         } else {
+            self.configure_paths();
             self.publish();
         }
     }
@@ -375,6 +394,7 @@ impl Node {
         };
         let table = self.table.clone().unwrap_or_else(|| received.clone());
         self.parts.tunnel.carry(&table).await;
+        self.configure_paths();
         self.attach_programs(&endpoint)?;
         let inputs = Inputs {
             table: &table,
@@ -465,8 +485,8 @@ impl Node {
             .iter()
             .map(|pod| (pod.ifindex, Hook::Pod))
             .collect();
-        let devices = self.parts.tunnel.devices();
-        others.extend(devices.map(|ifindex| (ifindex, Hook::Tunnel)));
+        let devices = self.parts.tunnel.devices().into_iter();
+        others.extend(devices.map(|device| (device.ifindex, Hook::Tunnel)));
         for (ifindex, hook) in others {
             match self.parts.datapath.attach(ifindex, hook) {
                 // The link was just removed; its event follows.

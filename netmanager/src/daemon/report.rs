@@ -110,7 +110,10 @@ impl Node {
             reached: self.reached.iter().cloned().collect(),
             draining_flows,
             coordinate: self.coordinate,
-            ..Measured::default()
+            paths: self.peer_paths(),
+            candidates: self.candidates(),
+            tunnel_mtu: self.tunnel().map_or(0, |tunnel| tunnel.mtu),
+            path_mtu: self.paths.narrow.borrow().clone(),
         };
         let hello = self.hello();
         let endpoints = self.attachments.endpoints();
@@ -123,7 +126,8 @@ impl Node {
             gauges.has_trouble = self.trouble.is_some();
             gauges.unreachable = self.sight.unreachable.len();
             gauges.rtt_us.clone_from(&self.sight.rtt_us);
-            gauges.tunnel_mtu = self.tunnel().map_or(0, |tunnel| tunnel.mtu);
+            gauges.paths = self.known_paths();
+            gauges.tunnel_mtu = measured.tunnel_mtu;
             gauges.map_entries = self.map_entries();
             if gauges.map_sizes.is_empty() {
                 gauges.map_sizes = self.parts.datapath.map_sizes();

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::{DaemonError, Settings};
 use crate::{
     follow::chain,
+    paths::{control::Status, shim},
     store::Store,
     tunnel::key_path,
     wireguard::{
@@ -102,7 +103,7 @@ pub(super) struct TunnelStatus {
     /// The newest device, which is advertised to peers.
     announced: Option<Device>,
     /// Every device that packets may come out of.
-    ifindexes: Vec<u32>,
+    devices: Vec<Device>,
     /// The table's peers that it has.
     peers: Vec<Peer>,
 }
@@ -127,9 +128,9 @@ impl TunnelHandle {
         self.carried.borrow().announced.clone()
     }
 
-    /// Every device that packets may come out of.
-    pub(super) fn devices(&self) -> impl Iterator<Item = u32> + use<> {
-        self.carried.borrow().ifindexes.clone().into_iter()
+    /// Every device that packets may come out of, the newest last.
+    pub(super) fn devices(&self) -> Vec<Device> {
+        self.carried.borrow().devices.clone()
     }
 
     /// Subscribes to changes of the device and its peers.
@@ -185,7 +186,7 @@ impl TunnelHandle {
 pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
     settings: &Settings,
-    store: Arc<Store>,
+    (store, paths): (Arc<Store>, watch::Receiver<Option<Status>>),
     mtu: u16,
     shutdown: CancellationToken,
 ) -> Result<TunnelHandle, DaemonError> {
@@ -225,6 +226,7 @@ pub(super) fn spawn(
         open: Box::new(open),
         forget_key: Box::new(forget_key),
         store,
+        paths,
         heard: None,
         is_needed: settings.agent.is_some(),
         carried: sender,
@@ -253,6 +255,8 @@ struct Keeper<T> {
     open: Open<T>,
     forget_key: Box<dyn Fn(u32) + Send>,
     store: Arc<Store>,
+    /// The path manager's status, while one runs.
+    paths: watch::Receiver<Option<Status>>,
     /// The old device's received bytes, and the time they last changed.
     heard: Option<(u64, Instant)>,
     /// Stays true once the device was needed.
@@ -313,13 +317,14 @@ impl<T: Tunnels> Keeper<T> {
         let device = self.tunnels.ensure().await?;
         let mut wrong = Vec::new();
         let mut carried = TunnelStatus {
-            ifindexes: vec![device.ifindex],
+            devices: vec![device.clone()],
             announced: Some(device.clone()),
             device: Some(device),
             peers: Vec::new(),
         };
         if let Some(table) = table {
-            let (wanted, bad) = peers::wanted(table);
+            let (mut wanted, bad) = peers::wanted(table);
+            self.start_on_shim(&mut wanted);
             wrong.extend(bad.iter().map(|peer| chain(peer)));
             if self.next.is_none() && self.must_move(&wanted).await? {
                 self.begin(mtu)?;
@@ -332,7 +337,7 @@ impl<T: Tunnels> Keeper<T> {
             carried.peers.clone_from(&table.peers);
         } else if let Some(next) = &mut self.next {
             let device = next.ensure().await?;
-            carried.ifindexes.push(device.ifindex);
+            carried.devices.push(device.clone());
             if self.generations.is_switched {
                 carried.device = Some(device.clone());
             }
@@ -344,6 +349,18 @@ impl<T: Tunnels> Keeper<T> {
             is_new
         });
         Ok(wrong)
+    }
+
+    /// Replaces the table's endpoints by the shim's, if a path manager runs.
+    fn start_on_shim(&self, wanted: &mut BTreeMap<PublicKey, WantedPeer>) {
+        let Some(port) = self.paths.borrow().as_ref().map(|status| status.port) else {
+            return;
+        };
+        for peer in wanted.values_mut() {
+            let node = peers::node_number(&peer.allowed);
+            let on_shim = node.and_then(|node| shim::endpoint(node, port));
+            peer.endpoint = on_shim.or(peer.endpoint);
+        }
     }
 
     /// Whether this node, or one of its peers, is to have a next generation.
@@ -385,7 +402,7 @@ impl<T: Tunnels> Keeper<T> {
         let paired = generation::paired(&old, &next.report().await?.peers, wanted);
         note(next.apply(&paired).await?);
         note(self.tunnels.apply(&generation::held(&old, wanted)).await?);
-        carried.ifindexes.push(device.ifindex);
+        carried.devices.push(device.clone());
         carried.announced = Some(device.clone());
         if !self.generations.is_switched && generation::is_ready(&old, &next.report().await?.peers)
         {
@@ -426,7 +443,7 @@ impl<T: Tunnels> Keeper<T> {
             current: self.generations.current + 1,
             ..Generations::default()
         };
-        carried.ifindexes = carried.device.iter().map(|device| device.ifindex).collect();
+        carried.devices = carried.device.iter().cloned().collect();
         tracing::info!(
             generation = self.generations.current,
             "the old tunnel is removed"

@@ -41,6 +41,8 @@ families! {
         "1 while the kernel does not match the table.";
     PEERS: "weft_peers" "gauge" ["state"]
         "Nodes that this node's traffic may go to, by whether their probes answer.";
+    PATH: "weft_peer_path" "gauge" ["peer", "state", "cause"]
+        "1 for the path to each probed peer: direct, relayed or unreachable, with the cause if it is not direct.";
     RTT: "weft_peer_rtt_seconds" "gauge" ["peer"]
         "Smoothed round-trip time through the tunnel.";
     TUNNEL_UP: "weft_tunnel_up" "gauge" []

@@ -8,6 +8,7 @@ use ebpf_common::{
 };
 
 use netmanager_api::metrics::{Family, Text};
+use netmanager_api::table::{PathCause, PathState};
 
 use super::{Gauges, families};
 use crate::{
@@ -58,6 +59,17 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
         &families::PEERS,
         peers.map(|(state, count)| ([state.to_owned()], count)),
     );
+    let paths = gauges.paths.iter().filter_map(|(node, path)| {
+        let cause = path.as_ref().map(|path| path.cause);
+        let state = cause.map_or(PathState::Direct, PathCause::state);
+        let labels = [
+            names.peers.get(node)?.as_str(),
+            state.name(),
+            cause.map_or("", PathCause::name),
+        ];
+        Some((labels.map(str::to_owned), 1))
+    });
+    text.family(&families::PATH, paths);
     let rtts = gauges.rtt_us.iter().filter_map(|(node, rtt_us)| {
         let peer = names.peers.get(node)?;
         Some(([peer.clone()], f64::from(*rtt_us) / 1e6))

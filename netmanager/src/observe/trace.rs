@@ -90,6 +90,7 @@ pub fn trace(
             _ => None,
         },
         outcome,
+        paths: Vec::new(),
     })
 }
 

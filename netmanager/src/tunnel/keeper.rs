@@ -1,4 +1,4 @@
-//! Userspace tunnels of a node whose NetManager runs in a container: they run in another one, so that they outlive it.
+//! Starts the userspace tunnels and the path manager in another container than the NetManager's, so that they outlive it.
 //!
 //! ```text
 //!  weft-netmanager run --tunnels SOCKET --Request, a line of JSON--> weft-netmanager tunnels --socket SOCKET
@@ -37,6 +37,8 @@ pub(super) enum Request {
     },
     /// End the tunnel of this name, if it was started here.
     Stop { name: String },
+    /// Start the path manager of this state directory.
+    StartPaths { state: PathBuf },
 }
 
 /// The options of `weft-netmanager tunnels`.
@@ -105,6 +107,9 @@ fn act(request: Request, tunnels: &mut BTreeMap<String, u32>) -> Result<(), Stri
                 tracing::warn!(name, ?status, "a tunnel ended");
             });
         }
+        Request::StartPaths { state } => {
+            crate::paths::process::spawn(&state).map_err(|error| error.to_string())?;
+        }
         Request::Stop { name } => {
             if let Some(number) = tunnels.remove(&name) {
                 // One that has ended already needs no signal.
@@ -113,6 +118,11 @@ fn act(request: Request, tunnels: &mut BTreeMap<String, u32>) -> Result<(), Stri
         }
     }
     Ok(())
+}
+
+/// Has the keeper at `socket` start a path manager.
+pub(crate) fn start_paths(socket: &Path, state: PathBuf) -> Result<(), SupervisorError> {
+    ask(socket, &Request::StartPaths { state })
 }
 
 /// Asks the keeper at `socket`.

@@ -32,8 +32,9 @@ const MAX_LOG: u64 = 1 << 20;
 /// Time allowed to exit after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// The version of newly started tunnels. The suffix counts features that the programs rely on: 1 is IPv4 fragmentation.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
+/// The version of newly started tunnels. The suffix counts features that the daemon relies on: 1 is IPv4 fragmentation, and
+/// 2 is roaming as the path manager needs it.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+2");
 
 #[derive(Clone, Debug)]
 pub struct Launch {
@@ -349,7 +350,7 @@ fn log_path(launch: &Launch) -> PathBuf {
 }
 
 /// Opens the log to append to; one that grew too long is begun anew.
-fn open_log(path: &Path) -> Result<File, SupervisorError> {
+pub(crate) fn open_log(path: &Path) -> Result<File, SupervisorError> {
     let state = |source| SupervisorError::State {
         action: "open",
         path: path.to_owned(),

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::SocketAddr,
     os::unix::net::UnixStream,
     time::{Duration, Instant, SystemTime},
 };
@@ -101,13 +102,6 @@ impl WireGuard {
         self.kind
     }
 
-    fn backend(&self) -> Backend {
-        match self.kind {
-            Kind::Kernel => Backend::Kernel,
-            Kind::Userspace => Backend::Userspace,
-        }
-    }
-
     fn failed(&self, action: &'static str) -> impl FnOnce(io::Error) -> TunnelsError + use<> {
         let name = self.config.name.clone();
         move |source| TunnelsError::Device {
@@ -136,25 +130,14 @@ impl WireGuard {
     }
 
     async fn read(&self) -> Result<WgDevice, TunnelsError> {
-        let (name, backend) = (self.name, self.backend());
-        let mut device = self
-            .ask("read", move || WgDevice::get(&name, backend))
-            .await?;
-        device.peers = whole(device.peers);
-        Ok(device)
+        let (name, kind) = (self.name, self.kind);
+        self.ask("read", move || read(&name, kind)).await
     }
 
     async fn update(&self, update: DeviceUpdate) -> Result<(), TunnelsError> {
-        let (name, backend) = (self.name, self.backend());
-        let socket = socket_path(&self.config.name);
-        self.ask("configure", move || {
-            if backend == Backend::Userspace {
-                // Without a socket the crate would start another program under our name.
-                UnixStream::connect(&socket)?;
-            }
-            update.apply(&name, backend)
-        })
-        .await
+        let (name, kind) = (self.name, self.kind);
+        self.ask("configure", move || configure(&name, kind, update))
+            .await
     }
 
     /// Makes a device of the kernel's with our key and port; one that is there keeps its sessions.
@@ -304,6 +287,50 @@ impl Tunnels for WireGuard {
             }
         }
     }
+}
+
+fn backend(kind: Kind) -> Backend {
+    match kind {
+        Kind::Kernel => Backend::Kernel,
+        Kind::Userspace => Backend::Userspace,
+    }
+}
+
+fn read(name: &InterfaceName, kind: Kind) -> io::Result<WgDevice> {
+    let mut device = WgDevice::get(name, backend(kind))?;
+    device.peers = whole(device.peers);
+    Ok(device)
+}
+
+fn configure(name: &InterfaceName, kind: Kind, update: DeviceUpdate) -> io::Result<()> {
+    if kind == Kind::Userspace {
+        // Without a socket the crate would start another program under our name.
+        UnixStream::connect(socket_path(&name.as_str_lossy()))?;
+    }
+    update.apply(name, backend(kind))
+}
+
+/// The peers of a device that the daemon keeps. Blocks.
+pub(crate) fn read_peers(name: &str, kind: Kind) -> io::Result<BTreeMap<PublicKey, PeerReport>> {
+    let (device, now) = (read(&name.parse()?, kind)?, SystemTime::now());
+    Ok(device.peers.iter().map(|peer| present(peer, now)).collect())
+}
+
+/// Sets the endpoints of peers of a device that the daemon keeps. Blocks.
+pub(crate) fn set_endpoints(
+    name: &str,
+    kind: Kind,
+    endpoints: &[(PublicKey, SocketAddr)],
+) -> io::Result<()> {
+    let name = name.parse()?;
+    // The crate would make a kernel device that has just been removed.
+    if kind == Kind::Kernel {
+        read(&name, kind)?;
+    }
+    let peers = endpoints.iter();
+    let peers = peers.map(|(key, to)| PeerConfigBuilder::new(&Key(key.0)).set_endpoint(*to));
+    let update = peers.fold(DeviceUpdate::new(), DeviceUpdate::add_peer);
+    configure(&name, kind, update)
 }
 
 /// Merges the parts into which the kernel splits a large peer. Parts after the first hold only allowed addresses.

@@ -12,13 +12,14 @@ use std::{
     str::FromStr,
 };
 
+use serde::{Deserialize, Serialize};
 use wireguard_control::Key;
 
 /// Only the owner may read the private key.
 const MODE: u32 = 0o600;
 
 /// A WireGuard public key; in text it is base64.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey(pub [u8; 32]);
 
 impl FromStr for PublicKey {

@@ -2,7 +2,8 @@
 //!
 //! A peer's endpoint in the table is where its node *says* it listens. A device knows better: it answers to
 //! the address that the last authenticated packet came from, which behind a NAT is another. So the table's
-//! endpoint is only used for a peer that is new or dead; that of a live one is never overwritten.
+//! endpoint, or the path manager's shim in its place, is only used for a peer that is new or dead. Only the
+//! [path manager](crate::paths) moves a live one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -140,6 +141,15 @@ pub fn wanted(table: &Table) -> (BTreeMap<PublicKey, WantedPeer>, Vec<BadPeer>) 
 /// The /96 of a node's endpoints.
 fn node_prefix(mesh: Mesh6, node: u32) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::from_bits(mesh.node_base(node)), Mesh6::NODE_LEN)
+}
+
+/// The number of the node whose /96 is among `allowed`.
+#[must_use]
+pub fn node_number(allowed: &BTreeSet<IpNet>) -> Option<u32> {
+    allowed.iter().find_map(|net| match net {
+        IpNet::V6(net) => Some((net.addr().to_bits() >> (128 - Mesh6::NODE_LEN)) as u32),
+        IpNet::V4(_) => None,
+    })
 }
 
 /// The changes that turn `have` into `want`: removals first, so that an address block that moves to another

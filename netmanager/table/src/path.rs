@@ -64,6 +64,19 @@ impl PathCause {
         }
     }
 
+    /// Its name on the wire and in metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::UdpBlocked => "udp_blocked",
+            Self::NoCommonFamily => "no_common_family",
+            Self::NoRelay => "no_relay",
+            Self::RelayUnreachable => "relay_unreachable",
+            Self::PeerNotAtRelay => "peer_not_at_relay",
+            Self::NoAnswer => "no_answer",
+        }
+    }
+
     /// The cause, for operators.
     #[must_use]
     pub const fn reason(self) -> &'static str {

@@ -7,6 +7,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::{PathState, PeerPath};
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceRequest {
     /// `namespace/name` of a pod of this node, or its name alone; `node` is the node itself.
@@ -44,6 +46,46 @@ pub struct Trace {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
     pub outcome: Outcome,
+    /// The paths to the nodes of the outcome's backends, as far as they are known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<NodePath>,
+}
+
+/// The path to a backend's node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodePath {
+    /// `cluster/node`.
+    pub node: String,
+    pub state: PathState,
+    /// `None` for a direct path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<PeerPath>,
+}
+
+impl Outcome {
+    /// Every backend that the packet or a new connection may go to.
+    #[must_use]
+    pub fn backends(&self) -> Vec<&Backend> {
+        match self {
+            Self::Refused { .. } => Vec::new(),
+            Self::Existing { backend, anew } => std::iter::once(backend).chain(anew).collect(),
+            Self::Opens { backend, .. } => vec![backend],
+            Self::Depends { backends } => backends.iter().collect(),
+        }
+    }
+}
+
+impl fmt::Display for NodePath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "path to {}: {}", self.node, self.state)?;
+        let Some(PeerPath { cause, relay }) = &self.detail else {
+            return Ok(());
+        };
+        if !relay.is_empty() {
+            write!(f, " by {relay}")?;
+        }
+        write!(f, ": {}\n    {}", cause.reason(), cause.remedy())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,7 +188,14 @@ impl fmt::Display for Trace {
             }
             _ => writeln!(f, "  vip: none")?,
         }
-        match &self.outcome {
+        write!(f, "{}", self.outcome)?;
+        self.paths.iter().try_for_each(|it| write!(f, "\n  {it}"))
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
             Outcome::Refused {
                 reason,
                 why,

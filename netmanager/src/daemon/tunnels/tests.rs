@@ -101,6 +101,7 @@ async fn a_peer_is_carried_before_the_maps_change_and_one_that_leaves_until_they
         open: Box::new(|_, _, _| unreachable!("nobody moves")),
         forget_key: Box::new(|_| ()),
         store: Arc::new(Store::open(folder.path()).unwrap()),
+        paths: watch::channel(None).1,
         heard: None,
         is_needed: false,
         carried: sender,

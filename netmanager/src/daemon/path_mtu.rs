@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct Paths {
     pub(super) probes: Option<PathProbes>,
     /// Path MTUs below the tunnel device's MTU, by node number.
-    narrow: watch::Sender<BTreeMap<u32, u32>>,
+    pub(super) narrow: watch::Sender<BTreeMap<u32, u32>>,
     map: Peers,
     /// Entries for which the map has no room.
     left_out: usize,

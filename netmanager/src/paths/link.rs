@@ -1,0 +1,249 @@
+//! The state machine of one peer on one device, without sockets or clocks.
+//!
+//! ```text
+//!                  a copy arrives, and WireGuard roams
+//!  on the shim ---------------------------------------> direct
+//!   |   ^   ^------------ sends and hears nothing --------'
+//!   '---' a trial, after each back-off
+//! ```
+//!
+//! Times count from the manager's start.
+
+use std::{net::SocketAddr, time::Duration};
+
+use super::message::Train;
+
+/// A direct path has failed when nothing arrived for this long after a send. A probe is answered within 1 s or retried.
+const STALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Length of a trial: two probes each way.
+const TRIAL: Duration = Duration::from_millis(2_500);
+/// Bytes that a trial copies to each candidate.
+const TRIAL_BYTES: usize = 2 << 20;
+/// Back-off between trials. It grows past the 30 s for which a NAT keeps the mapping of an unanswered datagram.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
+/// A direct path that lasted this long resets the back-off.
+const STABLE: Duration = Duration::from_secs(10);
+/// An idle direct path gets a datagram this often, which keeps NAT mappings alive.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// First delay before a handshake initiation is repeated. WireGuard itself waits 5 s.
+const HANDSHAKE_RETRY: Duration = Duration::from_millis(250);
+/// The node with the higher number holds its initiation this long: two that cross both fail.
+const HANDSHAKE_YIELD: Duration = Duration::from_millis(375);
+/// Type and length of a handshake initiation (WireGuard whitepaper section 5.4.2).
+const INITIATION: (u8, usize) = (1, 148);
+
+/// A peer as its device shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sample {
+    pub(super) endpoint: Endpoint,
+    pub(super) rx_bytes: u64,
+    pub(super) tx_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    Direct(SocketAddr),
+    Shim,
+    /// None, or the shim of an earlier process.
+    Missing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    PointAtShim,
+    KeepAlive(SocketAddr),
+}
+
+/// The relay's availability for a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relay {
+    Present,
+    Absent,
+}
+
+/// The handling of datagrams that reach the shim, besides relaying them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Copies {
+    None,
+    /// Copy them to the candidates.
+    Trial,
+    /// The same, and tell the peer that a trial begins.
+    NewTrial,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Handshake {
+    initiation: Train,
+    due: Duration,
+    retry: Duration,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Link {
+    /// The delay of this side's initiations.
+    handshake_delay: Duration,
+    /// The direct endpoint in use, and the time since the link is direct.
+    direct: Option<(SocketAddr, Duration)>,
+    last_direct: Option<SocketAddr>,
+    /// Received and sent bytes at the last poll.
+    counters: Option<(u64, u64)>,
+    last_sent: Duration,
+    /// The first poll that showed a send without a reply.
+    unanswered_since: Option<Duration>,
+    trial_ends: Duration,
+    trial_bytes: usize,
+    next_trial: Duration,
+    backoff: Duration,
+    handshake: Option<Handshake>,
+}
+
+pub(super) fn is_initiation(train: &Train) -> bool {
+    (train.bytes()[0], train.bytes().len()) == INITIATION
+}
+
+impl Link {
+    /// The link from node `own` to node `peer`.
+    pub(super) fn new(own: u32, peer: u32) -> Self {
+        Self {
+            handshake_delay: HANDSHAKE_YIELD * u32::from(own > peer),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn direct(&self) -> Option<SocketAddr> {
+        self.direct.map(|(endpoint, _)| endpoint)
+    }
+
+    /// The last direct endpoint, which is a candidate too.
+    pub(super) fn last_direct(&self) -> Option<SocketAddr> {
+        self.last_direct
+    }
+
+    /// Takes the result of a poll.
+    pub(super) fn observe(&mut self, sample: Sample, now: Duration) -> Option<Action> {
+        let counters = (sample.rx_bytes, sample.tx_bytes);
+        let (rx_bytes, tx_bytes) = self.counters.replace(counters).unwrap_or(counters);
+        if sample.tx_bytes != tx_bytes {
+            self.last_sent = now;
+            self.unanswered_since.get_or_insert(now);
+        }
+        if sample.rx_bytes != rx_bytes {
+            self.unanswered_since = None;
+        }
+        let endpoint = match sample.endpoint {
+            Endpoint::Direct(endpoint) => endpoint,
+            other => {
+                self.direct = None;
+                return (other == Endpoint::Missing).then_some(Action::PointAtShim);
+            }
+        };
+        if self.direct() != Some(endpoint) {
+            self.unanswered_since = None;
+        }
+        let since = self.direct.map_or(now, |(_, since)| since);
+        self.direct = Some((endpoint, since));
+        self.last_direct = Some(endpoint);
+        self.handshake = None;
+        if now - since >= STABLE {
+            self.reset_backoff();
+        }
+        // A single send proves nothing: it may itself have been a reply.
+        let is_stalled = |first: Duration| self.last_sent > first && now - first >= STALL_TIMEOUT;
+        if self.unanswered_since.is_some_and(is_stalled) {
+            self.direct = None;
+            return Some(Action::PointAtShim);
+        }
+        if now - self.last_sent >= KEEPALIVE_INTERVAL {
+            self.last_sent = now;
+            self.unanswered_since = None;
+            return Some(Action::KeepAlive(endpoint));
+        }
+        None
+    }
+
+    /// Decides on `bytes` that reached the shim. Without a relay the copies are the only way, so trials never pause.
+    pub(super) fn copies(&mut self, bytes: usize, relay: Relay, now: Duration) -> Copies {
+        let begins = now >= self.trial_ends && (now >= self.next_trial || relay == Relay::Absent);
+        if begins {
+            self.begin_trial(now);
+            if relay == Relay::Absent {
+                self.reset_backoff();
+            }
+        }
+        if now >= self.trial_ends || self.trial_bytes == 0 {
+            return Copies::None;
+        }
+        self.trial_bytes = self.trial_bytes.saturating_sub(bytes);
+        match begins {
+            true => Copies::NewTrial,
+            false => Copies::Trial,
+        }
+    }
+
+    /// The peer has begun or joined a trial. Returns false if one began here too recently to count as another.
+    pub(super) fn join_trial(&mut self, now: Duration) -> bool {
+        if now >= self.trial_ends {
+            self.begin_trial(now);
+            return true;
+        }
+        let is_new = self.trial_ends - now <= TRIAL / 2;
+        if is_new {
+            self.trial_ends = now + TRIAL;
+            self.trial_bytes = TRIAL_BYTES;
+        }
+        is_new
+    }
+
+    fn begin_trial(&mut self, now: Duration) {
+        self.backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        self.trial_ends = now + TRIAL;
+        self.trial_bytes = TRIAL_BYTES;
+        self.next_trial = self.trial_ends + self.backoff;
+    }
+
+    fn reset_backoff(&mut self) {
+        self.backoff = Duration::ZERO;
+        self.next_trial = Duration::ZERO;
+    }
+
+    /// A new way may exist: candidates changed, or the peer came to a relay.
+    pub(super) fn retry(&mut self, now: Duration) {
+        self.reset_backoff();
+        self.trial_ends = Duration::ZERO;
+        if let Some(handshake) = &mut self.handshake {
+            handshake.due = now + self.handshake_delay;
+            handshake.retry = HANDSHAKE_RETRY;
+        }
+    }
+
+    /// Keeps an initiation for [`Link::due_handshake`], and returns other datagrams. Those show that the kept one is
+    /// obsolete.
+    pub(super) fn intercept(&mut self, train: Train, now: Duration) -> Option<Train> {
+        if !is_initiation(&train) {
+            self.handshake = None;
+            return Some(train);
+        }
+        self.handshake = Some(Handshake {
+            initiation: train,
+            due: now + self.handshake_delay,
+            retry: HANDSHAKE_RETRY,
+        });
+        None
+    }
+
+    /// The initiation, if it is time to send or repeat it. The peer drops a repeat as a replay.
+    pub(super) fn due_handshake(&mut self, now: Duration) -> Option<Train> {
+        let handshake = self.handshake.as_mut().filter(|it| now >= it.due)?;
+        handshake.due = now + handshake.retry;
+        handshake.retry = (handshake.retry * 2).min(MAX_BACKOFF);
+        Some(handshake.initiation.clone())
+    }
+
+    pub(super) fn next_handshake(&self) -> Option<Duration> {
+        self.handshake.as_ref().map(|it| it.due)
+    }
+}
+
+#[cfg(test)]
+mod tests;
