@@ -1,6 +1,11 @@
 //! The `weft` binary as a user runs it: an authority, three leads, a goal file and killed processes.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cli/diagnose.rs"]
+mod diagnose;
+#[path = "cli/names.rs"]
+mod names;
+
 use std::{
     fs::File,
     io::{BufRead, BufReader},
@@ -72,6 +77,7 @@ struct Leads {
     dir: tempfile::TempDir,
     addresses: Vec<SocketAddr>,
     running: Vec<Child>,
+    lease: &'static str,
 }
 
 impl Leads {
@@ -89,6 +95,7 @@ impl Leads {
             dir,
             addresses,
             running: Vec::new(),
+            lease: "2s",
         }
     }
 
@@ -99,7 +106,7 @@ impl Leads {
             let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
             command
                 .current_dir(self.dir.path())
-                .args(["lead", "--name", name, "--lease", "2s"])
+                .args(["lead", "--name", name, "--lease", self.lease])
                 .args(["--data", &format!("data-{name}")])
                 .args(["--credentials", &format!("lead-{name}")])
                 .args(["--listen", &address.to_string()])
@@ -578,7 +585,7 @@ fn a_lead_says_what_its_first_start_lacks() {
     };
     let elsewhere = ["--peer", "a=127.0.0.1:9"];
     let cases = [
-        (start("a", "lead-a", &[]), "--peer NAME=IP:PORT"),
+        (start("a", "lead-a", &[]), "--peer NAME=HOST:PORT"),
         (start("b", "lead-a", &[]), "weft://demo/lead/a"),
         (start("a", "user-ann", &[]), "--role lead"),
         (start("a", "nowhere", &[]), "nowhere"),
@@ -633,8 +640,8 @@ fn a_lead_raises_its_limit_of_descriptors_and_says_where_it_does_not_serve() {
         let (soft, hard) = open_files(lead.id()).unwrap();
         let is_lead = std::fs::read_link(format!("/proc/{}/exe", lead.id()))
             .is_ok_and(|program| program.ends_with("weft"));
-        // For 4,096 connections of agents and leads, 256 by tokens, and its own.
-        if is_lead && soft == hard.min(4_608) {
+        // For 4,096 connections of agents and leads, 256 by tokens, 16,384 of the relay, and its own.
+        if is_lead && soft == hard.min(20_992) {
             break;
         }
         assert!(Instant::now() < end, "{soft}, {hard}");

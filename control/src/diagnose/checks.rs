@@ -1,0 +1,172 @@
+//! Turns a snapshot into findings, without I/O or a clock.
+//!
+//! Every check yields at least one finding. Missing or stale data is "not checked", never "ok".
+
+mod certificates;
+mod clocks;
+mod clusters;
+mod leads;
+mod mtu;
+mod paths;
+mod prefixes;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+use std::collections::BTreeSet;
+
+use control_api::http::{Cluster, Node, Status};
+use control_core::{feature::Feature, text::listed};
+
+use super::{
+    report::{Check, Finding, Report, Verdict},
+    snapshot::{MeshView, Snapshot},
+};
+
+const NEEDS_ANSWER: &str = "a lead tells it while it is up and runs 0.2.0 or later";
+
+pub(super) fn run(snapshot: &Snapshot) -> Report {
+    let mut findings = Vec::new();
+    let inventory = snapshot.mesh.as_ref().and_then(Inventory::of);
+    let inventory = inventory.as_ref();
+    let routes = inventory.map(paths::measure).unwrap_or_default();
+    for check in Check::ALL {
+        let mut found = Findings::new(check);
+        match (check, inventory) {
+            (Check::Leads, _) => leads::check(snapshot, &mut found),
+            (Check::Certificates, _) => certificates::check(snapshot, inventory, &mut found),
+            (Check::Clocks, _) => clocks::check(snapshot, &mut found),
+            (Check::Versions, _) => versions::check(snapshot, inventory, &mut found),
+            (_, None) => found.not_checked(missing(snapshot), ""),
+            (Check::Clusters, Some(mesh)) => clusters::check(mesh, &mut found),
+            (Check::Paths, Some(mesh)) => paths::check(mesh, &routes, &mut found),
+            (Check::Mtu, Some(mesh)) => mtu::check(mesh, &mut found),
+            (Check::Prefixes, Some(mesh)) => prefixes::check(mesh, &mut found),
+        }
+        found.list.sort_by_key(|it| it.verdict);
+        findings.append(&mut found.list);
+    }
+    let clusters = inventory.into_iter().flat_map(|it| it.clusters);
+    Report {
+        findings,
+        clusters: clusters.map(|it| it.name.clone()).collect(),
+        pairs: paths::pairs(&routes),
+    }
+}
+
+/// The reason why there is no [`Inventory`].
+fn missing(snapshot: &Snapshot) -> &'static str {
+    match snapshot.mesh {
+        Some(_) => "the clusters or nodes could not be read",
+        None => "no lead answers",
+    }
+}
+
+/// The clusters and nodes of the mesh.
+struct Inventory<'a> {
+    status: &'a Status,
+    clusters: &'a [Cluster],
+    nodes: &'a [Node],
+    /// The ready nodes of clusters that are not lost. The reports of other nodes are out of date.
+    live: Vec<&'a Node>,
+    is_stale: bool,
+}
+
+impl<'a> Inventory<'a> {
+    fn of(mesh: &'a MeshView) -> Option<Self> {
+        let (clusters, nodes) = (mesh.clusters.as_ref().ok()?, mesh.nodes.as_ref().ok()?);
+        let lost = clusters.items.iter().filter(|it| is_lost(it));
+        let lost: BTreeSet<_> = lost.map(|it| &it.name).collect();
+        let is_live = |node: &&Node| node.ready && !lost.contains(&node.cluster);
+        Some(Self {
+            status: &mesh.status,
+            clusters: &clusters.items,
+            nodes: &nodes.items,
+            live: nodes.items.iter().filter(is_live).collect(),
+            is_stale: clusters.stale || nodes.stale,
+        })
+    }
+
+    fn records_paths(&self) -> bool {
+        self.status.level >= Feature::Paths.level()
+    }
+
+    /// Returns false, with a finding, if the leads are too old to know `what`.
+    fn require_paths(&self, what: &str, found: &mut Findings) -> bool {
+        if !self.records_paths() {
+            let level = self.status.level;
+            let message = format!("leads at feature level {level} do not record {what}");
+            found.not_checked(message, "upgrade every lead to 0.2.0 or later");
+        }
+        self.records_paths()
+    }
+
+    /// Records a good result, which a stale view cannot vouch for.
+    fn ok(&self, message: impl Into<String>, found: &mut Findings) {
+        let (lead, message) = (&self.status.lead, message.into());
+        if self.is_stale {
+            found.not_checked(format!("in the stale view of lead {lead}, {message}"), "");
+        } else {
+            found.ok(message);
+        }
+    }
+}
+
+fn is_lost(cluster: &Cluster) -> bool {
+    cluster.lost_since_ms.is_some()
+}
+
+fn node_name(node: &Node) -> String {
+    format!("{}/{}", node.cluster, node.name)
+}
+
+/// The first few names, as in `a, b and 20 more`.
+fn names(names: &[impl AsRef<str>]) -> String {
+    listed(names.iter().map(AsRef::as_ref))
+}
+
+/// The findings of one check.
+struct Findings {
+    check: Check,
+    list: Vec<Finding>,
+}
+
+impl Findings {
+    fn new(check: Check) -> Self {
+        let list = Vec::new();
+        Self { check, list }
+    }
+
+    fn add(&mut self, verdict: Verdict, message: impl Into<String>, remedy: &str) {
+        self.list.push(Finding {
+            check: self.check,
+            verdict,
+            message: message.into(),
+            remedy: remedy.to_owned(),
+        });
+    }
+
+    fn ok(&mut self, message: impl Into<String>) {
+        self.add(Verdict::Ok, message, "");
+    }
+
+    fn warning(&mut self, message: impl Into<String>, remedy: &str) {
+        self.add(Verdict::Warning, message, remedy);
+    }
+
+    fn fault(&mut self, message: impl Into<String>, remedy: &str) {
+        self.add(Verdict::Fault, message, remedy);
+    }
+
+    fn not_checked(&mut self, message: impl Into<String>, remedy: &str) {
+        self.add(Verdict::NotChecked, message, remedy);
+    }
+
+    fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+}

@@ -1,0 +1,194 @@
+//! The leads: reachability, quorum, lag, disks and the size of the group.
+
+use std::collections::BTreeSet;
+
+use control_api::http::{Lead, Status};
+use control_core::goal::Bytes;
+
+use super::{Findings, names};
+use crate::diagnose::{
+    report::{Verdict, counted},
+    snapshot::{MeshView, Origin, Snapshot},
+};
+
+/// Log entries that a lead may be behind. Under load, a few batches are always in flight.
+const MAX_LAG: u64 = 1_000;
+
+pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
+    addresses(snapshot, found);
+    let Some(mesh) = &snapshot.mesh else {
+        if snapshot.probes.is_empty() {
+            found.not_checked("no lead can be asked without credentials", "");
+        }
+        return;
+    };
+    quorum(snapshot, &mesh.status, found);
+    for (what, failure) in [
+        ("leads", mesh.leads.as_ref().err()),
+        ("clusters", mesh.clusters.as_ref().err()),
+        ("nodes", mesh.nodes.as_ref().err()),
+    ] {
+        if let Some(failure) = failure {
+            let lead = &mesh.status.lead;
+            let message = format!("lead {lead} does not list the {what}: {failure}");
+            found.fault(message, failure.remedy());
+        }
+    }
+    if !mesh.members().is_empty() {
+        members(snapshot, mesh, found);
+        disks(mesh.members(), found);
+    }
+}
+
+/// Reports the addresses that give no status. [`members`] reports those of leads that are down.
+fn addresses(snapshot: &Snapshot, found: &mut Findings) {
+    let members = snapshot.mesh.as_ref().map_or(&[][..], MeshView::members);
+    for probe in &snapshot.probes {
+        let (address, Err(failure)) = (&probe.address, &probe.outcome) else {
+            continue;
+        };
+        let member = members.iter().find(|it| it.address.to_string() == *address);
+        match member {
+            Some(lead) if !lead.answers => {}
+            Some(lead) => {
+                let verdict = match probe.origin {
+                    Origin::User => Verdict::Warning,
+                    Origin::Membership => Verdict::NotChecked,
+                };
+                let name = &lead.name;
+                let message = format!(
+                    "lead {name} answers the group, but not this machine at {address}: {failure}"
+                );
+                let remedy = "name an address of it that this machine reaches, with --lead";
+                found.add(verdict, message, remedy);
+            }
+            None => {
+                let verdict = match snapshot.mesh {
+                    Some(_) => Verdict::Warning,
+                    None => Verdict::Fault,
+                };
+                let message = format!("no lead answers at {address}: {failure}");
+                found.add(verdict, message, failure.remedy());
+            }
+        }
+    }
+}
+
+fn quorum(snapshot: &Snapshot, best: &Status, found: &mut Findings) {
+    if best.stale {
+        return found.fault(
+            "no quorum: no lead that answers reaches a majority, so changes and failover wait",
+            "start or reconnect the missing leads; if a majority is gone for good, see weft lead recover --help",
+        );
+    }
+    let mut incarnations = BTreeSet::new();
+    for reply in snapshot.replies() {
+        let status = &reply.status;
+        if status.stale {
+            found.fault(
+                format!("lead {} does not reach the majority", status.lead),
+                "let the leads connect to each other in both directions, and read its log",
+            );
+        } else {
+            incarnations.extend(status.mesh.as_ref().map(|it| it.incarnation));
+        }
+    }
+    if incarnations.len() > 1 {
+        return found.fault(
+            format!("the leads form separate groups, of incarnations {incarnations:?}"),
+            "stop the leads of the lower incarnation, delete their data, and add them again with weft lead add",
+        );
+    }
+    let leader = best.leader.as_ref().unwrap_or(&best.lead);
+    found.ok(format!(
+        "lead {leader} leads a majority, in term {}",
+        best.term
+    ));
+}
+
+fn members(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
+    let members = mesh.members();
+    let newest = members.iter().filter_map(|it| it.applied_index).max();
+    let before = found.len();
+    for lead in members {
+        let (name, address) = (&lead.name, lead.address.to_string());
+        let applied = newest.zip(lead.applied_index);
+        let lag = applied.map_or(0, |(newest, own)| newest - own);
+        if !lead.answers {
+            let probe = snapshot.probes.iter().find(|it| it.address == address);
+            let why = match probe.map(|it| &it.outcome) {
+                Some(Err(failure)) => format!(", nor this machine: {failure}"),
+                Some(Ok(_)) => ", but answers this machine".to_owned(),
+                None => String::new(),
+            };
+            let asked = &mesh.status.lead;
+            found.fault(
+                format!("lead {name} at {address} does not answer lead {asked}{why}"),
+                "start or reconnect it; if its disk is lost, use weft lead replace",
+            );
+        } else if lead.role == "learner" {
+            found.warning(
+                format!("lead {name} is a learner, {lag} entries behind, and does not vote yet"),
+                "wait until it has caught up: weft lead list",
+            );
+        } else if lag > MAX_LAG {
+            found.warning(
+                format!("lead {name} is {lag} entries behind"),
+                "check its disk, its CPU and its link to the leader",
+            );
+        }
+    }
+    if found.len() == before {
+        let all: Vec<_> = members.iter().map(|it| &it.name).collect();
+        found.ok(format!(
+            "every lead answers and is up to date: {}",
+            names(&all)
+        ));
+    }
+    let differs = |lead: &&Lead| lead.state.as_ref().is_some_and(|it| it.differs);
+    let differing: Vec<_> = members.iter().filter(differs).map(|it| &it.name).collect();
+    if !differing.is_empty() {
+        found.fault(
+            format!("the leads' states differ: {}", names(&differing)),
+            "take a backup, compare STATE in weft lead list, and replace the odd lead with weft lead replace",
+        );
+    }
+    let voters = members.iter().filter(|it| it.role != "learner").count();
+    if voters > 0 && voters % 2 == 0 {
+        let fewer = counted(voters - 1, "lead");
+        found.warning(
+            format!("{voters} leads tolerate no more failures than {fewer}"),
+            "aim for an odd number: weft lead add, or weft lead remove",
+        );
+    }
+}
+
+fn disks(members: &[Lead], found: &mut Findings) {
+    const REMEDY: &str = "free space on the file system of its --data";
+    let before = found.len();
+    let mut unknown = Vec::new();
+    for lead in members {
+        let Some(disk) = lead.disk else {
+            unknown.push(&lead.name);
+            continue;
+        };
+        let free = Bytes::new(disk.free_bytes).rounded();
+        let reserve = Bytes::new(disk.reserve_bytes).rounded();
+        let message = format!(
+            "lead {} has {free} of disk left; its reserve is {reserve}",
+            lead.name
+        );
+        if disk.is_short {
+            found.fault(message, REMEDY);
+        } else if disk.free_bytes < disk.reserve_bytes.saturating_mul(2) {
+            found.warning(message, REMEDY);
+        }
+    }
+    let least = members.iter().filter_map(|it| Some(it.disk?.free_bytes));
+    if !unknown.is_empty() {
+        found.not_checked(format!("no disk is reported by: {}", names(&unknown)), "");
+    } else if let Some(least) = least.min().filter(|_| found.len() == before) {
+        let least = Bytes::new(least).rounded();
+        found.ok(format!("every lead has at least {least} of disk left"));
+    }
+}

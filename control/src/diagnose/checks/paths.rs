@@ -1,0 +1,187 @@
+//! The paths between every pair of clusters, and inside each.
+//!
+//! A pair of nodes has the worse of the states that its two ends report, and a pair of clusters the worst of its pairs
+//! of nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_api::http::{Node, NodePath};
+use netmanager_api::table::PathState;
+
+use super::{Findings, Inventory, names, node_name};
+use crate::diagnose::report::{Pair, Verdict, counted, milliseconds};
+
+/// One node's report on one peer.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    pub(super) from: &'a Node,
+    pub(super) to: &'a Node,
+    pub(super) path: &'a NodePath,
+}
+
+impl Route<'_> {
+    fn badness(&self) -> (PathState, Option<u32>) {
+        (self.path.state, self.path.rtt_us)
+    }
+}
+
+/// By pair of clusters, then by pair of node numbers; the smaller first in both.
+pub(super) type Routes<'a> = BTreeMap<[&'a str; 2], BTreeMap<[u32; 2], Route<'a>>>;
+
+pub(super) fn sorted<T: Ord>(mut pair: [T; 2]) -> [T; 2] {
+    pair.sort();
+    pair
+}
+
+/// The reports of live nodes on live peers. A dead peer is reported once, as a node that is not ready.
+pub(super) fn reported<'a>(mesh: &Inventory<'a>) -> Vec<Route<'a>> {
+    let live: BTreeMap<_, _> = mesh.live.iter().map(|it| (node_name(it), *it)).collect();
+    let mut all = Vec::new();
+    for &from in &mesh.live {
+        all.extend(from.paths.iter().filter_map(|path| {
+            let to = *live.get(&path.peer)?;
+            Some(Route { from, to, path })
+        }));
+    }
+    all
+}
+
+pub(super) fn measure<'a>(mesh: &Inventory<'a>) -> Routes<'a> {
+    let mut routes = Routes::new();
+    if !mesh.records_paths() {
+        return routes;
+    }
+    for route in reported(mesh) {
+        let clusters = sorted([route.from.cluster.as_str(), route.to.cluster.as_str()]);
+        let nodes = sorted([route.from.number, route.to.number]);
+        let known = routes.entry(clusters).or_default().entry(nodes);
+        let known = known.or_insert(route);
+        if route.badness() > known.badness() {
+            *known = route;
+        }
+    }
+    routes
+}
+
+/// Each pair of clusters, with its worst route.
+fn summaries<'a>(routes: &Routes<'a>) -> impl Iterator<Item = (Pair, Route<'a>)> {
+    routes.iter().filter_map(|(clusters, routes)| {
+        let worst = *routes.values().max_by_key(|it| it.badness())?;
+        let (state, rtt_us) = worst.badness();
+        let pair = Pair {
+            clusters: clusters.map(str::to_owned),
+            state,
+            rtt_us,
+            measured: routes.len(),
+            in_state: routes.values().filter(|it| it.path.state == state).count(),
+        };
+        Some((pair, worst))
+    })
+}
+
+pub(super) fn pairs(routes: &Routes<'_>) -> Vec<Pair> {
+    summaries(routes).map(|(pair, _)| pair).collect()
+}
+
+pub(super) fn title([first, second]: [&str; 2]) -> String {
+    match first == second {
+        true => format!("inside {first}"),
+        false => format!("{first} <-> {second}"),
+    }
+}
+
+pub(super) fn check(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findings) {
+    if !mesh.require_paths("paths", found) {
+        return;
+    }
+    let mut direct = Vec::new();
+    for (pair, worst) in summaries(routes) {
+        let verdict = match pair.state {
+            PathState::Direct => {
+                direct.push(pair);
+                continue;
+            }
+            PathState::Relayed => Verdict::Warning,
+            PathState::Unreachable => Verdict::Fault,
+        };
+        let remedy = worst.path.remedy.as_deref().unwrap_or_default();
+        found.add(verdict, problem(&pair, worst), remedy);
+    }
+    unmeasured(mesh, routes, found);
+    let old = mesh.live.iter().filter(|it| it.version.is_none());
+    let old: BTreeSet<_> = old.map(|it| &it.cluster).collect();
+    if !old.is_empty() {
+        found.not_checked(
+            format!(
+                "the agents of these clusters report no broken paths: {}",
+                names(&Vec::from_iter(old))
+            ),
+            "upgrade them to 0.2.0 or later",
+        );
+    }
+    if !direct.is_empty() {
+        let slowest = direct.iter().filter_map(|it| it.rtt_us).max();
+        let slowest = slowest.map(|us| format!(", with round trips of up to {}", milliseconds(us)));
+        let pairs = counted(direct.iter().map(|it| it.measured).sum(), "pair");
+        let scope = match direct.len() == routes.len() {
+            true => "all measured paths",
+            false => "the other measured paths",
+        };
+        let slowest = slowest.unwrap_or_default();
+        mesh.ok(
+            format!("{scope} are direct: {pairs} of nodes{slowest}"),
+            found,
+        );
+    } else if found.is_empty() {
+        found.not_checked("the mesh has fewer than two ready nodes", "");
+    }
+}
+
+fn problem(pair: &Pair, Route { from, path, .. }: Route<'_>) -> String {
+    let title = title(pair.clusters.each_ref().map(String::as_str));
+    let mut text = format!("{title} is {}", pair.state);
+    if let Some(relay) = &path.relay {
+        text += &format!(" by {relay}");
+    }
+    if let Some(us) = path.rtt_us.filter(|_| pair.state == PathState::Relayed) {
+        text += &format!(" in {}", milliseconds(us));
+    }
+    text += &format!(" ({} to {}", node_name(from), path.peer);
+    if pair.measured > 1 {
+        text += &format!("; {} of {} pairs of nodes", pair.in_state, pair.measured);
+    }
+    text += ")";
+    if let Some(reason) = &path.reason {
+        text += &format!(": {reason}");
+    }
+    text
+}
+
+fn unmeasured(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findings) {
+    let mut live: BTreeMap<&str, usize> = BTreeMap::new();
+    for node in &mesh.live {
+        *live.entry(&node.cluster).or_default() += 1;
+    }
+    let all = mesh.clusters.iter().map(|it| it.name.as_str());
+    let idle: BTreeSet<_> = all.filter(|it| !live.contains_key(it)).collect();
+    if !idle.is_empty() {
+        let idle = names(&Vec::from_iter(idle));
+        found.not_checked(
+            format!("not measured, for lack of a ready node: {idle}"),
+            "",
+        );
+    }
+    let mut missing = Vec::new();
+    for (&first, &nodes) in &live {
+        let seconds = live.range(first..).map(|(second, _)| *second);
+        let pairs = seconds.filter(|second| *second != first || nodes > 1);
+        let pairs = pairs.map(|second| [first, second]);
+        missing.extend(pairs.filter(|it| !routes.contains_key(it)).map(title));
+    }
+    if !missing.is_empty() {
+        found.not_checked(
+            format!("not measured yet: {}", names(&missing)),
+            "try again in a few seconds",
+        );
+    }
+}

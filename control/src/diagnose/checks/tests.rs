@@ -1,0 +1,366 @@
+use control_api::http::{Lead, LeadState, List, NodePath};
+use netmanager_api::table::{PathCause, PathState};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::diagnose::{
+    failure::{Failure, FailureKind},
+    print,
+    snapshot::{Certificate, Fetched, LocalCredentials, Origin, Probe, Reply},
+};
+
+/// 2027-01-15 08:00:00 UTC.
+const NOW: u64 = 1_800_000_000_000;
+const DAY: u64 = 86_400_000;
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn parse<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+/// A sound mesh, which each case damages.
+struct Mesh {
+    local: LocalCredentials,
+    status: Status,
+    leads: Vec<Lead>,
+    clusters: Vec<Cluster>,
+    nodes: Vec<Node>,
+    round_trip_ms: u64,
+    /// Damage to the snapshot itself.
+    last: fn(&mut Snapshot),
+}
+
+impl Mesh {
+    /// Leads a, b and c, and the nodes named `cluster/node`.
+    fn new(names: &[&str]) -> Self {
+        let lead = |(id, name)| {
+            json!({
+                "name": name, "id": id, "address": format!("192.0.2.{id}:7000"), "role": "voter", "answers": true,
+                "applied_index": 5_000, "version": VERSION, "authorities": ["c0ffee00"], "time_ms": NOW + 10,
+                "disk": { "free_bytes": 1 << 30, "reserve_bytes": 1 << 28, "is_short": false },
+                "certificate_ends_ms": NOW + 300 * DAY,
+            })
+        };
+        let leads: Value = (1..).zip(["a", "b", "c"]).map(lead).collect();
+        let node = |(number, name): (u32, &&str)| {
+            let peers = names.iter().filter(|it| *it != name);
+            let paths = peers.map(|it| json!({ "peer": it, "state": "direct", "rtt_us": 20_000 }));
+            let (cluster, name) = name.split_once('/').unwrap();
+            parse::<Node>(json!({
+                "cluster": cluster, "name": name, "number": number, "ready": true, "cpu_milli": 1, "memory_bytes": 1,
+                "gpus": 0, "underlay": ["198.51.100.1"], "applied": [1, 1], "rtt_us": {},
+                "paths": paths.collect::<Value>(), "version": VERSION, "tunnel_mtu": 1420,
+            }))
+        };
+        let nodes: Vec<_> = (1..).zip(names).map(node).collect();
+        let clusters = nodes.chunk_by(|a, b| a.cluster == b.cluster).map(|nodes| {
+            parse(json!({
+                "name": nodes[0].cluster, "state": "ready", "tier": "edge", "region": "de", "labels": {}, "session": 1,
+                "nodes": nodes.len(), "ready": nodes.len(), "bindings": 0, "reported_ms": NOW,
+                "certificate_ends_ms": NOW + 11 * DAY, "prefixes": ["10.244.0.0/16"],
+            }))
+        });
+        let certificate = |days| Certificate {
+            subject: String::new(),
+            fingerprint: "c0ffee00".to_owned(),
+            starts_ms: NOW - DAY,
+            ends_ms: NOW + days * DAY,
+        };
+        Self {
+            local: LocalCredentials {
+                certificate: Some(certificate(300)),
+                authorities: vec![certificate(3_000)],
+                error: None,
+            },
+            status: parse(json!({
+                "lead": "a", "leader": "a", "term": 2, "members": leads, "log_index": 5_000, "applied_index": 5_000,
+                "log_time_ms": NOW, "failover": "run", "stale": false, "version": VERSION,
+                "level": control_core::feature::LEVEL,
+                "mesh": { "name": "m", "prefix6": "fd00:1::/48", "prefix4": "10.16.0.0/12", "incarnation": 1, "lease_ms": 1 },
+            })),
+            leads: parse(leads),
+            clusters: clusters.collect(),
+            nodes,
+            round_trip_ms: 20,
+            last: |_| {},
+        }
+    }
+
+    fn list<T: Clone>(&self, items: &[T]) -> Fetched<T> {
+        Ok(List {
+            items: items.to_vec(),
+            index: 1,
+            revision: None,
+            stale: self.status.stale,
+            age_ms: None,
+        })
+    }
+
+    fn report(&self) -> Report {
+        let probe = |lead: &Lead| Probe {
+            address: lead.address.to_string(),
+            origin: Origin::User,
+            outcome: match lead.answers {
+                true => Ok(Reply {
+                    status: Status {
+                        lead: lead.name.clone(),
+                        ..self.status.clone()
+                    },
+                    leads: self.leads.clone(),
+                    sent_ms: NOW,
+                    received_ms: NOW + self.round_trip_ms,
+                }),
+                false => Err(refused()),
+            },
+        };
+        let mut snapshot = Snapshot {
+            now_ms: NOW,
+            local: self.local.clone(),
+            probes: self.leads.iter().map(probe).collect(),
+            mesh: self.leads[0].answers.then(|| MeshView {
+                status: self.status.clone(),
+                leads: self.list(&self.leads),
+                clusters: self.list(&self.clusters),
+                nodes: self.list(&self.nodes),
+            }),
+        };
+        (self.last)(&mut snapshot);
+        run(&snapshot)
+    }
+
+    fn path(&mut self, from: usize, to: &str) -> &mut NodePath {
+        let mut paths = self.nodes[from].paths.iter_mut();
+        paths.find(|it| it.peer == to).unwrap()
+    }
+
+    fn damage(&mut self, from: usize, to: &str, cause: PathCause) {
+        let path = self.path(from, to);
+        path.state = cause.state();
+        path.reason = Some(cause.reason().to_owned());
+        path.remedy = Some(cause.remedy().to_owned());
+        match path.state {
+            PathState::Relayed => path.relay = Some("lead/b".to_owned()),
+            _ => path.rtt_us = None,
+        }
+    }
+
+    fn stop(&mut self, lead: usize) {
+        let lead = &mut self.leads[lead];
+        (lead.answers, lead.applied_index, lead.version) = (false, None, None);
+        (lead.disk, lead.time_ms, lead.certificate_ends_ms) = (None, None, None);
+    }
+
+    /// Removes all that leads of 0.1.0 do not send.
+    fn downgrade(&mut self) {
+        (self.status.version, self.status.level) = ("0.1.0".to_owned(), 11);
+        for lead in &mut self.leads {
+            lead.version = Some("0.1.0".to_owned());
+            (lead.time_ms, lead.certificate_ends_ms) = (None, None);
+        }
+        for node in &mut self.nodes {
+            (node.paths, node.version, node.tunnel_mtu) = (Vec::new(), None, None);
+        }
+        self.clusters.iter_mut().for_each(|it| it.prefixes.clear());
+    }
+}
+
+fn refused() -> Failure {
+    Failure::new(FailureKind::Refused, "")
+}
+
+fn reply(snapshot: &mut Snapshot, lead: usize) -> &mut Status {
+    &mut snapshot.probes[lead].outcome.as_mut().unwrap().status
+}
+
+const NODES: [&str; 4] = ["cloud/n1", "cloud/n2", "edge/n1", "fog/n1"];
+
+/// The damage, and the beginning of every finding that is not ok.
+type Case = (fn(&mut Mesh), &'static [&'static str]);
+
+fn assert_cases(cases: &[Case]) {
+    for (damage, expected) in cases {
+        let mut mesh = Mesh::new(&NODES);
+        damage(&mut mesh);
+        let findings = mesh.report().findings;
+        for check in Check::ALL {
+            assert!(
+                findings.iter().any(|it| it.check == check),
+                "{check:?} is silent: {expected:?}"
+            );
+        }
+        let lacks_remedy = |it: &&Finding| it.verdict <= Verdict::Warning && it.remedy.is_empty();
+        assert_eq!(findings.iter().find(lacks_remedy), None);
+        let line =
+            |it: &Finding| format!("{} {}: {}", it.check.name(), it.verdict.name(), it.message);
+        let lines = findings.iter().filter(|it| it.verdict != Verdict::Ok);
+        let lines: Vec<_> = lines.map(line).collect();
+        let agree = lines
+            .iter()
+            .zip(*expected)
+            .all(|(line, start)| line.starts_with(start));
+        assert!(
+            agree && lines.len() == expected.len(),
+            "{lines:#?}\nis not {expected:#?}"
+        );
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_leads_are_checked() {
+    assert_cases(&[
+        (|_| {}, &[]),
+        (|m| m.stop(2), &[
+            "leads FAULT: lead c at 192.0.2.3:7000 does not answer lead a, nor this machine: connection refused",
+            "leads not checked: no disk is reported by: c",
+            "certificates not checked: these leads did not tell their expiry: c",
+            "clocks not checked: these leads did not tell their time: c",
+            "versions not checked: these leads did not tell their version: c",
+        ]),
+        (|m| m.last = |it| it.probes[1].outcome = Err(refused()), &["leads warning: lead b answers the group, but not this machine"]),
+        (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].origin) = (Err(refused()), Origin::Membership), &["leads not checked: lead b answers the group"]),
+        (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].address) = (Err(refused()), "typo:1".to_owned()), &["leads warning: no lead answers at typo:1"]),
+        (|m| m.last = |it| reply(it, 1).stale = true, &["leads FAULT: lead b does not reach the majority"]),
+        (|m| m.last = |it| reply(it, 1).mesh.as_mut().unwrap().incarnation = 2, &["leads FAULT: the leads form separate groups"]),
+        (|m| m.leads[1].applied_index = Some(4_000), &[]),
+        (|m| m.leads[1].applied_index = Some(3_999), &["leads warning: lead b is 1001 entries behind"]),
+        (|m| m.leads[2].role = "learner".to_owned(), &["leads warning: lead c is a learner", "leads warning: 2 leads tolerate no more failures than 1 lead"]),
+        (|m| m.leads[0].state = Some(LeadState { index: 1, hash: String::new(), differs: true }), &["leads FAULT: the leads' states differ"]),
+        (|m| m.leads[1].disk.as_mut().unwrap().free_bytes = 300 << 20, &["leads warning: lead b has 300Mi of disk left"]),
+        (|m| m.leads[1].disk.as_mut().unwrap().is_short = true, &["leads FAULT: lead b has"]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn missing_or_stale_data_is_never_ok() {
+    assert_cases(&[
+        (|m| (0..3).for_each(|it| m.stop(it)), &[
+            "leads FAULT: no lead answers at 192.0.2.1:7000: connection refused", "leads FAULT", "leads FAULT",
+            "certificates not checked", "clocks not checked", "versions not checked", "clusters not checked",
+            "paths not checked", "mtu not checked", "prefixes not checked: no lead answers",
+        ]),
+        (|m| m.status.stale = true, &[
+            "leads FAULT: no quorum", "certificates not checked: in the stale view of lead a", "versions not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
+        ]),
+        (|m| m.last = |it| it.mesh.as_mut().unwrap().nodes = Err(refused()), &[
+            "leads FAULT: lead a does not list the nodes", "certificates not checked", "versions not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
+        ]),
+        (Mesh::downgrade, &[
+            "certificates not checked: these leads did not tell their expiry: a, b, c",
+            "clocks not checked: these leads did not tell their time: a, b, c",
+            "versions warning: the leads run 0.1.0 at feature level 11, and this command is",
+            "versions not checked: leads at feature level 11 do not record the nodes' versions",
+            "paths not checked: leads at feature level 11", "mtu not checked: leads at feature level 11",
+            "prefixes not checked",
+        ]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn certificates_and_clocks_are_checked() {
+    assert_cases(&[
+        (|m| m.local.certificate = None, &[]),
+        (|m| m.local.certificate.as_mut().unwrap().ends_ms = NOW, &["certificates FAULT: your certificate expired at 2027-01-15 08:00:00 UTC"]),
+        (|m| m.local.certificate.as_mut().unwrap().starts_ms = NOW + 1, &["certificates FAULT: your certificate is not valid before"]),
+        (|m| m.local.authorities[0].ends_ms = NOW + 89 * DAY, &["certificates warning: the CA c0ffee00 expires"]),
+        (|m| m.leads[1].certificate_ends_ms = Some(NOW + 29 * DAY), &["certificates warning: the certificate of lead b expires"]),
+        (|m| m.leads[1].issuer_ends_ms = Some(NOW - 1), &["certificates FAULT: the issuer of lead b expired"]),
+        (|m| m.leads[2].authorities.push("next".to_owned()), &["certificates warning: these leads trust other CAs than your ca.crt: c"]),
+        (|m| m.clusters[1].certificate_ends_ms = Some(NOW + 6 * DAY), &["certificates warning: the certificate of agent edge expires"]),
+        (|m| m.clusters[1].certificate_ends_ms = None, &["certificates not checked: the leads have no expiry for the agents of: edge"]),
+        (|m| m.leads[1].time_ms = Some(NOW + 5_020), &[
+            "clocks warning: the clock of lead b is at least 5.0 s ahead of this machine's",
+            "clocks warning: the clock of lead b is at least 4.9 s ahead of lead a's",
+        ]),
+        (|m| m.leads[0].time_ms = Some(NOW - 90_000), &["clocks FAULT: the clock of lead c is at least 89.9 s ahead of lead a's", "clocks warning: the clock of lead a is at least 90.0 s behind"]),
+        // This machine's clock is the wrong one.
+        (|m| m.leads.iter_mut().for_each(|it| it.time_ms = Some(NOW - 301_000)), &["clocks FAULT: the clock of lead a", "clocks FAULT: the clock of lead b", "clocks FAULT: the clock of lead c"]),
+        // A slow answer explains the same difference.
+        (|m| (m.leads[1].time_ms, m.round_trip_ms) = (Some(NOW + 5_020), 6_000), &["clocks not checked: the clock of lead a is known only to 6.0 s", "clocks not checked", "clocks not checked"]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn versions_clusters_and_prefixes_are_checked() {
+    assert_cases(&[
+        (|m| m.leads[1].version = Some("0.1.0".to_owned()), &["versions warning: the leads run 0.1.0 (b) and "]),
+        (|m| m.nodes[2].version = Some("0.1.0".to_owned()), &["versions warning: these nodes or their agents are older than 0.2.0, too old to use a relay: edge/n1"]),
+        (|m| m.nodes[2].version = Some("0.100.0".to_owned()), &["versions warning: the leads run"]),
+        (|m| m.nodes[2].version = None, &["versions warning: these nodes", "paths not checked: the agents of these clusters report no broken paths: edge"]),
+        (|m| m.status.failover = "paused".to_owned(), &["clusters FAULT: failover is paused"]),
+        (|m| (m.clusters, m.nodes) = (vec![], vec![]), &["clusters warning: the mesh has no cluster", "paths not checked", "mtu not checked"]),
+        // Paths to a dead peer are not a second fault.
+        (|m| { m.nodes[1].ready = false; m.damage(2, "cloud/n2", PathCause::NoAnswer); }, &["clusters FAULT: cluster cloud has nodes that are not ready: n2"]),
+        (|m| { m.clusters[1].lost_since_ms = Some(NOW); m.damage(0, "edge/n1", PathCause::NoAnswer); }, &["clusters FAULT: cluster edge is lost since 2027", "paths not checked: not measured, for lack of a ready node: edge"]),
+        (|m| (m.clusters[1].lost_since_ms, m.clusters[1].drained_since_ms) = (Some(NOW), Some(NOW)), &["clusters warning: cluster edge (drained) is lost", "paths not checked"]),
+        (|m| m.nodes[2].underlay.push([10, 31, 0, 1].into()), &["prefixes FAULT: node edge/n1 has the address 10.31.0.1, inside the mesh's 10.16.0.0/12"]),
+        (|m| m.nodes[2].underlay.push([10, 32, 0, 1].into()), &[]),
+        (|m| m.nodes[2].tunnel = "[fd00:1::5]:27460".parse().ok(), &["prefixes FAULT: node edge/n1 has the address fd00:1::5"]),
+        (|m| { m.nodes[2].underlay.push([10, 31, 0, 1].into()); m.clusters[1].without_ipv4 = Some("why".to_owned()); }, &["prefixes warning: cluster edge runs without the mesh's IPv4: why"]),
+        (|m| m.clusters[2].prefixes.clear(), &["prefixes not checked: the pod and service prefixes of these clusters are not known: fog"]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn paths_and_their_mtus_are_checked() {
+    assert_cases(&[
+        (|m| m.damage(2, "fog/n1", PathCause::UdpBlocked), &["paths warning: edge <-> fog is relayed by lead/b in 20.0 ms (edge/n1 to fog/n1): UDP does not pass"]),
+        (|m| { m.damage(0, "edge/n1", PathCause::UdpBlocked); m.damage(2, "cloud/n2", PathCause::NoRelay); }, &["paths FAULT: cloud <-> edge is unreachable (edge/n1 to cloud/n2; 1 of 2 pairs of nodes): UDP"]),
+        (|m| m.damage(1, "cloud/n1", PathCause::NoAnswer), &["paths FAULT: inside cloud is unreachable (cloud/n2 to cloud/n1)"]),
+        // One end's report is enough.
+        (|m| m.nodes[3].paths.clear(), &[]),
+        (|m| m.nodes.iter_mut().for_each(|it| it.paths.retain(|it| it.peer == "edge/n1")), &["paths not checked: not measured yet: inside cloud, cloud <-> fog"]),
+        (|m| { m.path(0, "fog/n1").mtu = Some(1_300); m.path(3, "cloud/n2").mtu = Some(1_280); }, &["mtu warning: cloud <-> fog carries 1280 bytes, less than the tunnel's 1420 (fog/n1 to cloud/n2)"]),
+        // The peer's smaller tunnel is not a narrow path as well.
+        (|m| (m.nodes[3].tunnel_mtu, m.path(0, "fog/n1").mtu) = (Some(1_280), Some(1_280)), &["mtu warning: the tunnels' MTUs differ: 1280 (fog/n1) and 1420 (cloud/n1, cloud/n2, edge/n1)"]),
+        (|m| m.nodes[3].tunnel_mtu = None, &["mtu not checked: no MTU is reported by: fog/n1"]),
+    ]);
+}
+
+#[test]
+fn a_small_mesh_is_shown_as_a_matrix() {
+    let mut mesh = Mesh::new(&NODES);
+    mesh.damage(2, "fog/n1", PathCause::NoRelay);
+    mesh.damage(0, "fog/n1", PathCause::UdpBlocked);
+    let text = print::text(&mesh.report());
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    let lines: Vec<_> = text.lines().map(words).collect();
+    for line in [
+        "cloud edge fog",
+        "cloud direct 20.0 ms direct 20.0 ms relayed 20.0 ms",
+        "edge direct 20.0 ms - UNREACHABLE",
+        &format!("-> {}", PathCause::NoRelay.remedy()),
+        "1 fault, 1 warning, 0 not checked",
+    ] {
+        assert!(lines.iter().any(|it| it == line), "{line}\n{text}");
+    }
+}
+
+#[test]
+fn a_large_mesh_is_shown_by_its_first_problems() {
+    let names: Vec<_> = (10..50).map(|it| format!("c{it}/n")).collect();
+    let mut mesh = Mesh::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    (1..40).for_each(|from| mesh.damage(from, "c10/n", PathCause::NoRelay));
+    let report = mesh.report();
+    assert_eq!(
+        (report.count(Verdict::Fault), report.pairs.len()),
+        (39, 780)
+    );
+    let text = print::text(&report);
+    assert!(
+        text.contains("and 24 more") && !text.contains("c49"),
+        "{text}"
+    );
+    assert_eq!(
+        text.matches(PathCause::NoRelay.remedy()).count(),
+        1,
+        "{text}"
+    );
+}

@@ -1,0 +1,114 @@
+//! The versions of leads and nodes, and the feature level.
+
+use std::collections::BTreeMap;
+
+use control_core::feature::LEVEL;
+
+use super::{Findings, Inventory, missing, names, node_name};
+use crate::diagnose::snapshot::{MeshView, Snapshot};
+
+const OWN: &str = env!("CARGO_PKG_VERSION");
+/// The first release whose nodes use relays: major and minor.
+const RELAYS_SINCE: (u64, u64) = (0, 2);
+
+const FINISH_UPGRADE: &str = "finish the upgrade: first the leads, then the agents, then the nodes";
+
+/// Names by version.
+type Versions<'a> = BTreeMap<&'a str, Vec<String>>;
+
+fn describe(versions: &Versions<'_>) -> String {
+    let all = versions.iter();
+    let all = all.map(|(version, holders)| format!("{version} ({})", names(holders)));
+    all.collect::<Vec<_>>().join(" and ")
+}
+
+fn can_relay(version: &str) -> bool {
+    let mut numbers = version.split('.').map_while(|it| it.parse().ok());
+    let release = numbers.next().zip(numbers.next());
+    release.is_some_and(|release| release >= RELAYS_SINCE)
+}
+
+pub(super) fn check(snapshot: &Snapshot, inventory: Option<&Inventory<'_>>, found: &mut Findings) {
+    let Some(mesh) = &snapshot.mesh else {
+        return found.not_checked("no lead answers", "");
+    };
+    leads(snapshot, mesh, found);
+    match inventory {
+        Some(mesh) => nodes(mesh, found),
+        None => found.not_checked(format!("the nodes': {}", missing(snapshot)), ""),
+    }
+}
+
+fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
+    let replies = snapshot.replies();
+    let (mut versions, mut unknown) = (Versions::new(), Vec::new());
+    for name in mesh.status.members.iter().map(|it| &it.name) {
+        let listed = mesh.members().iter().find(|it| it.name == *name);
+        let reply = replies.iter().find(|it| it.status.lead == *name);
+        let version = listed.and_then(|it| it.version.as_ref());
+        match version.or(reply.map(|it| &it.status.version)) {
+            Some(version) => versions.entry(version).or_default().push(name.clone()),
+            None => unknown.push(name),
+        }
+    }
+    let (version, level) = (&mesh.status.version, mesh.status.level);
+    if !unknown.is_empty() {
+        let message = format!(
+            "these leads did not tell their version: {}",
+            names(&unknown)
+        );
+        found.not_checked(message, "");
+    }
+    if versions.len() > 1 {
+        let versions = describe(&versions);
+        let message = format!("the leads run {versions}, at feature level {level}");
+        found.warning(message, FINISH_UPGRADE);
+    } else if version != OWN {
+        found.warning(
+            format!("the leads run {version} at feature level {level}, and this command is {OWN}"),
+            "upgrade whichever is older",
+        );
+    } else if level < LEVEL {
+        found.warning(
+            format!("the feature level is {level}, but {OWN} has {LEVEL}"),
+            "it rises once every lead answers and is upgraded",
+        );
+    } else if unknown.is_empty() {
+        found.ok(format!(
+            "every lead runs {version}, at feature level {level}"
+        ));
+    }
+}
+
+fn nodes(mesh: &Inventory<'_>, found: &mut Findings) {
+    if mesh.live.is_empty() || !mesh.require_paths("the nodes' versions", found) {
+        return;
+    }
+    let (mut versions, mut old) = (Versions::new(), Vec::new());
+    for node in &mesh.live {
+        match node.version.as_deref().filter(|it| can_relay(it)) {
+            Some(version) => versions.entry(version).or_default().push(node_name(node)),
+            None => old.push(node_name(node)),
+        }
+    }
+    let leads = &mesh.status.version;
+    versions.remove(leads.as_str());
+    if !old.is_empty() {
+        found.warning(
+            format!(
+                "these nodes or their agents are older than 0.2.0, too old to use a relay: {}",
+                names(&old)
+            ),
+            FINISH_UPGRADE,
+        );
+    }
+    if !versions.is_empty() {
+        let message = format!(
+            "the leads run {leads}, but nodes run {}",
+            describe(&versions)
+        );
+        found.warning(message, FINISH_UPGRADE);
+    } else if old.is_empty() {
+        mesh.ok(format!("every ready node runs {leads}"), found);
+    }
+}

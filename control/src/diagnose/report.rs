@@ -1,0 +1,118 @@
+//! The result of the checks, as `-o json` prints it.
+
+use netmanager_api::table::PathState;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Ordered by check, the worst first.
+    pub(super) findings: Vec<Finding>,
+    pub(super) clusters: Vec<String>,
+    /// The pairs of clusters that are measured.
+    pub(super) pairs: Vec<Pair>,
+}
+
+impl Report {
+    pub(super) fn count(&self, verdict: Verdict) -> usize {
+        let all = self.findings.iter();
+        all.filter(|it| it.verdict == verdict).count()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Finding {
+    pub(super) check: Check,
+    pub(super) verdict: Verdict,
+    pub(super) message: String,
+    /// The way out; empty if there is nothing to do.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) remedy: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Check {
+    Leads,
+    Certificates,
+    Clocks,
+    Versions,
+    Clusters,
+    Paths,
+    Mtu,
+    Prefixes,
+}
+
+impl Check {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Leads,
+        Self::Certificates,
+        Self::Clocks,
+        Self::Versions,
+        Self::Clusters,
+        Self::Paths,
+        Self::Mtu,
+        Self::Prefixes,
+    ];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Leads => "leads",
+            Self::Certificates => "certificates",
+            Self::Clocks => "clocks",
+            Self::Versions => "versions",
+            Self::Clusters => "clusters",
+            Self::Paths => "paths",
+            Self::Mtu => "mtu",
+            Self::Prefixes => "prefixes",
+        }
+    }
+}
+
+/// From worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Verdict {
+    Fault,
+    Warning,
+    /// The data is missing or stale.
+    NotChecked,
+    Ok,
+}
+
+impl Verdict {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Fault => "FAULT",
+            Self::Warning => "warning",
+            Self::NotChecked => "not checked",
+            Self::Ok => "ok",
+        }
+    }
+}
+
+/// The paths between the ready nodes of two clusters, or inside one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pair {
+    /// The smaller name first; the same name twice for the paths inside a cluster.
+    pub(super) clusters: [String; 2],
+    /// The worst state among the pairs of nodes.
+    pub(super) state: PathState,
+    /// The longest round trip among the paths in that state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rtt_us: Option<u32>,
+    /// The number of measured pairs of nodes.
+    pub(super) measured: usize,
+    /// The number of those that are in `state`.
+    pub(super) in_state: usize,
+}
+
+/// A count with its noun, as in `1 node` and `2 nodes`.
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A round trip, as in `0.3 ms`.
+pub(super) fn milliseconds(us: u32) -> String {
+    let tenths = us.div_ceil(100);
+    format!("{}.{} ms", tenths / 10, tenths % 10)
+}
