@@ -12,10 +12,10 @@ use control_core::{
     name::{AppName, Name, ServiceName, Slot},
     placement::Verdict,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, Leads, runtime},
+    client::{ApiRequest, IdempotencyArgs, Leads, Refused, runtime},
     daemon::duration,
     user::Common,
     watch::{Listener, WatchControl, listen},
@@ -63,7 +63,7 @@ impl Wait {
         }
     }
 
-    /// With `--wait`, waits until a slot has moved to a cluster.
+    /// With `--wait`, waits until a slot has moved to a cluster and its application's links have paths.
     pub(crate) fn for_move(&self, leads: &Leads, slot: &Slot, to: &Name) -> anyhow::Result<()> {
         if !self.wait {
             return Ok(());
@@ -80,7 +80,8 @@ impl Wait {
                 listen::<Migration, _>(leads, "migrations", &mut arrival).await?;
                 // A slot that stopped first is only bound when its migration is done.
                 "waiting for an instance".clone_into(&mut arrival.state);
-                listen::<Binding, _>(leads, "bindings", &mut arrival).await
+                listen::<Binding, _>(leads, "bindings", &mut arrival).await?;
+                arrival.wait_for_links().await
             };
             timeout(self.timeout, heard).await
         });
@@ -149,6 +150,9 @@ impl RolloutProgress {
         {
             eprintln!("{} exited with code 0", job.slot);
         }
+        if self.is_done {
+            print_notes(&rollout);
+        }
         let since = is_stuck.then(|| self.stuck.unwrap_or(now));
         self.stuck = since;
         let waits = since.is_some_and(|since| now.duration_since(since) < PATIENCE);
@@ -162,6 +166,12 @@ impl RolloutProgress {
         };
         self.rollout = Some(rollout);
         refused
+    }
+}
+
+fn print_notes(rollout: &Rollout) {
+    for note in &rollout.notes {
+        eprintln!("note: {}: {note}", rollout.name);
     }
 }
 
@@ -248,6 +258,28 @@ struct Move<'a> {
 }
 
 impl Move<'_> {
+    /// Waits while a link of the application has no path, or none that is known.
+    async fn wait_for_links(&mut self) -> anyhow::Result<()> {
+        let path = format!("/v1/rollouts/{}", self.slot.service.app());
+        loop {
+            let rollout: Rollout = match self.leads.ask_within(&ApiRequest::get(&path)).await {
+                // Leads of the first release have no such route, and know no paths.
+                Err(error) if error.is::<Refused>() => return Ok(()),
+                answer => answer?,
+            };
+            if rollout.blocked_links.is_empty() {
+                print_notes(&rollout);
+                return Ok(());
+            }
+            let state = format!("done, but {}", rollout.blocked_links.join("; "));
+            if state != self.state {
+                eprintln!("{} moves to {}: {state}", self.slot, self.to);
+                self.state = state;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// The reason the move failed, as far as the leads know.
     async fn why(&self) -> String {
         let path = format!("/v1/explain/{}", self.slot.service);

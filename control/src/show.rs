@@ -2,6 +2,7 @@
 
 mod apply;
 mod grounds;
+mod paths;
 
 use std::fmt::Write;
 
@@ -30,9 +31,16 @@ pub(crate) trait Rows {
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Lines on all things together, to print below those.
+    fn summary(_all: &[Self]) -> Vec<String>
+    where
+        Self: Sized,
+    {
+        Vec::new()
+    }
 }
 
-fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_header(header);
@@ -51,7 +59,8 @@ pub(crate) fn list<T: Rows>(list: &List<T>) -> String {
     } else {
         table(T::HEADER, list.items.iter().map(Rows::row))
     };
-    for note in list.items.iter().flat_map(Rows::notes) {
+    let notes = list.items.iter().flat_map(Rows::notes);
+    for note in notes.chain(T::summary(&list.items)) {
         text += &format!("\n{note}");
     }
     if list.stale {
@@ -284,7 +293,7 @@ impl Rows for Cluster {
 
 impl Rows for Node {
     const HEADER: &'static [&'static str] = &[
-        "NODE", "NUMBER", "READY", "CPU", "MEMORY", "GPUS", "TUNNEL", "TABLE",
+        "NODE", "NUMBER", "READY", "CPU", "MEMORY", "GPUS", "TUNNEL", "TABLE", "PATHS",
     ];
 
     fn row(&self) -> Vec<String> {
@@ -297,7 +306,12 @@ impl Rows for Node {
             self.gpus.to_string(),
             or_dash(self.tunnel),
             format!("{}.{}", self.applied[0], self.applied[1]),
+            or_dash(paths::cell(&self.paths)),
         ]
+    }
+
+    fn summary(all: &[Self]) -> Vec<String> {
+        paths::faults(all)
     }
 }
 
@@ -521,6 +535,9 @@ pub(crate) fn status(status: &Status) -> String {
             ""
         };
         line("lead", format!("{} {}{here}", member.name, member.address));
+    }
+    for (name, value) in status.paths.iter().flat_map(paths::status) {
+        line(name, value);
     }
     if status.stale {
         text += &format!(

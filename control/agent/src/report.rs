@@ -11,12 +11,15 @@ use control_core::{
     report::{EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report},
 };
 
+pub use self::paths::PathFilter;
 use crate::{
     driver::{Families, State, Status},
     nodes::{Node, NodeAvailability, instance_id},
     reconcile::{Verdict, View},
     smooth::flows,
 };
+
+mod paths;
 
 /// The complete report of this moment.
 #[must_use]
@@ -92,9 +95,13 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
             .unwrap_or_default(),
         used4,
         applied: (applied.incarnation, applied.index),
-        rtt_us: node.rtt.reported(),
+        rtt_us: node.paths.rtt_us(),
         reached,
         draining_flows: draining,
+        paths: node.paths.paths(),
+        tunnel_mtu: node.measured.tunnel_mtu,
+        path_mtu: node.paths.mtus(),
+        version: hello.map(|hello| hello.version.clone()).unwrap_or_default(),
     }
 }
 

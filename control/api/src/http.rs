@@ -17,7 +17,10 @@ use control_core::{
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+pub use self::paths::{NodePath, PathBreak, PathSummary};
 use crate::watch::Revision;
+
+mod paths;
 
 /// The idempotency header: requests with the same key are executed once.
 pub const KEY: &str = "idempotency-key";
@@ -182,7 +185,8 @@ pub struct Application {
     /// The number of instances of jobs that have completed with exit code 0.
     #[serde(default)]
     pub completed: u32,
-    /// One reason for each instance that runs an old version, waits for its data or has failed, and for each update that was undone.
+    /// One reason for each instance that runs an old version, waits for its data or has failed, for each update that was undone,
+    /// and for each link between ready instances that do not reach each other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updates: Vec<String>,
 }
@@ -201,7 +205,8 @@ pub struct Service {
     /// The number of instances of a job that have completed with exit code 0.
     #[serde(default)]
     pub completed: u32,
-    /// One reason for each slot that waits for its data or has failed, and for an update that was undone.
+    /// One reason for each slot that waits for its data or has failed, for an update that was undone, and for each of its
+    /// links between ready instances that do not reach each other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The clusters that its live instances are bound to.
@@ -311,6 +316,9 @@ pub struct Cluster {
     /// The reason why mesh IPv4 is off in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_ipv4: Option<String>,
+    /// Its own prefixes (pod, service, node), as its operator declared them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<String>,
 }
 
 /// One node.
@@ -341,6 +349,15 @@ pub struct Node {
     /// Round-trip time to other nodes by number, microseconds.
     #[schema(value_type = BTreeMap<String, u32>)]
     pub rtt_us: BTreeMap<u32, u32>,
+    /// The path to each peer whose state is known. Empty while the node is not ready, and below feature level 12.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<NodePath>,
+    /// The version of its NetManager. Left out below feature level 12, and if its agent is older than 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The MTU of its tunnel device, if it reports one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel_mtu: Option<u32>,
 }
 
 /// The last move of a slot.
@@ -443,6 +460,9 @@ pub struct Status {
     /// The feature level that every lead has: what needs a higher one waits.
     #[serde(default)]
     pub level: u32,
+    /// The paths between the nodes; left out below feature level 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paths: Option<PathSummary>,
 }
 
 /// One lead.
@@ -465,6 +485,9 @@ pub struct Lead {
     /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
+    /// Its `--advertise`, `HOST:PORT`, if that is a name or another address; nothing from a lead that does not answer, or is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertised: Option<String>,
     /// `leader`, `voter`, or `learner`: it catches up, and becomes a voter then.
     pub role: String,
     /// Whether it answers the lead that was asked.
@@ -490,6 +513,12 @@ pub struct Lead {
     /// The expiry of its issuer of agent certificates; `None` if it signs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ends_ms: Option<u64>,
+    /// The expiry of its own certificate; nothing from a lead that does not answer, or is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_ends_ms: Option<u64>,
+    /// Its wall clock, not log time; nothing from a lead that does not answer, or is older. All leads are asked at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
     /// The number of the lead that leaves once this one is a voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
@@ -534,9 +563,9 @@ pub struct LeadTimers {
 pub struct LeadRequest {
     /// The name in its certificate.
     pub name: String,
-    /// The lead's address.
+    /// The lead's address, `HOST:PORT`. The lead that is asked resolves a name.
     #[schema(value_type = String)]
-    pub address: SocketAddr,
+    pub address: netmanager_api::dial::HostPort,
     /// The lead that leaves once the new one is a voter.
     #[serde(default)]
     pub replaces: Option<String>,
@@ -552,7 +581,7 @@ pub struct LeadAdded {
     /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
-    /// The members to join through: `NAME=IP:PORT`.
+    /// The members to join through: `NAME=HOST:PORT`.
     pub join: Vec<String>,
 }
 

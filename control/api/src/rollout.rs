@@ -22,6 +22,13 @@ pub struct Rollout {
     /// The instances of jobs that have run to their end; of many the first 16, the failed ones before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completed: Vec<CompletedSlot>,
+    /// One reason for each link that crosses an unreachable pair of nodes, or one that is not measured yet; of many the
+    /// first 16. Their callers count as waiting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_links: Vec<String>,
+    /// One note for each link whose calls pass through a relay; of many the first 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
 }

@@ -28,6 +28,7 @@ use crate::{
     migration::Migration,
     name::{AppName, Atom, Name, ServiceName, Slot},
     once::{KEY_LIMIT, Memory, Once},
+    paths::{ClusterPairs, ClusterPaths},
     placement::Decision,
     quota::Quota,
     report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase},
@@ -42,6 +43,7 @@ mod cluster;
 mod jobs;
 mod moves;
 mod numbers;
+mod paths;
 mod reports;
 mod restarts;
 mod restore;
@@ -123,6 +125,12 @@ pub struct KnowledgeBase {
     /// The services whose current version has yet to prove itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub updates: BTreeMap<ServiceName, Update>,
+    /// The pairs of clusters without a direct path.
+    #[serde(default, skip_serializing_if = "ClusterPaths::is_empty")]
+    pub paths: Arc<ClusterPaths>,
+    /// Those among them whose state is not [lasting](crate::paths::LASTING_MS) yet, with the log time of its start.
+    #[serde(default, skip_serializing_if = "ClusterPairs::is_empty")]
+    pub recent_paths: ClusterPairs<u64>,
     /// Secondary indexes, derived from the other fields.
     #[serde(skip)]
     pub lookup: Index,
@@ -471,6 +479,7 @@ impl KnowledgeBase {
                 if before < Feature::Rollouts.level() {
                     self.try_unfinished_updates();
                 }
+                self.mark_all_paths();
                 // The level decides whether refused bindings use capacity.
                 self.lookup.touch_everything();
                 Ok(Applied::Changed)
@@ -567,6 +576,8 @@ impl KnowledgeBase {
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
             updates: self.updates.clone(),
+            paths: self.paths.clone(),
+            recent_paths: self.recent_paths.clone(),
             lookup: Index::default(),
         }
     }

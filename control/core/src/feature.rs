@@ -61,6 +61,7 @@ features! {
     12 PeerAddresses "replicas reach each other's `instance` VIPs before they are ready",
     12 RegionCase "`residency` matches a region in any case",
     12 ScaleLimit "`weft scale` keeps an application within the limit on replicas",
+    12 Paths "nodes' paths, MTUs and versions; placement keeps links off unreachable pairs and prices relayed ones",
 }
 
 impl KnowledgeBase {

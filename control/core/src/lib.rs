@@ -25,6 +25,7 @@ pub mod migration;
 pub mod model;
 pub mod name;
 pub mod once;
+pub mod paths;
 mod peers;
 pub mod placement;
 pub mod plan;

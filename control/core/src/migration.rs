@@ -206,7 +206,12 @@ pub fn observe(
             Event::SourceLost
         });
     };
-    let concerned = AffectedNodes::of(kb, slot, now_ms);
+    // A caller that is cut off from both copies loses nothing by the move, and cannot confirm it.
+    let is_stranded = |cluster: &Name| {
+        let ends = [&migration.from, &migration.to];
+        migration.state == State::Starting && ends.iter().all(|it| kb.paths.is_broken(cluster, it))
+    };
+    let concerned = AffectedNodes::except(kb, slot, now_ms, is_stranded);
     let happened = match migration.state {
         State::Starting => {
             target.phase == Phase::Ready && concerned.reached(&slot.at(migration.target))
@@ -253,12 +258,21 @@ struct AffectedNodes<'a>(Vec<&'a Node>);
 
 impl<'a> AffectedNodes<'a> {
     fn of(kb: &'a KnowledgeBase, slot: &Slot, now_ms: u64) -> Self {
+        Self::except(kb, slot, now_ms, |_| false)
+    }
+
+    fn except(
+        kb: &'a KnowledgeBase,
+        slot: &Slot,
+        now_ms: u64,
+        is_ignored: impl Fn(&Name) -> bool,
+    ) -> Self {
         let nodes = table::concerned(kb, &slot.service);
         let there = nodes.into_iter().filter_map(|(cluster, node)| {
             let node = kb.clusters.get(&cluster)?.nodes.get(&node)?;
             let away = |since: u64| now_ms.saturating_sub(since) >= AWAY_MS;
             let is_away = node.not_ready_since_ms.is_some_and(away);
-            (!kb.is_lost(&cluster) && !is_away).then_some(node)
+            (!kb.is_lost(&cluster) && !is_away && !is_ignored(&cluster)).then_some(node)
         });
         Self(there.collect())
     }

@@ -54,6 +54,7 @@ impl Default for Node {
                 rtt_us: BTreeMap::new(),
                 reached: Vec::new(),
                 draining_flows: Vec::new(),
+                ..NodeReport::default()
             },
             alive: true,
             managed: true,

@@ -12,7 +12,11 @@ use crate::{
     name::{AppName, Atom, Name, ServiceName, Slot},
 };
 
-pub(crate) use self::view::PlacementState;
+pub(crate) use self::{
+    breaks::Call,
+    reach::Reach,
+    view::{PlacementState, place_of},
+};
 pub use self::{
     filter::{Reservation, STALE_MS, Unfit},
     footprint::Footprint,
@@ -23,6 +27,7 @@ pub use self::{
     view::{Interrupt, View},
 };
 
+mod breaks;
 mod filter;
 mod footprint;
 pub mod grounds;
@@ -168,6 +173,7 @@ fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
             let slot = service.slot(instance);
             let mut reasons: Vec<Unfit> = view.missing_policies(&slot).collect();
             reasons.extend(view.spread(&slot, cluster, Reservation::Already));
+            reasons.extend(view.breaks(&slot, cluster));
             view.latency(&slot, cluster, &mut reasons);
             let reason = reasons.first()?;
             Some(format!("{slot} in {cluster} misses a goal: {reason}"))
@@ -221,7 +227,7 @@ fn explained(
         };
         all.extend((0..goal.replicas).map(|instance| {
             let slot = service.slot(instance);
-            let bound = view::place_of(kb, &slot);
+            let bound = place_of(kb, &slot);
             let mut it = Explanation {
                 status: status(kb, &slot),
                 stay: stay(kb, &slot).filter(|_| bound.is_some()),

@@ -26,6 +26,7 @@ use self::{
 
 mod cache;
 mod company;
+mod faults;
 mod lookahead;
 mod moves;
 mod part;

@@ -8,6 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Changes;
@@ -83,7 +84,7 @@ impl ClusterFacts {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// Whether its NetManager is connected and its tunnel is up.
     pub ready: bool,
@@ -110,6 +111,45 @@ pub struct NodeReport {
     pub reached: Vec<InstanceId>,
     /// Established flows from this node to draining backends.
     pub draining_flows: Vec<(InstanceId, u64)>,
+    /// The relayed and unreachable peers by number. Any other peer in [`NodeReport::rtt_us`] is direct.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paths: BTreeMap<u32, PeerPath>,
+    /// The MTU of the tunnel device; 0 if it is not known.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub tunnel_mtu: u32,
+    /// Path MTUs below [`NodeReport::tunnel_mtu`], by node number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub path_mtu: BTreeMap<u32, u32>,
+    /// The version of its NetManager. An agent of 0.1.0 leaves it empty, and reports no unreachable peer either.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+impl NodeReport {
+    /// Removes the fields of [`Feature::Paths`](crate::feature::Feature::Paths), which older leads do not read.
+    pub fn clear_paths(&mut self) {
+        self.paths.clear();
+        self.tunnel_mtu = 0;
+        self.path_mtu.clear();
+        self.version.clear();
+    }
+
+    /// The state of the path to a peer; `None` while it is not known.
+    #[must_use]
+    pub fn path_state(&self, peer: u32) -> Option<PathState> {
+        let direct = || self.rtt_us.contains_key(&peer).then_some(PathState::Direct);
+        self.paths.get(&peer).map(PeerPath::state).or_else(direct)
+    }
+
+    /// The numbers of the peers whose path is known, each once.
+    pub fn peers(&self) -> impl Iterator<Item = u32> {
+        let direct = self.rtt_us.keys().filter(|it| !self.paths.contains_key(it));
+        direct.chain(self.paths.keys()).copied()
+    }
 }
 
 /// A slot in one epoch.

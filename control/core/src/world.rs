@@ -24,6 +24,7 @@ use crate::{
     table::{self, RemoteRefs, Revision, Table},
 };
 
+mod network;
 mod programs;
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -138,6 +139,7 @@ pub(crate) struct World {
     pub(crate) flows: u64,
     /// Whether nodes acknowledge their tables.
     pub(crate) acknowledge: bool,
+    faults: network::Faults,
     vips: BTreeMap<IpAddr, (ServiceName, u64)>,
     streams: Streams,
     /// Each cluster's last report, its session, and the instances to report again.
@@ -291,6 +293,7 @@ impl World {
             inputs: Inputs::default(),
             flows: 0,
             acknowledge: true,
+            faults: network::Faults::default(),
             vips: BTreeMap::new(),
             streams: Streams::default(),
             said: BTreeMap::new(),
@@ -540,10 +543,6 @@ impl World {
     /// Applies the tables, and reports with the faults that the test has set.
     fn report_of(&mut self, cluster: &Name) -> Option<Report> {
         let agent = self.agents.get_mut(cluster).filter(|it| it.connected)?;
-        let rtts = self.kb.clusters.iter().flat_map(|(name, other)| {
-            let rtt = rtt_us(cluster.as_str(), name.as_str());
-            other.nodes.values().map(move |node| (node.number, rtt))
-        });
         for (name, node) in &mut agent.cluster.nodes {
             let table = table::project(&self.kb, cluster, name);
             table.iter().for_each(|table| node.apply(table));
@@ -559,7 +558,8 @@ impl World {
             for (_, flows) in &mut report.draining_flows {
                 *flows = self.flows;
             }
-            report.rtt_us = rtts.clone().collect();
+            self.faults
+                .measure(&self.kb, (cluster.as_str(), name), report);
         }
         let mut report = agent.cluster.report();
         for it in &mut report.instances {

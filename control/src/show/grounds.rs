@@ -19,8 +19,15 @@ pub(super) fn lines(decision: &Decision, grounds: &Grounds) -> Vec<String> {
         .map(|(name, site)| {
             let trips = named.iter().filter(|other| **other != name);
             let trips = trips.filter_map(|other| {
+                if grounds.paths.is_broken(name, other) {
+                    return Some(format!("{other} unreachable"));
+                }
                 let rtt = Latency::us(grounds.rtt_us(name, other)?);
-                Some(format!("{other} {rtt}"))
+                let relayed = grounds.paths.relayed.get(name, other);
+                Some(format!(
+                    "{other} {rtt}{}",
+                    relayed.map_or("", |_| " relayed")
+                ))
             });
             let trips: Vec<_> = trips.collect();
             let trips = match trips.as_slice() {
@@ -118,6 +125,7 @@ mod tests {
         let grounds = Grounds {
             clusters: clusters.map(|(it, site)| (name(it), site)).into(),
             rtt_us: BTreeMap::from([(name("cloud"), BTreeMap::from([(name("edge"), 12_000)]))]),
+            ..Grounds::default()
         };
         let facts = |carbon| {
             format!(

@@ -1,6 +1,9 @@
 use std::time::Duration;
 
-use control_core::goal::Writers;
+use control_core::{
+    goal::Writers,
+    report::{PathCause, PeerPath},
+};
 use netmanager_api::stream::{DrainingFlows, Endpoint, FromNode, InstanceRef, Measured};
 
 use super::*;
@@ -165,4 +168,77 @@ fn an_instance_that_listens_on_ipv6_alone_is_no_ipv4_backend_and_says_so() {
         assert!(instance.reason.starts_with(reason), "{}", instance.reason);
         assert_eq!(instance.reason.is_empty(), reason.is_empty());
     }
+}
+
+/// The report of n1 after it says `measured`, so many seconds into the scene.
+fn after(scene: &mut Scene, second: u64, measured: Measured) -> NodeReport {
+    let at = scene.now + Duration::from_secs(second);
+    let node = scene.nodes.get_mut("n1").unwrap();
+    assert!(node.said(1, FromNode::Measured(measured), at));
+    report(&scene.view()).nodes.remove("n1").unwrap()
+}
+
+fn answering(peer: u32) -> Measured {
+    Measured {
+        rtt_us: [(peer, 20_000)].into(),
+        ..Measured::default()
+    }
+}
+
+/// The only form in which a node of 0.1.0 names a fault.
+fn silent(peer: u32) -> Measured {
+    Measured {
+        unreachable: vec![peer],
+        ..Measured::default()
+    }
+}
+
+#[test]
+fn a_node_passes_on_its_paths_with_their_causes() {
+    let relayed = PeerPath {
+        cause: PathCause::UdpBlocked,
+        relay: "lead/a".to_owned(),
+    };
+    let cut = PeerPath::broken(PathCause::NoRelay);
+    let measured = Measured {
+        unreachable: vec![3, 4],
+        paths: [(2, relayed.clone()), (3, cut.clone()), (4, relayed.clone())].into(),
+        tunnel_mtu: 1_420,
+        path_mtu: [(2, 1_280)].into(),
+        ..answering(2)
+    };
+    let node = after(&mut Scene::new(), 0, measured);
+    let silent = PeerPath::broken(PathCause::NoAnswer);
+    assert_eq!(node.paths, [(2, relayed), (3, cut), (4, silent)].into());
+    assert_eq!(
+        (node.tunnel_mtu, node.path_mtu),
+        (1_420, [(2, 1_280)].into())
+    );
+    assert!(!node.version.is_empty());
+}
+
+#[test]
+fn a_dead_peer_changes_the_report_once() {
+    let mut scene = Scene::new();
+    assert_eq!(after(&mut scene, 0, answering(2)).rtt_us.len(), 1);
+    let first = after(&mut scene, 1, silent(2));
+    assert_eq!(first.paths[&2].cause, PathCause::NoAnswer);
+    assert!(first.rtt_us.is_empty());
+    for second in 2..20 {
+        assert_eq!(after(&mut scene, second, silent(2)), first);
+    }
+    assert!(after(&mut scene, 20, Measured::default()).paths.is_empty());
+}
+
+#[test]
+fn a_flapping_peer_changes_the_report_every_ten_seconds_and_ends_as_it_is() {
+    let mut scene = Scene::new();
+    let mut reports = Vec::new();
+    for second in 0..300 {
+        let measured = if second % 8 < 4 { answering } else { silent };
+        reports.push(after(&mut scene, second, measured(2)));
+    }
+    reports.dedup();
+    assert!((25..=37).contains(&reports.len()), "{}", reports.len());
+    assert!(after(&mut scene, 310, answering(2)).paths.is_empty());
 }

@@ -247,12 +247,15 @@ impl KnowledgeBase {
         }
         let now = self.log_time_ms;
         if let Some(cluster) = self.clusters.get_mut(name) {
+            let before = cluster.nodes.clone();
             cluster.state = ClusterState::Lost { since_ms: now };
             for node in cluster.nodes.values_mut() {
                 node.not_ready_since_ms.get_or_insert(now);
                 node.report.ready = false;
             }
+            self.mark_paths(name, &before);
         }
+        self.update_paths(name);
         self.touch_landmark(name);
         self.touch_exports(name);
         self.touch_unready(name);
@@ -374,6 +377,8 @@ impl KnowledgeBase {
             }
             self.mark(ObjectKey::Cluster(name.clone()));
         }
+        self.update_paths(name);
+        self.mark_all_paths();
         self.owed_stops.remove(name);
         self.prune_declared();
         self.touch_everything();
@@ -403,6 +408,9 @@ impl KnowledgeBase {
             };
             let ended = cluster.nodes.extract_if(.., |_, node| over(node));
             gone.extend(ended.map(|(node, ended)| (name.clone(), node, ended)));
+        }
+        if !gone.is_empty() {
+            self.mark_all_paths();
         }
         for (cluster, name, mut node) in gone {
             self.release_blocks(&mut node);

@@ -159,22 +159,28 @@ impl KnowledgeBase {
             cluster.reported_ms = self.log_time_ms;
             let before = std::mem::replace(&mut cluster.nodes, nodes.clone());
             self.touch_differing(name, &before, &nodes);
+            self.mark_paths(name, &before);
         }
+        self.update_paths(name);
         self.mark(ObjectKey::Cluster(name.clone()));
     }
 
     fn report_node(&mut self, nodes: &mut BTreeMap<Atom, Node>, name: &str, facts: &NodeReport) {
         let now = self.log_time_ms;
+        let mut facts = facts.clone();
+        if !self.supports(Feature::Paths) {
+            facts.clear_paths();
+        }
         match nodes.get_mut(name) {
             Some(node) => {
                 let shown = |it: &NodeReport| (it.public_key.clone(), it.tunnel);
-                if shown(&node.report) != shown(facts) {
+                if shown(&node.report) != shown(&facts) {
                     self.touch_tables();
                 }
                 node.absent_since_ms = None;
                 node.not_ready_since_ms =
                     (!facts.ready).then(|| node.not_ready_since_ms.unwrap_or(now));
-                node.report = facts.clone();
+                node.report = facts;
             }
             None => {
                 // A mesh that ever had 2^32 nodes gives no more numbers: the node stays without.
@@ -188,7 +194,7 @@ impl KnowledgeBase {
                     blocks4: BTreeMap::new(),
                     absent_since_ms: None,
                     not_ready_since_ms: (!facts.ready).then_some(now),
-                    report: facts.clone(),
+                    report: facts,
                 };
                 nodes.insert(name.into(), node);
             }

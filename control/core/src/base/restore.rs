@@ -82,6 +82,9 @@ impl KnowledgeBase {
             new.face(self);
             new.restore_declared(&self.declared);
         }
+        if !self.supports(Feature::Paths) {
+            new.clear_paths();
+        }
         new.record_running_volumes();
         new.reincarnate();
         *self = new;
@@ -110,6 +113,7 @@ impl KnowledgeBase {
             cluster.reported_index = 0;
             cluster.state = ClusterState::Ready;
         }
+        self.clear_paths();
         self.migrations.clear();
         self.moves.clear();
         for bindings in self.slots.values_mut() {
@@ -126,6 +130,8 @@ impl KnowledgeBase {
     /// Keeps the instances of `present` that the restored goals still want.
     fn face(&mut self, present: &Self) {
         self.clusters = present.clusters.clone();
+        self.paths = present.paths.clone();
+        self.recent_paths = present.recent_paths.clone();
         self.migrations = present.migrations.clone();
         self.moves.clear();
         self.owed_stops = present.owed_stops.clone();

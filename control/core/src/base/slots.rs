@@ -273,7 +273,13 @@ impl KnowledgeBase {
             _ if self.is_lost(to) => return format!("cluster {to} was lost"),
             Phase::Refused => format!("{to} refused it"),
             Phase::Stopped | Phase::Completed => format!("it stopped in {to}"),
-            Phase::Ready => return format!("{} to {to}", migration::PARTNER_FAILED),
+            Phase::Ready => {
+                let view = View::around(self, self.log_time_ms, slot, to);
+                return match view.breaks(slot, to).first() {
+                    Some(cut) => cut.to_string(),
+                    None => format!("{} to {to}", migration::PARTNER_FAILED),
+                };
+            }
             Phase::Starting | Phase::NotReady => {
                 format!("it was not ready in {to} after {seconds} s")
             }

@@ -8,8 +8,8 @@ use crate::{base::KnowledgeBase, name::Name};
 /// All times are microseconds.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterRtts {
-    /// The cluster of each node number.
-    owners: BTreeMap<u32, Name>,
+    /// The node of each number.
+    pub(super) owners: BTreeMap<u32, NodeKey>,
     /// The minimum from each cluster to each node.
     nodes: BTreeMap<Name, BTreeMap<u32, u32>>,
     /// The minimum from each cluster to each cluster, itself included.
@@ -20,8 +20,8 @@ impl ClusterRtts {
     pub(super) fn of(kb: &KnowledgeBase) -> Self {
         let mut measured = Self::default();
         for (name, cluster) in &kb.clusters {
-            let numbers = cluster.nodes.values().map(|node| node.number);
-            let owners = numbers.map(|number| (number, name.clone()));
+            let nodes = cluster.nodes.iter();
+            let owners = nodes.map(|(node, it)| (it.number, (name.clone(), node.clone())));
             measured.owners.extend(owners);
         }
         for name in kb.clusters.keys() {
@@ -31,12 +31,13 @@ impl ClusterRtts {
     }
 
     /// Registers a node's number. Others may have measured it already.
-    pub(super) fn know(&mut self, kb: &KnowledgeBase, (cluster, node): &NodeKey) {
+    pub(super) fn know(&mut self, kb: &KnowledgeBase, key: &NodeKey) {
+        let (cluster, node) = key;
         let known = kb.clusters.get(cluster);
         let Some(node) = known.and_then(|known| known.nodes.get(node)) else {
             return;
         };
-        if self.owners.insert(node.number, cluster.clone()).is_some() {
+        if self.owners.insert(node.number, key.clone()).is_some() {
             return;
         }
         for (from, times) in &self.nodes {
@@ -59,7 +60,7 @@ impl ClusterRtts {
         }
         let mut row = BTreeMap::new();
         for (peer, us) in &times {
-            if let Some(owner) = self.owners.get(peer) {
+            if let Some((owner, _)) = self.owners.get(peer) {
                 note(&mut row, owner, *us);
             }
         }

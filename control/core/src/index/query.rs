@@ -64,6 +64,15 @@ impl Index {
         self.calls.callers_of(to).chain(earlier)
     }
 
+    /// The services of its namespace whose goals link to `to`.
+    pub(crate) fn callers_of(&self, to: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.calls.callers_of(to)
+    }
+
+    pub(crate) fn node_by_number(&self, number: u32) -> Option<&NodeKey> {
+        self.measured.owners.get(&number)
+    }
+
     /// The services that are granted to whom `to` names.
     pub(crate) fn granted(
         &self,
@@ -216,6 +225,12 @@ impl KnowledgeBase {
     #[must_use]
     pub fn bound_to(&self, cluster: &Name) -> u32 {
         self.index().bound.get(cluster).copied().unwrap_or(0)
+    }
+
+    /// The services of its namespace whose goals link to `service`.
+    #[must_use]
+    pub fn callers_of(&self, service: &ServiceName) -> Vec<ServiceName> {
+        self.index().callers_of(service).cloned().collect()
     }
 
     /// The index, rebuilt if changes are pending.

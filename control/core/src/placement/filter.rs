@@ -4,8 +4,8 @@ use super::{ReportAge, Site, View};
 use crate::{
     feature::Feature,
     goal::{self, Bytes, Cpu, Latency, PolicyName, Spread},
-    name::{Name, ServiceName, Slot},
-    report::{Phase, Tier},
+    name::{Atom, Name, ServiceName, Slot},
+    report::{PathCause, Phase, Tier},
     volume::Objection,
 };
 
@@ -89,6 +89,20 @@ pub enum Unfit {
         /// The most that one node has free.
         freest: String,
     },
+    /// A link would join two clusters that do not reach each other.
+    #[error(
+        "path: link {from} -> {to} would cross {between}, which is unreachable ({reporter}: {}; {})",
+        cause.reason(),
+        cause.remedy()
+    )]
+    Unreachable {
+        from: Name,
+        to: Name,
+        between: String,
+        /// The node that gives the cause.
+        reporter: Atom,
+        cause: PathCause,
+    },
     /// A link would be too long.
     #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}{hint}")]
     Latency {
@@ -153,6 +167,7 @@ impl View<'_> {
             self.capacity(goal, name, &mut reasons);
         }
         reasons.extend(self.spread(slot, name, held));
+        reasons.extend(self.breaks(slot, name));
         self.latency(slot, name, &mut reasons);
         reasons
     }

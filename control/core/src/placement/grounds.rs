@@ -10,7 +10,10 @@
 //!
 //! Their fields are declared in the order of their names, so that their JSON is hashed as it is written.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,12 +23,15 @@ use crate::{
     feature::Feature,
     goal::Requests,
     name::{Name, Slot},
+    paths::ClusterPaths,
     report::Tier,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
     pub clusters: BTreeMap<Name, Site>,
+    #[serde(default, skip_serializing_if = "ClusterPaths::is_empty")]
+    pub paths: Arc<ClusterPaths>,
     /// The smallest measured round-trip time between the nodes of two clusters, microseconds; under the smaller name.
     pub rtt_us: BTreeMap<Name, BTreeMap<Name, u32>>,
 }
@@ -209,6 +215,7 @@ impl Grounds {
         };
         Self {
             clusters: kb.clusters.iter().map(site).collect(),
+            paths: kb.paths.clone(),
             rtt_us: index.all_rtt_us(),
         }
     }
@@ -220,7 +227,10 @@ impl Grounds {
         (cluster, near): (&Name, &BTreeSet<Name>),
     ) -> Self {
         let index = kb.index();
-        let mut grounds = Self::default();
+        let mut grounds = Self {
+            paths: kb.paths.clone(),
+            ..Self::default()
+        };
         if let Some(known) = kb.clusters.get(cluster) {
             let planned = kb.moves.iter().filter(|(_, it)| it.to == *cluster);
             let planned = planned.map(|(slot, _)| needs(kb, slot));

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use super::{
     Lost, NEAREST, Parts, Reservation, Verdict, View,
+    breaks::{LinkEnd, Origin},
     grounds::Load,
     objective::{PathTotals, crowded},
-    problem::{Distances, Fit, Link, Problem, SlotNumber},
+    problem::{Distances, Fit, Link, Problem, Route, SlotNumber},
     reach::Reach,
 };
 use crate::name::{Name, Slot};
@@ -99,6 +100,33 @@ impl<'p> Layout<'p> {
         fits && homes.is_none_or(|homes| homes.binary_search(&cluster).is_ok())
             && self.is_apart(slot.service, cluster, held)
             && self.is_near(slot, cluster)
+            && self.is_connected(slot, cluster)
+    }
+
+    /// Whether no link would cross a break, as far as its other end is placed.
+    fn is_connected(&self, slot: SlotNumber, cluster: usize) -> bool {
+        let problem = self.problem;
+        let service = &problem.services[slot.service];
+        let origin = service.origins.get(slot.instance as usize);
+        let is_lasting = |a, b| match problem.route(a, b) {
+            Route::Broken { is_lasting } => Some(is_lasting),
+            Route::Open | Route::Relayed => None,
+        };
+        service.calls.iter().all(|call| {
+            let there = |service: usize, pods: usize| {
+                let slots = self.spread[service].iter().map(|(cluster, _)| *cluster);
+                let all = slots.chain(call.pods[..pods].iter().copied());
+                all.filter(|cluster| problem.is_there(*cluster))
+            };
+            let end = LinkEnd {
+                role: call.role,
+                reach: call.reach,
+                callers: there(call.from, 0),
+                callees: there(call.to, call.pods.len()),
+            };
+            let origin = origin.copied().unwrap_or(Origin::New);
+            origin.cut_off(cluster, &end, is_lasting).is_none()
+        })
     }
 
     /// Whether a demanded spread allows one more of the service's slots in the cluster.

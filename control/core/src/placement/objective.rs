@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  energy       vCPU x W/vCPU x gCO2/kWh            x 10 EUR/kg
-//!  cost         vCPU x price + GiB x price + egress GiB x price
+//!  cost         vCPU x price + GiB x price + egress GiB x price (twice through a relay)
 //!  latency      calls/s x RTT = callers that wait   x 0.02 EUR/h each
 //!  performance  vCPU x (utilisation after + other slots of the service there) x 0.04 EUR/h
 //! ```
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     grounds::{Load, Site},
-    problem::{Distances, Problem},
+    problem::{Distances, Problem, Route},
     reach::Reach,
 };
 use crate::{
@@ -244,7 +244,12 @@ impl PathTotals {
                 let site = problem.sites.get(cluster);
                 site.map_or(0, |site| u128::from(site.egress_price_ueur_gib))
             };
-            self.egress_ueur_gib += u128::from(count) * ((price(from.0) + price(to.0)) / 2);
+            // Relayed bytes leave the relay too, whose price is taken to be the mean of both ends'.
+            let legs = match problem.route(from.0, to.0) {
+                Route::Relayed => 2,
+                Route::Open | Route::Broken { .. } => 1,
+            };
+            self.egress_ueur_gib += legs * u128::from(count) * ((price(from.0) + price(to.0)) / 2);
         }
     }
 

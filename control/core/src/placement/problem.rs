@@ -15,6 +15,7 @@ use std::{
 
 use super::{
     Parts, Reservation, View,
+    breaks::{Origin, Role},
     grounds::{Grounds, Load, Site},
     layout::Layout,
     objective::{Rates, Traffic, alone, joining},
@@ -56,6 +57,9 @@ pub(super) struct Service<'v> {
     pub(super) joining: u64,
     /// The links from it and to it.
     pub(super) links: Vec<usize>,
+    /// The links that could cross a break, and the origin of each slot by instance; empty while the mesh has none.
+    pub(super) calls: Vec<Call>,
+    pub(super) origins: Vec<Origin<usize>>,
     /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
     /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
@@ -88,11 +92,33 @@ pub(super) struct Link {
     pub(super) traffic: Traffic,
 }
 
-/// Round-trip times between all clusters.
+/// A [`super::Call`] by numbers, as one of its ends sees it.
+pub(super) struct Call {
+    pub(super) role: Role,
+    pub(super) reach: Reach,
+    pub(super) from: usize,
+    pub(super) to: usize,
+    /// The clusters of the callee's pods.
+    pub(super) pods: Vec<usize>,
+}
+
+/// The kind of path between two clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// Direct, or not known.
+    Open,
+    Relayed,
+    Broken {
+        is_lasting: bool,
+    },
+}
+
+/// Round-trip times and routes between all clusters.
 #[derive(Debug)]
 pub(super) struct Distances {
     count: usize,
     us: Vec<u32>,
+    routes: Vec<Route>,
 }
 
 impl Distances {
@@ -114,7 +140,20 @@ impl Distances {
                 }
             }
         }
-        Self { count, us }
+        let relayed = grounds.paths.relayed.iter();
+        let relayed = relayed.map(|(a, b, _)| (a, b, Route::Relayed));
+        let broken = grounds.paths.unreachable.iter().map(|(a, b, it)| {
+            let is_lasting = it.is_lasting;
+            (a, b, Route::Broken { is_lasting })
+        });
+        let mut routes = vec![Route::Open; count * count];
+        for (a, b, route) in relayed.chain(broken) {
+            if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
+                routes[a * count + b] = route;
+                routes[b * count + a] = route;
+            }
+        }
+        Self { count, us, routes }
     }
 
     /// Microseconds; a cluster that the grounds do not know is far from all but itself.
@@ -165,6 +204,9 @@ impl<'v> Problem<'v> {
                 traffic: Traffic::of(link, Reach::of_traffic(view.kb, link)),
             });
         }
+        for service in 0..state.spec.services.len() {
+            problem.add_calls(service);
+        }
         let services = problem.services.iter();
         let elsewhere: BTreeSet<&Name> = services
             .flat_map(|service| view.clusters_of(&service.name))
@@ -174,6 +216,26 @@ impl<'v> Problem<'v> {
         let names = problem.names.iter();
         problem.there = names.map(|name| view.is_there(name)).collect();
         problem
+    }
+
+    /// Numbers the calls of one of the application's services, and the origins of its slots.
+    fn add_calls(&mut self, service: usize) {
+        let (view, name) = (self.view, self.services[service].name.clone());
+        for call in view.calls(&name) {
+            let call = Call {
+                role: Role::of(call, &name),
+                reach: call.reach,
+                from: self.service(&call.from),
+                to: self.service(&call.to),
+                pods: call.pods.iter().filter_map(|it| self.cluster(it)).collect(),
+            };
+            self.services[service].calls.push(call);
+        }
+        let own = &self.services[service];
+        let goal = own.goal.filter(|_| !own.calls.is_empty());
+        let slots = (0..goal.map_or(0, |it| it.replicas)).map(|instance| name.slot(instance));
+        let origins = slots.map(|slot| Origin::of(view.kb, &slot).map(|it| self.cluster(it)));
+        self.services[service].origins = origins.collect();
     }
 
     /// A service of the application's.
@@ -211,6 +273,8 @@ impl<'v> Problem<'v> {
                 false => 0,
             },
             links: Vec::new(),
+            calls: Vec::new(),
+            origins: Vec::new(),
             fits: self.names.iter().map(fit).collect(),
             alone: self.names.iter().zip(&self.sites).map(count).collect(),
             name,
@@ -228,6 +292,8 @@ impl<'v> Problem<'v> {
                 needs: Load::default(),
                 joining: 0,
                 links: Vec::new(),
+                calls: Vec::new(),
+                origins: Vec::new(),
                 fits: Vec::new(),
                 homes: BTreeMap::new(),
                 alone: Vec::new(),
@@ -290,5 +356,13 @@ impl<'v> Problem<'v> {
     /// The round-trip time between two clusters, microseconds, or [`Distances::UNKNOWN`].
     pub(super) fn distance_us(&self, a: usize, b: usize) -> u32 {
         self.distances.us(a, b)
+    }
+
+    pub(super) fn route(&self, a: usize, b: usize) -> Route {
+        let Distances { count, routes, .. } = &*self.distances;
+        match a < *count && b < *count {
+            true => routes[a * count + b],
+            false => Route::Open,
+        }
     }
 }

@@ -16,7 +16,7 @@ const CLOSEST: PolicyName = PolicyName(Policy::Closest);
 
 /// The replicas of the callee that get a caller's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(crate) enum Reach {
     Nearest,
     /// Any of them; they are taken to get equal shares.
     Every,
@@ -24,7 +24,7 @@ pub(super) enum Reach {
 
 impl Reach {
     /// The replicas for which the link's latency limit must hold.
-    pub(super) fn of_limit(kb: &KnowledgeBase, link: &Link) -> Self {
+    pub(crate) fn of_limit(kb: &KnowledgeBase, link: &Link) -> Self {
         match kb.supports(Feature::LinkPolicies) && plain_policy(kb, link) != Some(CLOSEST) {
             true => Self::Every,
             false => Self::Nearest,
@@ -145,7 +145,7 @@ impl View<'_> {
     }
 
     /// The clusters of a service's slots other than `slot`, as far as distances to them count.
-    fn partners(&self, service: &ServiceName, slot: &Slot) -> BTreeSet<&Name> {
+    pub(super) fn partners(&self, service: &ServiceName, slot: &Slot) -> BTreeSet<&Name> {
         let own = (*service == slot.service).then_some(slot.instance);
         let others = self.slots_of(service).filter(|(it, _)| Some(*it) != own);
         let mut clusters: BTreeSet<&Name> = others.map(|(_, cluster)| cluster).collect();

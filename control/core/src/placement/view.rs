@@ -9,6 +9,7 @@ use std::{
 
 use super::{
     Reservation, Unfit, Verdict,
+    breaks::{Call, Calls},
     grounds::{Grounds, Load, Site},
     problem::{Distances, Problem},
 };
@@ -44,6 +45,7 @@ pub type Interrupt = Rc<dyn Fn() -> bool>;
 pub(crate) struct PlacementState {
     grounds: Arc<Grounds>,
     placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
+    calls: Calls,
 }
 
 /// A cluster's total and free capacity, and the most that one node has free in each dimension.
@@ -125,6 +127,11 @@ impl<'a> View<'a> {
             near.insert(cluster.clone());
         }
         is.grounds = Arc::new(Grounds::around(kb, now_ms, (cluster, &near)));
+        if is.has_breaks() {
+            let calls = Call::around(kb, &slot.service);
+            is.note_ends(kb, &calls);
+            is.calls.insert(slot.service.clone(), calls);
+        }
         Self::on_top_of(is, kb, now_ms)
     }
 
@@ -144,6 +151,11 @@ impl<'a> View<'a> {
     /// The clusters before any trial.
     pub(crate) fn grounds(&self) -> &Arc<Grounds> {
         &self.is.grounds
+    }
+
+    /// The links from and to a service; none while the mesh has no break.
+    pub(super) fn calls(&self, service: &ServiceName) -> &[Call] {
+        self.is.calls.get(service).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn distances(&self) -> Rc<Distances> {
@@ -307,7 +319,7 @@ impl<'a> View<'a> {
 }
 
 /// The slot's cluster, or its target if it is moving.
-pub(super) fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
+pub(crate) fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
     if let Some(migration) = kb.migrating(slot) {
         return Some(&migration.to);
     }
@@ -331,6 +343,9 @@ impl PlacementState {
         for slot in kb.slots.keys().chain(kb.moves.keys()) {
             is.note(kb, slot);
         }
+        for app in kb.applications.keys() {
+            is.note_calls(kb, app);
+        }
         is
     }
 
@@ -346,8 +361,38 @@ impl PlacementState {
         };
         for app in applications {
             is.note_around(kb, app);
+            let calls = is.note_calls(kb, app);
+            is.note_ends(kb, &calls);
         }
         is
+    }
+
+    fn has_breaks(&self) -> bool {
+        !self.grounds.paths.unreachable.is_empty()
+    }
+
+    /// Records and returns the calls of an application's services, if any could cross a break.
+    fn note_calls(&mut self, kb: &KnowledgeBase, app: &AppName) -> Vec<Call> {
+        if !self.has_breaks() {
+            return Vec::new();
+        }
+        let calls = Call::of(kb, app);
+        let mut by_service = Calls::new();
+        for call in &calls {
+            let ends = BTreeSet::from([&call.from, &call.to]);
+            for service in ends.into_iter().filter(|it| it.is_of(app)) {
+                let own = by_service.entry(service.clone()).or_default();
+                own.push(call.clone());
+            }
+        }
+        self.calls.extend(by_service);
+        calls
+    }
+
+    /// Records the locations of the slots at both ends of each call.
+    fn note_ends(&mut self, kb: &KnowledgeBase, calls: &[Call]) {
+        let ends = calls.iter().flat_map(|it| [&it.from, &it.to]);
+        self.note_services(kb, &ends.cloned().collect());
     }
 
     /// Records the locations of an application's slots and those of its callees.

@@ -15,6 +15,7 @@ mod limits;
 mod lost;
 mod moves;
 mod parts;
+mod paths;
 mod seeded;
 mod spread;
 mod stays;

@@ -2,7 +2,7 @@
 
 use std::{cell::LazyCell, collections::BTreeSet};
 
-use super::{COOL_DOWN_MS, Inputs, STARTING_MS, is_given_up};
+use super::{COOL_DOWN_MS, Inputs, STARTING_MS, faults::Exposure, is_given_up};
 use crate::{
     base::{AppState, Binding, KnowledgeBase},
     command::Reason,
@@ -25,7 +25,8 @@ enum RebindScope {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PlacementNeeds {
     pub(super) task: Task,
-    /// Slots that may stay and move only to make room for others: those that a latency limit joins with any.
+    /// Slots that may stay and move only to make room for others: those that a latency limit joins with any, and all
+    /// of an application beside a lasting break.
     pub(super) neighbours: BTreeSet<Slot>,
     /// Slots that run an old version.
     pub(super) outdated: Vec<Slot>,
@@ -76,6 +77,7 @@ pub(super) fn wants(
         false => u64::MAX,
     };
     let joined = joined(&state.spec);
+    let exposure = Exposure::of(kb, (app, state));
     for (name, goal) in &state.spec.services {
         let service = app.service(name);
         let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
@@ -105,7 +107,7 @@ pub(super) fn wants(
                 None if pace.way(&slot).is_err() => until_ms = now_ms,
                 None => {
                     let is_joined = joined.contains(name);
-                    let goal = (state, is_joined);
+                    let goal = (state, is_joined, exposure);
                     wants.add_running((kb, inputs, now_ms), goal, (slot, binding));
                 }
                 // One writer: stop a reachable copy first, otherwise wait for fencing.
@@ -138,7 +140,7 @@ impl PlacementNeeds {
     fn add_running(
         &mut self,
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
-        (state, is_joined): (&AppState, bool),
+        (state, is_joined, exposure): (&AppState, bool, Exposure),
         (slot, binding): (Slot, &Binding),
     ) {
         if kb.moves.contains_key(&slot) {
@@ -164,15 +166,22 @@ impl PlacementNeeds {
         if binding.phase != Phase::Ready || just_rolled_back {
             return;
         }
-        if is_drained || !has_one_writer && !stays && (rested || goal_is_newer) {
+        let is_cut = exposure.is_cut && !stays;
+        self.must_move |= is_cut;
+        let is_free = !has_one_writer && !stays && (rested || goal_is_newer);
+        if is_drained || is_free && !exposure.is_unsteady {
             self.task.movable.insert(slot);
             return;
         }
+        // Its latency limit may fail only for the moment.
+        if exposure.is_unsteady && is_joined && !is_cut {
+            return;
+        }
         let is_changed = goal_is_newer && now_ms.saturating_sub(state.changed_ms) < COOL_DOWN_MS;
-        if is_changed {
+        if is_changed || is_free || is_cut {
             self.task.settled.insert(slot.clone());
         }
-        if !stays && is_joined {
+        if !stays && (is_joined || is_cut || exposure.is_beside_break) {
             self.neighbours.insert(slot);
         }
     }

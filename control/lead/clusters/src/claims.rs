@@ -13,9 +13,12 @@ use std::{
 use control_core::{
     base::{KnowledgeBase, Mesh},
     declared::ExportedPod,
+    feature::Feature,
     name::Name,
     report::Report,
 };
+
+mod paths;
 
 /// The most nodes of one cluster: each gets a number and an IPv4 block that others cannot have.
 pub(crate) const NODES: usize = 1_000;
@@ -131,6 +134,12 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             node.public_key.clear();
             node.ready = false;
         }
+        // Dropped before the delta is taken, they are logged as soon as the level allows.
+        if !base.supports(Feature::Paths) {
+            node.clear_paths();
+        }
+        let refused = paths::confine(node).into_iter();
+        left_out.extend(refused.map(|claim| format!("node {name} reports {claim}")));
         node.used4.retain(|addr4| {
             let claim = claims.addr4(name, *addr4).err();
             let is_left = claim.is_none();
@@ -229,6 +238,22 @@ mod tests {
         let before = own.clone();
         assert_eq!(confine(&base, &edge(), &mut own), Vec::<String>::new());
         assert_eq!(own, before);
+    }
+
+    #[test]
+    fn paths_are_not_logged_before_their_level() {
+        let mut base = base();
+        report(&mut base, &["n1"], 100);
+        let plain = base.clusters[&edge()].nodes["n1"].report.clone();
+        let mut node = plain.clone();
+        (node.tunnel_mtu, node.version) = (1_420, "0.2.0".to_owned());
+        for (level, want) in [(11, &plain), (12, &node)] {
+            base.level = level;
+            let mut said = Report::default();
+            said.nodes.insert("n1".to_owned(), node.clone());
+            assert_eq!(confine(&base, &edge(), &mut said), [""; 0]);
+            assert_eq!(said.nodes["n1"], *want);
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use control_core::{
     base::{AppState, Binding, KnowledgeBase},
     migration::State as Step,
     name::{AppName, Slot},
+    paths::{LinkPath, link_paths, unknown_links},
     placement::{Verdict, View},
     plan::{self, Delay, Unsettled},
     report::Phase,
@@ -30,6 +31,8 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
             waiting.extend(wait((base, app, now_ms), &pace, &slot).map(|wait| (wait, slot)));
         }
     }
+    let links = LinkReport::of(base, (name, app), now_ms, &waiting);
+    waiting.extend(links.callers.into_iter().map(|(slot, wait)| (wait, slot)));
     let updated = wanted - u32::try_from(waiting.len()).unwrap_or(wanted);
     // Stuck slots first; slots that only wait for their turn last.
     let order = |wait: &WaitingSlot| (!wait.is_stuck, wait.state == SlotState::Outdated);
@@ -59,8 +62,84 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
         updated,
         waiting: waiting.into_iter().map(|(wait, _)| wait).collect(),
         completed,
+        blocked_links: links.blocked,
+        notes: links.relayed,
         index: base.index,
     })
+}
+
+/// The links of an application that are not known to be direct.
+#[derive(Default)]
+struct LinkReport {
+    /// The slots that wait only for a link.
+    callers: BTreeMap<Slot, WaitingSlot>,
+    blocked: Vec<String>,
+    relayed: Vec<String>,
+}
+
+impl LinkReport {
+    fn of(
+        base: &KnowledgeBase,
+        (name, app): (&AppName, &AppState),
+        now_ms: u64,
+        waiting: &[(WaitingSlot, Slot)],
+    ) -> Self {
+        let mut report = Self::default();
+        let services = || app.spec.services.keys().map(|it| name.service(it));
+        for path in services().flat_map(|it| link_paths(base, &it)) {
+            let reason = path.to_string();
+            if !path.pair.is_unreachable() {
+                report.relayed.push(reason);
+                continue;
+            }
+            let is_stuck = is_final(base, name, &path);
+            for slot in path.callers {
+                report.hold(base, slot, (SlotState::NotReady, &reason), is_stuck);
+            }
+            report.blocked.push(reason);
+        }
+        // This reads every pair of hosts, so it comes last.
+        if waiting.is_empty() && report.blocked.is_empty() {
+            for (slot, reason) in services().flat_map(|it| unknown_links(base, &it, now_ms)) {
+                report.hold(base, slot, (SlotState::Starting, &reason), false);
+                report.blocked.push(reason);
+            }
+        }
+        for (_, slot) in waiting {
+            report.callers.remove(slot);
+        }
+        // A slot that was scaled away is not counted.
+        let replicas = |slot: &Slot| base.goal(&slot.service).map_or(0, |it| it.replicas);
+        report
+            .callers
+            .retain(|slot, _| slot.instance < replicas(slot));
+        report.blocked.truncate(NAMED);
+        report.relayed.truncate(NAMED);
+        report
+    }
+
+    fn hold(
+        &mut self,
+        base: &KnowledgeBase,
+        slot: Slot,
+        (state, reason): (SlotState, &str),
+        is_stuck: bool,
+    ) {
+        let wait = WaitingSlot {
+            reason: reason.to_owned(),
+            is_stuck,
+            ..say(&slot, state, base.live(&slot).map(|(_, it)| it))
+        };
+        self.callers.entry(slot).or_insert(wait);
+    }
+}
+
+/// Whether a link's break has lasted, and placement moves neither end.
+fn is_final(base: &KnowledgeBase, name: &AppName, path: &LinkPath<'_>) -> bool {
+    let (a, b) = (path.pair.reporter.cluster, path.pair.peer.cluster);
+    base.paths.has_lasting_break(a, b)
+        && !is_moving(base, name)
+        && !is_moving(base, &path.link.to.app())
 }
 
 /// Adds to a rollout that looks complete the slots that are about to move, or that break their constraints.

@@ -37,6 +37,7 @@ pub(crate) fn report(base: &mut KnowledgeBase, nodes: &[&str], rtt_us: u32) {
             reached: Vec::new(),
             draining_flows: Vec::new(),
             used4: Vec::new(),
+            ..NodeReport::default()
         };
         ((*name).to_owned(), node)
     };

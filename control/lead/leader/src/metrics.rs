@@ -3,6 +3,7 @@
 //! Counters are lock-free atomics; everything else is read at scrape time.
 
 mod families;
+mod paths;
 
 use std::{
     collections::BTreeMap,
@@ -29,6 +30,7 @@ use netmanager_api::{
 use redb::{Builder, Database};
 use tokio::time::{Instant, timeout};
 
+use self::paths::PathGauges;
 use crate::Lead;
 
 /// Microseconds in a second.
@@ -236,11 +238,12 @@ struct Gauges {
     certificate_left: Option<Duration>,
 }
 
-/// Clusters and instances by state.
+/// Clusters, instances and pairs of nodes by state.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Census {
     clusters: BTreeMap<&'static str, u64>,
     instances: BTreeMap<&'static str, u64>,
+    paths: PathGauges,
 }
 
 impl Census {
@@ -259,6 +262,7 @@ impl Census {
         let mut census = Self {
             clusters: states.map(|state| (state, 0)).into(),
             instances: phases.map(|phase| (phase, 0)).into(),
+            paths: PathGauges::of(base),
         };
         for cluster in base.clusters.values() {
             let state = match cluster.state {
@@ -390,6 +394,7 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
     text.single(&families::STREAMS, load(&counters.streams));
     text.family(&families::CLUSTERS, by_state(&known.census.clusters));
     text.family(&families::INSTANCES, by_state(&known.census.instances));
+    known.census.paths.render(&mut text);
     text.maybe(
         &families::CERTIFICATE,
         known.certificate_left.map(|left| left.as_secs()),

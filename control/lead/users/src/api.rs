@@ -11,6 +11,7 @@ mod leads;
 mod lists;
 mod migrations;
 mod outlook;
+mod paths;
 mod quotas;
 mod rollouts;
 mod routes;

@@ -37,6 +37,10 @@ families! {
         "Clusters of the mesh, as far as it knows.";
     INSTANCES: "weft_lead_instances" "gauge" ["state"]
         "Instances of the mesh by phase, as far as it knows; pending: wanted and bound nowhere.";
+    PATHS: "weft_lead_paths" "gauge" ["state"]
+        "Pairs of ready nodes whose path is known, by its state.";
+    CLUSTER_PATHS: "weft_lead_cluster_paths" "gauge" ["cluster", "peer_cluster", "state"]
+        "Pairs of ready nodes that are relayed or unreachable, by their two clusters; absent while there are none.";
     CERTIFICATE: "weft_lead_certificate_left_seconds" "gauge" []
         "How long its certificate is still good.";
 }

@@ -43,6 +43,7 @@ fn joins(number: usize) -> [Command; 2] {
         rtt_us: BTreeMap::new(),
         reached: Vec::new(),
         draining_flows: Vec::new(),
+        ..NodeReport::default()
     };
     let nodes = (0..10).map(|node_number| (format!("n{node_number}"), node.clone()));
     let report = Report {

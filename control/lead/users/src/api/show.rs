@@ -22,6 +22,8 @@ use control_raft::GroupStatus;
 use serde::Serialize;
 use weft_lead_leader::{Lead, leases::failover};
 
+use super::paths;
+
 /// A plain variant's name as JSON writes it.
 fn word<T: Serialize>(value: T) -> String {
     match serde_json::to_value(value) {
@@ -87,7 +89,7 @@ pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
         ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
         ObjectKey::Node(cluster, name) => {
             let known = base.clusters.get(cluster)?;
-            Item::Node(node(cluster, name, known.nodes.get(name)?))
+            Item::Node(node(base, cluster, name, known.nodes.get(name)?))
         }
     })
 }
@@ -124,7 +126,7 @@ fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
     u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
 }
 
-/// A service's undone update, failed jobs, and slots that wait for their data.
+/// A service's undone update, failed jobs, slots that wait for their data, and broken links.
 fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     let failed = base
         .applications
@@ -143,6 +145,7 @@ fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
         .map(|reason| format!("{name}: {reason}"))
         .into_iter()
         .chain(slots)
+        .chain(paths::broken_links(base, name))
         .collect()
 }
 
@@ -333,6 +336,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
         bindings: base.bound_to(name),
         reported_ms: cluster.reported_ms,
         without_ipv4: cluster.without_ipv4.clone(),
+        prefixes: Vec::from_iter(cluster.facts.prefixes.iter().map(ToString::to_string)),
     }
 }
 
@@ -346,12 +350,12 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
         .flat_map(|(cluster, it)| {
             it.nodes
                 .iter()
-                .map(move |(name, it)| node(cluster, name, it))
+                .map(move |(name, it)| node(base, cluster, name, it))
         })
         .collect()
 }
 
-fn node(cluster: &Name, name: &str, node: &base::Node) -> Node {
+fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
     Node {
         cluster: cluster.to_string(),
         name: name.to_owned(),
@@ -364,6 +368,9 @@ fn node(cluster: &Name, name: &str, node: &base::Node) -> Node {
         underlay: node.report.underlay.clone(),
         applied: [node.report.applied.0, node.report.applied.1],
         rtt_us: node.report.rtt_us.clone(),
+        paths: paths::of_node(base, node),
+        version: Some(node.report.version.clone()).filter(|it| !it.is_empty()),
+        tunnel_mtu: Some(node.report.tunnel_mtu).filter(|mtu| *mtu > 0),
     }
 }
 
@@ -437,6 +444,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
             age_ms,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: base.level,
+            paths: paths::summary(base),
         }
     })
 }

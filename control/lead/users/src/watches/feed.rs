@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use control_api::watch::{Item, Kind, Revision, WatchEvent};
-use control_core::{base::KnowledgeBase, index::ObjectKey};
+use control_core::{base::KnowledgeBase, index::ObjectKey, name::ServiceName};
 use serde::Serialize;
 
 use super::revision;
@@ -182,10 +182,11 @@ fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<Obj
                 concerned.insert(thing.clone());
             }
             (Kind::Applications, ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot)) => {
-                concerned.insert(ObjectKey::Application(slot.service.app()));
+                let services = with_callers(base, &slot.service);
+                concerned.extend(services.map(|it| ObjectKey::Application(it.app())));
             }
             (Kind::Services, ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot)) => {
-                concerned.insert(ObjectKey::Service(slot.service.clone()));
+                concerned.extend(with_callers(base, &slot.service).map(ObjectKey::Service));
             }
             (Kind::Services, ObjectKey::Application(name)) => {
                 let state = base.applications.get(name);
@@ -201,4 +202,10 @@ fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<Obj
         }
     }
     Some(concerned)
+}
+
+/// A service and its callers, whose notes on their links depend on its instances.
+fn with_callers(base: &KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = ServiceName> {
+    let callers = base.callers_of(service).into_iter();
+    callers.chain([service.clone()])
 }

@@ -187,6 +187,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
         reached: Vec::new(),
         draining_flows: Vec::new(),
         used4: Vec::new(),
+        ..NodeReport::default()
     };
     let bindings = base.slots.iter().flat_map(|(slot, bindings)| {
         let bindings = bindings.iter();
