@@ -221,11 +221,11 @@ impl LabCommand {
             } => {
                 let sites: Vec<_> = [site].into_iter().chain(other).collect();
                 let traffic = if udp { Traffic::Udp } else { Traffic::All };
-                faults::cut(&lab.find()?, &sites, traffic).map(|cuts| status::show_cuts(&cuts))
+                status::show_cuts(&faults::cut(&lab.find()?, &sites, traffic)?)
             }
             Self::Heal { lab, site, other } => {
                 let sites: Vec<_> = site.into_iter().chain(other).collect();
-                faults::heal(&lab.find()?, &sites).map(|cuts| status::show_cuts(&cuts))
+                status::show_cuts(&faults::heal(&lab.find()?, &sites)?)
             }
             Self::Flush { lab, site } => faults::flush(&lab.find()?, &site)
                 .map(|()| println!("the router of {site} has forgotten its connections")),

@@ -1,6 +1,10 @@
 //! The sites, cuts and processes of a lab.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{self, ErrorKind, Write},
+    path::Path,
+};
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -50,25 +54,33 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
             status["leads"] = json!(mesh::lead_addresses(spec));
             status["cuts"] = json!(cuts);
         }
-        println!("{status}");
-        return Ok(());
+        return print(&[status.to_string()]);
     }
+    let mut lines = Vec::new();
     if let Some(manifest) = &manifest {
-        show_sites(&manifest.spec);
-        show_cuts(&manifest.cuts);
-        println!();
+        lines.extend(site_lines(&manifest.spec));
+        lines.extend(cut_lines(&manifest.cuts));
+        lines.push(String::new());
     }
-    println!(
+    lines.push(format!(
         "{:<11} {:<30} {:>7} {:>9} {:>9}  COMMAND",
         "KIND", "MACHINE", "PID", "RSS KiB", "MAPS KiB"
-    );
+    ));
     for row in rows {
-        println!(
+        lines.push(format!(
             "{:<11} {:<30} {:>7} {:>9} {:>9}  {}",
             row.kind, row.machine, row.pid, row.rss_kib, row.map_kib, row.command
-        );
+        ));
     }
-    Ok(())
+    print(&lines)
+}
+
+/// Prints lines; a reader that stops early, such as `head`, is no error.
+fn print(lines: &[String]) -> Result<(), LabError> {
+    match writeln!(io::stdout(), "{}", lines.join("\n")) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        other => other.map_err(LabError::file("/dev/stdout")),
+    }
 }
 
 fn site_json(spec: &Spec, site: &Site) -> Value {
@@ -93,23 +105,27 @@ fn lead_machine(site: &Site) -> Option<String> {
     site.lead.as_ref().map(|name| format!("lead-{name}"))
 }
 
-fn show_sites(spec: &Spec) {
+fn site_lines(spec: &Spec) -> Vec<String> {
     let width = spec
         .sites
         .iter()
         .map(|site| site.name.len())
         .fold(4, usize::max);
-    println!("{:<width$}  NETWORK         NODES  LEAD    PUBLIC", "SITE");
+    let mut lines = vec![format!(
+        "{:<width$}  NETWORK         NODES  LEAD    PUBLIC",
+        "SITE"
+    )];
     for site in &spec.sites {
         let lead = lead_machine(site).unwrap_or_else(|| "-".to_owned());
-        println!(
+        lines.push(format!(
             "{:<width$}  {:<14}  {:>5}  {lead:<6}  {}",
             site.name,
             site.network.name(),
             site.nodes,
             public_addresses(site)
-        );
+        ));
     }
+    lines
 }
 
 /// The public prefixes of the site's nodes, or the one address that they share.
@@ -123,12 +139,14 @@ pub(crate) fn public_addresses(site: &Site) -> String {
     addresses.collect::<Vec<_>>().join(", ")
 }
 
-pub(crate) fn show_cuts(cuts: &[Cut]) {
-    if cuts.is_empty() {
-        println!("nothing is cut");
-    }
-    for cut in cuts {
-        println!("cut: {cut}");
+pub(crate) fn show_cuts(cuts: &[Cut]) -> Result<(), LabError> {
+    print(&cut_lines(cuts))
+}
+
+fn cut_lines(cuts: &[Cut]) -> Vec<String> {
+    match cuts {
+        [] => vec!["nothing is cut".to_owned()],
+        _ => cuts.iter().map(|cut| format!("cut: {cut}")).collect(),
     }
 }
 
