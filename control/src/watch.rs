@@ -2,7 +2,7 @@
 
 mod board;
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use control_api::{
 };
 use control_core::text::printable_json;
 use http::StatusCode;
+use netmanager_api::dial::HostPort;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use weft_lead::dial::{Lines, dial_by, follow};
@@ -162,7 +163,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             let mut is_heard = false;
             for lead in &leads.leads {
                 // Reload the credentials, which may have been rotated.
-                match self.at(*lead, &leads.proof()?).await? {
+                match self.at(lead, &leads.proof()?).await? {
                     WatchEnd::Enough => return Ok(()),
                     WatchEnd::Ended => is_heard = true,
                     WatchEnd::Unheard(why) => failures += &format!("\n  lead {lead}: {why}"),
@@ -183,7 +184,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
     }
 
     /// Watches at one lead for as long as it goes.
-    async fn at(&mut self, lead: SocketAddr, proof: &RequestAuth) -> anyhow::Result<WatchEnd> {
+    async fn at(&mut self, lead: &HostPort, proof: &RequestAuth) -> anyhow::Result<WatchEnd> {
         // The lead resends a partly received revision.
         self.told.clear();
         let from = self.from.map(|from| format!("?from={from}"));
