@@ -14,7 +14,6 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -36,7 +35,10 @@ use kube::{
     api::{DeleteParams, Patch, PatchParams, PostParams},
     runtime::wait::delete::delete_and_finalize,
 };
-use netmanager_api::identity::{Access, Role};
+use netmanager_api::{
+    dial::HostPort,
+    identity::{Access, Role},
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions};
@@ -381,7 +383,7 @@ impl Objects {
     }
 
     /// Publishes the authorities that verify the agent, and the addresses of leads outside this cluster.
-    async fn publish(&self, authorities: &str, leads: &[SocketAddr]) -> anyhow::Result<()> {
+    async fn publish(&self, authorities: &str, leads: &[HostPort]) -> anyhow::Result<()> {
         if self.maps.get_opt(AUTHORITY).await?.is_some() {
             return Ok(());
         }
