@@ -120,7 +120,9 @@ impl std::ops::Deref for Pod {
 }
 
 impl Pod {
-    pub(super) fn attach(node: &Node, name: &str, instance: Option<&InstanceRef>) -> Self {
+    /// Attaches a new pod to a node whose daemon runs.
+    #[must_use]
+    pub fn attach(node: &Node, name: &str, instance: Option<&InstanceRef>) -> Self {
         let plain = PlainPod::new(node, name);
         let result = Self::call(node, &plain.netns, instance, |call| call.add());
         let addresses: Vec<IpAddr> = result["ips"]

@@ -31,6 +31,7 @@ impl Needs {
             ("ip", "iproute2"),
             ("iptables", "iptables"),
             ("nft", "nftables"),
+            ("conntrack", "conntrack"),
         ],
     };
     /// A wrong clock for one process.
@@ -84,6 +85,7 @@ impl Needs {
         programs: &[
             ("ip", "iproute2"),
             ("nft", "nftables"),
+            ("conntrack", "conntrack"),
             ("qemu-system-x86_64", "qemu-system-x86"),
             ("depmod", "kmod"),
             ("faketime", "faketime"),

@@ -65,8 +65,17 @@ fn programs(prefix: Option<&str>) -> Result<Vec<PathBuf>> {
         .flat_map(|package| ["--package", package])
         .collect();
     build::run(&[&["build", "--quiet", "--bins"], &packages[..]].concat())?;
-    let args = ["test", "--no-run", "--features", "weft-tests/vm"];
-    let programs = build::announced(&[&args, &packages[..]].concat())?
+    let mut args = vec!["test", "--no-run", "--features", "weft-tests/vm"];
+    // A prefix that is the name of a test file needs no other program built.
+    let pattern = prefix
+        .filter(|name| {
+            build::root()
+                .join(format!("tests/tests/{name}.rs"))
+                .exists()
+        })
+        .map(|name| format!("{name}*"));
+    args.extend(pattern.iter().flat_map(|pattern| ["--test", pattern]));
+    let programs = build::announced(&[args, packages].concat())?
         .into_iter()
         .filter(|(name, _)| prefix.is_none_or(|prefix| name.starts_with(prefix)))
         .map(|(_, path)| path)
@@ -167,6 +176,8 @@ fn script(kernel: &Kernel, programs: &[PathBuf], filter: Option<&str>) -> String
         ("FILTER", filter.unwrap_or_default().to_owned()),
         ("INSTA_UPDATE", "no".to_owned()),
         ("WEFT_TEST_SLOWNESS", "6".to_owned()),
+        // Tests that work with either tunnel then insist on the kernel's.
+        ("WEFT_TEST_KERNEL_WIREGUARD", "1".to_owned()),
     ];
     for name in ["RUST_BACKTRACE", "RUST_LOG", "WEFT_BPF_OBJECT"] {
         if let Ok(value) = std::env::var(name) {
