@@ -1,6 +1,7 @@
 //! Benchmarks by name; each is a program of its own under `tests/`, built for release.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     path::{Path, PathBuf},
     process::Command,
@@ -14,6 +15,9 @@ use crate::{
     debian::{self, Apt},
     host,
 };
+
+/// The wireguard-go that `tunnel` compares with: a commit of 24 October 2026, which Go's checksum database verifies.
+const WIREGUARD_GO: &str = "v0.0.0-20261024220952-b3bc704ef0ee";
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
@@ -54,7 +58,7 @@ enum Bench {
     Vip,
     /// Nanoseconds per packet of each program, IPv6 against IPv4; small datagrams against the direct route.
     Datapath,
-    /// A VIP on another node against the same tunnel without the programs.
+    /// A VIP on another node against wireguard-go and against the same tunnel without the programs; a relayed VIP; idle peers.
     Tunnel,
     /// 10,000 services with 100,000 backends: load, one change, bytes, nanoseconds per packet.
     Table,
@@ -89,9 +93,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     })?;
     let built = match args.name {
         // Without `weft`, which is half of the build.
-        Bench::Vip | Bench::Datapath | Bench::Tunnel | Bench::Table => {
-            build::executables(&["weft-netmanager", "weft-cni", "weft-tests"])?
-        }
+        Bench::Vip | Bench::Datapath | Bench::Tunnel | Bench::Table => data_path_programs()?,
         _ => build::release().and_then(|_| build::executables(&["weft-tests"]))?,
     };
     let bench = built
@@ -108,6 +110,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
                 ("--endpoints", args.endpoints),
             ],
         ),
+        Bench::Tunnel => vec!["--wireguard-go".into(), wireguard_go()?.into()],
         Bench::Loss => on_disk(&binaries, &[]),
         Bench::Soak => on_disk(&binaries, &[("--minutes", args.minutes)]),
         _ => Vec::new(),
@@ -125,6 +128,34 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         .context("failed to start weft-bench")?;
     ensure!(status.success(), "weft-bench {name}: {status}");
     Ok(())
+}
+
+/// Builds the node's programs and the benchmark, and none of the tests' other programs.
+fn data_path_programs() -> Result<BTreeMap<String, PathBuf>> {
+    let mut args = vec!["build", "--release"];
+    for (package, program) in [
+        ("weft-netmanager", "weft-netmanager"),
+        ("weft-cni", "weft-cni"),
+        ("weft-tests", "weft-bench"),
+    ] {
+        args.extend(["--package", package, "--bin", program]);
+    }
+    Ok(build::announced(&args)?.into_iter().collect())
+}
+
+/// wireguard-go, from the cache or built into it from the Go module proxy.
+fn wireguard_go() -> Result<PathBuf> {
+    let folder = debian::cache(&format!("bench/wireguard-go-{WIREGUARD_GO}"))?;
+    let program = folder.join("wireguard");
+    if !program.exists() {
+        let module = format!("golang.zx2c4.com/wireguard@{WIREGUARD_GO}");
+        eprintln!("$ go install {module}");
+        let mut go = Command::new("go");
+        debian::output(go.args(["install", &module]).env("GOBIN", &folder)).context(
+            "failed to build wireguard-go, which needs Go 1.23 or later: https://go.dev/dl",
+        )?;
+    }
+    Ok(program)
 }
 
 /// Extra arguments of `control`: etcd, and a data directory on the build's disk.

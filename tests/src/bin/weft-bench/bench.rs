@@ -1,6 +1,9 @@
 //! The benchmarks by name, with their baselines and gates.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
@@ -27,6 +30,9 @@ const FEWEST: u32 = 15;
 
 /// Default duration of each load in a round.
 const LOAD: Duration = Duration::from_millis(250);
+
+/// The metrics of `tunnel` that are compared with the plain tunnel alone, and not with wireguard-go.
+const PLAIN_ONLY: [Metric; 2] = [Metric::RequestResponse, Metric::Connections];
 
 /// Measures Weft beside its peers.
 #[derive(Debug, Parser)]
@@ -64,7 +70,11 @@ enum Name {
     /// Nanoseconds per packet of each program.
     Datapath,
     /// A VIP on another node.
-    Tunnel,
+    Tunnel {
+        /// The program to compare with.
+        #[arg(long, value_name = "FILE")]
+        wireguard_go: PathBuf,
+    },
     /// 10,000 services with 100,000 backends: load time and memory.
     Table,
     /// Changes acknowledged by three leads, and what a lost leader costs.
@@ -81,7 +91,7 @@ impl Name {
     /// Whether the loads are pinned to CPUs.
     fn is_pinned(&self) -> bool {
         match self {
-            Self::Vip | Self::Datapath | Self::Tunnel | Self::Table => true,
+            Self::Vip | Self::Datapath | Self::Tunnel { .. } | Self::Table => true,
             Self::Control(_) | Self::Agents(_) | Self::Loss(_) | Self::Soak(_) => false,
         }
     }
@@ -120,7 +130,7 @@ impl Bench {
         let measured = match &self.name {
             Name::Vip => self.vip()?,
             Name::Datapath => self.datapath()?,
-            Name::Tunnel => self.tunnel()?,
+            Name::Tunnel { wireguard_go } => self.tunnel(wireguard_go)?,
             Name::Table => self.table()?,
             Name::Control(control) => self.control(control)?,
             Name::Agents(agents) => self.agents(agents)?,
@@ -131,7 +141,7 @@ impl Bench {
             bench: match self.name {
                 Name::Vip => "vip",
                 Name::Datapath => "datapath",
-                Name::Tunnel => "tunnel",
+                Name::Tunnel { .. } => "tunnel",
                 Name::Table => "table",
                 Name::Control(_) => "control",
                 Name::Agents(_) => "agents",
@@ -235,7 +245,8 @@ impl Bench {
             Metric::Datagrams,
         ]);
         let mut figures = Figures::default();
-        self.rounds().values(&cases, &metrics, &mut figures)?;
+        self.rounds()
+            .values(&cases.each_ref(), &metrics, &mut figures)?;
         Ok(BenchResult {
             figures,
             reference: by_direct_route,
@@ -248,8 +259,11 @@ impl Bench {
         let same = [Case::direct()?, Case::vip(&self.binaries)?];
         let far = tunnel::vip(&self.binaries)?;
         let mut figures = Figures::default();
-        self.rounds()
-            .values(&same, &self.metrics(&[Metric::Datagrams]), &mut figures)?;
+        self.rounds().values(
+            &same.each_ref(),
+            &self.metrics(&[Metric::Datagrams]),
+            &mut figures,
+        )?;
         let (node, [client, backend]) = (&same[1].machines[0], [0, 1].map(|n| &far.machines[n]));
         let (pod, tunnel) = ("weft_dispatch_pod", "weft_dispatch_tunnel");
         let watched = [
@@ -293,20 +307,36 @@ impl Bench {
         })
     }
 
-    fn tunnel(&self) -> Result<BenchResult> {
-        let cases = [tunnel::plain(&self.binaries)?, tunnel::vip(&self.binaries)?];
-        let metrics = self.metrics(&[
-            Metric::Throughput,
-            Metric::RequestResponse,
-            Metric::Latency,
-            Metric::Connections,
-        ]);
+    fn tunnel(&self, wireguard_go: &Path) -> Result<BenchResult> {
+        let (plain, vip) = (tunnel::plain(&self.binaries)?, tunnel::vip(&self.binaries)?);
+        let go = tunnel::wireguard_go(wireguard_go)?;
         let mut figures = Figures::default();
-        self.rounds().values(&cases, &metrics, &mut figures)?;
+        let mut compare = |cases: &[&Case], metrics| match self.metrics(metrics) {
+            metrics if metrics.is_empty() => Ok(()),
+            metrics => self.rounds().values(cases, &metrics, &mut figures),
+        };
+        compare(&[&plain, &vip, &go], &[Metric::Throughput, Metric::Latency])?;
+        compare(&[&plain, &vip], &PLAIN_ONLY)?;
+        compare(&[&vip, &go], &[Metric::Streams, Metric::DelayBesideBulk])?;
+        if !vip.tunnels.is_empty() {
+            compare(&[&vip, &go], &[Metric::CpuPerGb])?;
+        }
+        drop((plain, vip, go));
+        if self.metric.is_empty() {
+            let relayed = tunnel::relayed::vip(&self.binaries)?;
+            compare(&[&relayed], &[Metric::Throughput])?;
+            drop(relayed);
+            tunnel::idle::measure(&self.binaries, wireguard_go, &mut figures)?;
+        }
         Ok(BenchResult {
             figures,
             reference: |series| Series {
                 case: match series.case {
+                    // Its rounds are not interleaved with the others'.
+                    tunnel::VIP_RELAYED => "",
+                    _ if !PLAIN_ONLY.map(Metric::name).contains(&series.metric) => {
+                        tunnel::WIREGUARD_GO
+                    }
                     tunnel::VIP_KERNEL => tunnel::PLAIN_KERNEL,
                     tunnel::VIP_USERSPACE => tunnel::PLAIN_USERSPACE,
                     plain => plain,

@@ -1,6 +1,7 @@
 //! The single-node cases: Weft, a direct route, and kube-proxy's modes. Each has two pods on its own node.
 
 use std::{
+    fmt::Debug,
     net::{IpAddr, Ipv4Addr},
     path,
     time::Duration,
@@ -12,7 +13,6 @@ use weft_tests::{Netns, netns::NetnsError, topology};
 use crate::{
     load::{self, Family, Metric, Path},
     mesh::{self, Machine},
-    tunnel::PlainTunnel,
 };
 
 /// A service address that only the DNAT rules know.
@@ -29,7 +29,10 @@ pub(crate) struct Case {
     pub(crate) name: &'static str,
     // Drop order: processes end before their namespace.
     pub(crate) machines: Vec<Machine>,
-    pub(crate) _plains: Vec<PlainTunnel>,
+    /// Tunnels and relays that live as long as the case.
+    pub(crate) fixtures: Vec<Box<dyn Debug>>,
+    /// The processes of its userspace tunnels, where their CPU time is measured.
+    pub(crate) tunnels: Vec<u32>,
     pub(crate) client: Netns,
     pub(crate) server: Netns,
     pub(crate) nodes: Vec<Netns>,
@@ -45,6 +48,7 @@ impl Case {
             client: &self.client,
             server: &self.server,
             address,
+            tunnels: &self.tunnels,
         })
     }
 
@@ -54,7 +58,7 @@ impl Case {
         // The pods' MTU derives from an underlay link, so the node needs one.
         node.ip("link add up0 type veth peer name up1")?;
         node.ip("link set up1 up")?;
-        let mut machine = Machine::start(node, 1, binaries)?;
+        let mut machine = Machine::start(node, 1, binaries, &[])?;
         machine.attach(&client, &mesh::caller())?;
         let backend = machine.attach(&server, &mesh::identity())?;
         machine.follow(&[(1, backend)], &[])?;
@@ -62,7 +66,8 @@ impl Case {
         Ok(Self {
             name: VIP,
             machines: vec![machine],
-            _plains: vec![],
+            fixtures: vec![],
+            tunnels: vec![],
             client,
             server,
             nodes: vec![],
@@ -94,7 +99,8 @@ impl Case {
         Ok(Self {
             name: DIRECT,
             machines: vec![],
-            _plains: vec![],
+            fixtures: vec![],
+            tunnels: vec![],
             client,
             server,
             nodes: vec![node],
@@ -144,7 +150,8 @@ impl Case {
         Ok(Self {
             name,
             machines: vec![],
-            _plains: vec![],
+            fixtures: vec![],
+            tunnels: vec![],
             client,
             server,
             nodes: vec![node],

@@ -117,7 +117,21 @@ pub(crate) const TUNNEL: &[Gate] = &[
         against: GateBaseline::Case(tunnel::PLAIN_KERNEL),
         bound: Bound::MoreAtMost(2.0),
     },
+    by_wireguard_go(Metric::Throughput, Bound::RatioAtLeast(1.6)),
+    by_wireguard_go(Metric::Streams, Bound::RatioAtLeast(1.6)),
+    by_wireguard_go(Metric::CpuPerGb, Bound::RatioAtMost(0.62)),
+    by_wireguard_go(Metric::Latency, Bound::RatioAtMost(0.55)),
+    by_wireguard_go(Metric::DelayBesideBulk, Bound::RatioAtMost(0.33)),
 ];
+
+const fn by_wireguard_go(metric: Metric, bound: Bound) -> Gate {
+    Gate {
+        case: Some(tunnel::VIP_USERSPACE),
+        metric: Some(metric.name()),
+        against: GateBaseline::Case(tunnel::WIREGUARD_GO),
+        bound,
+    }
+}
 
 pub(crate) const TABLE: &[Gate] = &[
     at_most(table::LOAD, 2_000.0),

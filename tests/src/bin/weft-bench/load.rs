@@ -18,6 +18,7 @@ use nix::{
 use serde::Serialize;
 use weft_tests::Netns;
 
+mod bulk;
 mod tcp;
 mod udp;
 
@@ -47,10 +48,18 @@ pub(crate) enum Metric {
     /// Small datagrams of one socket to one socket that were read, per second.
     #[value(name = "udp")]
     Datagrams,
+    /// Four TCP streams together, Gbit/s.
+    #[value(name = "throughput_4")]
+    Streams,
+    /// CPU time of both tunnel processes for one TCP stream, seconds per GB.
+    CpuPerGb,
+    /// [`Metric::Latency`] beside [`Metric::Streams`].
+    #[value(name = "p50_beside_bulk")]
+    DelayBesideBulk,
 }
 
 impl Metric {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Throughput,
         Self::RequestResponse,
         Self::Latency,
@@ -58,6 +67,9 @@ impl Metric {
         Self::RequestResponseOneCpu,
         Self::ConnectionsOneCpu,
         Self::Datagrams,
+        Self::Streams,
+        Self::CpuPerGb,
+        Self::DelayBesideBulk,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -69,13 +81,17 @@ impl Metric {
             Self::RequestResponseOneCpu => "request_response_one_cpu",
             Self::ConnectionsOneCpu => "connections_one_cpu",
             Self::Datagrams => "udp",
+            Self::Streams => "throughput_4",
+            Self::CpuPerGb => "cpu_per_gb",
+            Self::DelayBesideBulk => "p50_beside_bulk",
         }
     }
 
     pub(crate) const fn unit(self) -> &'static str {
         match self {
-            Self::Throughput => "Gbit/s",
-            Self::Latency => "us",
+            Self::Throughput | Self::Streams => "Gbit/s",
+            Self::Latency | Self::DelayBesideBulk => "us",
+            Self::CpuPerGb => "s/GB",
             Self::RequestResponse
             | Self::Connections
             | Self::RequestResponseOneCpu
@@ -88,7 +104,11 @@ impl Metric {
     /// the cases differ. Streams take longer turns: they have queues to fill.
     pub(crate) const fn turns(self) -> u32 {
         match self {
-            Self::Throughput | Self::Latency => 1,
+            Self::Throughput
+            | Self::Latency
+            | Self::Streams
+            | Self::CpuPerGb
+            | Self::DelayBesideBulk => 1,
             Self::Datagrams => 5,
             Self::RequestResponse
             | Self::Connections
@@ -115,6 +135,9 @@ impl Metric {
             Self::Latency => 5005,
             Self::RequestResponseOneCpu => 5006,
             Self::ConnectionsOneCpu => 5007,
+            Self::Streams => 5008,
+            Self::CpuPerGb => 5009,
+            Self::DelayBesideBulk => 5010,
         }
     }
 }
@@ -150,6 +173,8 @@ pub(crate) struct Path<'a> {
     pub(crate) client: &'a Netns,
     pub(crate) server: &'a Netns,
     pub(crate) address: IpAddr,
+    /// The processes of the userspace tunnels between them.
+    pub(crate) tunnels: &'a [u32],
 }
 
 impl Path<'_> {
@@ -170,6 +195,8 @@ impl Path<'_> {
 pub(crate) fn measure(path: &Path<'_>, metric: Metric, time: Duration) -> Result<f64> {
     match metric {
         Metric::Datagrams => udp::measure(path, time),
+        Metric::Streams => bulk::throughput(path, time),
+        Metric::DelayBesideBulk => bulk::delay(path, time),
         _ => tcp::measure(path, metric, time),
     }
     .with_context(|| format!("{} to {}", metric.name(), path.target(metric)))

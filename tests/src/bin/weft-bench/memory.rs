@@ -1,8 +1,19 @@
 //! Resource usage of a process, from /proc.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::{Context, Result};
+use nix::{time::ClockId, unistd::Pid};
+
+/// User and system time of all threads of these processes.
+pub(crate) fn cpu_time(pids: &[u32]) -> Result<Duration> {
+    let of = |pid: &u32| {
+        let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed()));
+        let time = clock.and_then(ClockId::now).map(Duration::from);
+        time.with_context(|| format!("failed to read the CPU time of process {pid}"))
+    };
+    pids.iter().map(of).sum()
+}
 
 /// A line of proc_pid_status(5) in kB, as MiB.
 pub(crate) fn memory(pid: u32, key: &str) -> Result<f64> {

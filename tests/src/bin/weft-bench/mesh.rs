@@ -2,17 +2,22 @@
 //! plugin.
 
 use std::{
+    ffi::OsString,
     fs::{self, File},
     net::{IpAddr, TcpListener, TcpStream},
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
 use anyhow::{Context, Result};
 use netmanager_api::table::Peer;
-use weft_netmanager::{tunnel::key_path, wireguard::key::PrivateKey};
+use weft_netmanager::{
+    tunnel::{key_path, pid_path},
+    wireguard::key::PrivateKey,
+};
 use weft_tests::{Netns, Process, topology, wait_for};
 
 use crate::{
@@ -31,6 +36,9 @@ const TUNNEL_PORT: u16 = 27_460;
 /// Timeout for each NetManager step.
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// Device names are unique across namespaces, because their sockets share a folder.
+static NEXT_DEVICE: AtomicU32 = AtomicU32::new(0);
+
 /// A node and its NetManager.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -48,8 +56,13 @@ pub(crate) fn underlay(number: u8) -> IpAddr {
 }
 
 impl Machine {
-    /// Starts the NetManager of node `number` over the link `up0` and waits until pods can be attached.
-    pub(crate) fn start(netns: Netns, number: u8, binaries: &Path) -> Result<Self> {
+    /// Starts the NetManager of node `number` over the link `up0`, with more `flags`, and waits until pods can be attached.
+    pub(crate) fn start(
+        netns: Netns,
+        number: u8,
+        binaries: &Path,
+        flags: &[OsString],
+    ) -> Result<Self> {
         let binaries = fs::canonicalize(binaries)
             .with_context(|| format!("failed to find {}", binaries.display()))?;
         netns.ip("link set up0 up")?;
@@ -58,7 +71,8 @@ impl Machine {
         fs::create_dir_all(dir.join("bpf"))
             .with_context(|| format!("failed to make {}", dir.display()))?;
         table::write(&dir, &table::table(number, 1, &[], vec![])?)?;
-        let device = format!("wb{}-{number}", std::process::id());
+        let serial = NEXT_DEVICE.fetch_add(1, Ordering::Relaxed);
+        let device = format!("wb{}-{serial}", std::process::id());
         let log = File::create(dir.join("netmanager.log")).context("failed to make the log")?;
         let daemon = netns.spawn(
             Command::new(binaries.join("weft-netmanager"))
@@ -73,6 +87,7 @@ impl Machine {
                 .arg(dir.join("cni.sock"))
                 .arg("--bpffs")
                 .arg(dir.join("bpf"))
+                .args(flags)
                 .stdout(Stdio::null())
                 .stderr(log),
         )?;
@@ -121,11 +136,10 @@ impl Machine {
         table::peer(self.number, key.public().to_string(), endpoint)
     }
 
-    /// Whether the tunnel is kernel WireGuard rather than a TUN device.
-    pub(crate) fn has_kernel_tunnel(&self) -> bool {
-        self.netns
-            .ip(&format!("-details link show dev {}", self.device))
-            .is_ok_and(|text| text.contains("wireguard"))
+    /// The userspace tunnel's process; `None` with kernel WireGuard.
+    pub(crate) fn tunnel_pid(&self) -> Option<u32> {
+        let path = pid_path(&self.dir.join("state"), &self.device);
+        fs::read_to_string(path).ok()?.trim().parse().ok()
     }
 
     /// Waits until `client` reaches `server` by the VIP of each family.
@@ -136,6 +150,7 @@ impl Machine {
                 client,
                 server,
                 address,
+                tunnels: &[],
             };
             let _listener = server
                 .run(|| TcpListener::bind(way.listen(Metric::Throughput)))
@@ -157,9 +172,9 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // The daemon first, then the tunnel, which outlives it by design.
+        // The daemon first, then the tunnel and the path manager, which outlive it by design.
         let _ = self.daemon.0.kill();
-        end_tunnel(&self.device);
+        end_processes(&self.dir.join("state"));
         let _ = nix::mount::umount2(&self.dir.join("bpf"), nix::mount::MntFlags::MNT_DETACH);
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("failed to remove {}: {error}", self.dir.display());
@@ -167,8 +182,8 @@ impl Drop for Machine {
     }
 }
 
-/// Kills the process that carries the tunnel device of this name.
-fn end_tunnel(device: &str) {
+/// Kills the processes that were started with this machine's state folder.
+fn end_processes(state: &Path) {
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry
             .file_name()
@@ -179,7 +194,7 @@ fn end_tunnel(device: &str) {
         };
         let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let mut words = command.split(|byte| *byte == 0);
-        if words.nth(1) == Some(b"tunnel") && words.any(|word| word == device.as_bytes()) {
+        if words.any(|word| word == state.as_os_str().as_encoded_bytes()) {
             let pid = nix::unistd::Pid::from_raw(pid);
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }

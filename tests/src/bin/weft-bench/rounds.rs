@@ -44,7 +44,7 @@ impl Rounds {
     /// The metrics of every case over each family that it has.
     pub(crate) fn values(
         self,
-        cases: &[Case],
+        cases: &[&Case],
         metrics: &[Metric],
         figures: &mut Figures,
     ) -> Result<()> {
@@ -55,7 +55,7 @@ impl Rounds {
                 let values = repeats.undisturbed(|| {
                     (round * turns..(round + 1) * turns)
                         .flat_map(|turn| order(turn, cases.len()))
-                        .map(|index| &cases[index])
+                        .map(|index| cases[index])
                         .map(|case| Ok((case.name, case.measure(metric, family, time)?)))
                         .collect::<Result<Vec<_>>>()
                 })?;

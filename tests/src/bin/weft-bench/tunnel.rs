@@ -1,11 +1,12 @@
-//! Pod to pod between two nodes: by a VIP, and over the same kind of tunnel without Weft's programs.
+//! Pod to pod between two nodes: by a VIP, over the same kind of tunnel without Weft's programs, and over wireguard-go.
 //!
 //! ```text
 //!  vip    pod - net1 - weft_pod ----redirect---> tunnel ~~ underlay ~~ tunnel - weft_tunnel -redirect_peer-> pod
 //!  plain  pod - eth0 - kernel's forwarding ----> tunnel ~~ underlay ~~ tunnel - kernel's forwarding -------> pod
 //! ```
 //!
-//! Both tunnels are the product's own, of one kind, with one MTU, on underlay links of their own.
+//! Both tunnels are the product's own, of one kind, with one MTU, on underlay links of their own. wireguard-go is wired as
+//! the plain one is.
 
 use std::{
     collections::BTreeMap,
@@ -22,17 +23,25 @@ use weft_netmanager::{
     wireguard::{Config, Device, Kind, Tunnels, WireGuard, key::PublicKey, peers::WantedPeer},
 };
 use weft_tests::{Netns, topology, wait_for};
+use wireguard_control::{DeviceUpdate, PeerConfigBuilder};
 
+use self::process::TunnelProcess;
 use crate::{
     case::{Case, node, pod, pod_addresses, wire},
     load::{Family, Metric},
     mesh::{self, Machine, underlay},
 };
 
+pub(crate) mod idle;
+mod process;
+pub(crate) mod relayed;
+
 pub(crate) const VIP_USERSPACE: &str = "vip, userspace tunnel";
 pub(crate) const VIP_KERNEL: &str = "vip, kernel tunnel";
 pub(crate) const PLAIN_USERSPACE: &str = "plain, userspace tunnel";
 pub(crate) const PLAIN_KERNEL: &str = "plain, kernel tunnel";
+pub(crate) const VIP_RELAYED: &str = "vip, relayed";
+pub(crate) const WIREGUARD_GO: &str = "wireguard-go";
 
 const UNDERLAY_MTU: u32 = 1500;
 /// Timeout for the first packet through a tunnel.
@@ -41,23 +50,31 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Two nodes with a NetManager each, a client on the one and a backend on the other.
 pub(crate) fn vip(binaries: &Path) -> Result<Case> {
     let [a, b] = joined("tunnel-vip")?;
+    let start = |netns, number| Machine::start(netns, number, binaries, &[]);
+    vip_between([start(a, 1)?, start(b, 2)?])
+}
+
+fn vip_between([mut a, mut b]: [Machine; 2]) -> Result<Case> {
     let (client, server) = (pod("tunnel-vip")?, pod("tunnel-vip")?);
-    let mut a = Machine::start(a, 1, binaries)?;
-    let mut b = Machine::start(b, 2, binaries)?;
     a.attach(&client, &mesh::caller())?;
     let backend = b.attach(&server, &mesh::identity())?;
     let peers = [a.peer()?, b.peer()?];
     a.follow(&[(2, backend)], &peers[1..])?;
     b.follow(&[(2, backend)], &peers[..1])?;
     a.wait_reached(&client, &server)?;
+    let tunnels: Vec<_> = [&a, &b]
+        .into_iter()
+        .filter_map(Machine::tunnel_pid)
+        .collect();
     Ok(Case {
-        name: if a.has_kernel_tunnel() {
+        name: if tunnels.is_empty() {
             VIP_KERNEL
         } else {
             VIP_USERSPACE
         },
         machines: vec![a, b],
-        _plains: vec![],
+        fixtures: vec![],
+        tunnels,
         client,
         server,
         nodes: vec![],
@@ -67,36 +84,75 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
 
 /// Two nodes that route into such a tunnel, and a pod on each.
 pub(crate) fn plain(binaries: &Path) -> Result<Case> {
-    let nodes = joined("tunnel-plain")?;
-    let (client, server) = (pod("tunnel-plain")?, pod("tunnel-plain")?);
+    let (nodes, [client, server]) = routed("tunnel-plain")?;
     let mut plains = Vec::new();
-    for ((netns, pod), number) in nodes.into_iter().zip([&client, &server]).zip([1, 2]) {
-        wire(&netns, pod, number)?;
-        let mtu = mtu_over(UNDERLAY_MTU);
-        pod.ip(&format!("link set eth0 mtu {mtu}"))?;
-        netns.ip(&format!("link set pod{number} mtu {mtu}"))?;
-        netns.ip("link set up0 up")?;
-        topology::address(&netns, "up0", &format!("{}/24", underlay(number)))?;
+    for (netns, number) in nodes.into_iter().zip([1, 2]) {
         plains.push(PlainTunnel::start(netns, number, binaries)?);
     }
     let peers: Vec<_> = plains.iter().map(PlainTunnel::peer).collect();
     for (plain, peer) in plains.iter_mut().zip(peers.into_iter().rev()) {
         plain.know(peer)?;
     }
-    let case = Case {
+    reached(Case {
         name: match plains[0].device.kind {
             Kind::Kernel => PLAIN_KERNEL,
             Kind::Userspace => PLAIN_USERSPACE,
         },
         machines: vec![],
-        _plains: plains,
+        fixtures: vec![Box::new(plains)],
+        tunnels: vec![],
         client,
         server,
         nodes: vec![],
         addresses: pod_addresses(2),
-    };
+    })
+}
+
+/// Two nodes that route into wireguard-go, and a pod on each.
+pub(crate) fn wireguard_go(program: &Path) -> Result<Case> {
+    let (nodes, [client, server]) = routed("tunnel-go")?;
+    let start = |netns| TunnelProcess::wireguard_go(netns, program);
+    let ends = [start(&nodes[0])?, start(&nodes[1])?];
+    for (here, there, number) in [(0, 1, 2), (1, 0, 1)] {
+        let device = ends[there].get()?;
+        let key = device.public_key.context("wireguard-go has no key")?;
+        let port = device.listen_port.context("wireguard-go has no port")?;
+        let mut peer = PeerConfigBuilder::new(&key).set_endpoint((underlay(number), port).into());
+        for net in pod_addresses(number).into_iter().map(ipnet::IpNet::from) {
+            peer = peer.add_allowed_ip(net.addr(), net.prefix_len());
+            nodes[here].ip(&format!("route add {net} dev {}", ends[here].device))?;
+        }
+        ends[here].apply(DeviceUpdate::new().add_peer(peer))?;
+    }
+    reached(Case {
+        name: WIREGUARD_GO,
+        machines: vec![],
+        tunnels: ends.iter().map(TunnelProcess::pid).collect(),
+        fixtures: vec![Box::new(ends)],
+        client,
+        server,
+        nodes: nodes.into(),
+        addresses: pod_addresses(2),
+    })
+}
+
+/// Two joined nodes without Weft, and their pods, which have the tunnel's MTU.
+fn routed(label: &str) -> Result<([Netns; 2], [Netns; 2])> {
+    let (nodes, pods) = (joined(label)?, [pod(label)?, pod(label)?]);
+    for ((netns, pod), number) in nodes.iter().zip(&pods).zip([1, 2]) {
+        wire(netns, pod, number)?;
+        let mtu = mtu_over(UNDERLAY_MTU);
+        pod.ip(&format!("link set eth0 mtu {mtu}"))?;
+        netns.ip(&format!("link set pod{number} mtu {mtu}"))?;
+        topology::address(netns, "up0", &format!("{}/24", underlay(number)))?;
+    }
+    Ok((nodes, pods))
+}
+
+/// Waits until the case carries both families.
+fn reached(case: Case) -> Result<Case> {
     for family in Family::ALL {
-        wait_for("the plain tunnel", PATIENCE, || {
+        wait_for(case.name, PATIENCE, || {
             case.measure(Metric::Latency, family, Duration::from_millis(1))
                 .ok()
                 .flatten()
@@ -113,7 +169,7 @@ fn joined(label: &str) -> Result<[Netns; 2]> {
 }
 
 /// A node's end of a tunnel that no program of Weft's sees.
-pub(crate) struct PlainTunnel {
+struct PlainTunnel {
     wireguard: WireGuard,
     device: Device,
     number: u8,

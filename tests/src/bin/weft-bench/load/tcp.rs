@@ -14,6 +14,7 @@ use nix::sys::{
 };
 
 use super::{Metric, PATIENCE, Path, pin};
+use crate::memory::cpu_time;
 
 /// Bytes per read or write.
 const CHUNK: usize = 256 * 1024;
@@ -24,31 +25,26 @@ const PATIENCE_OF_SERVER: TimeVal = TimeVal::new(10, 0);
 
 /// Loads the path for `time` and returns the value in the metric's unit.
 pub(super) fn measure(path: &Path<'_>, metric: Metric, time: Duration) -> Result<f64> {
-    let listener = path
-        .server
-        .run(|| TcpListener::bind(path.listen(metric)))
-        .with_context(|| format!("failed to listen on port {}", metric.port()))?;
-    // It bounds accept, so that a client that failed does not leave its server waiting (socket(7)).
-    setsockopt(&listener, ReceiveTimeout, &PATIENCE_OF_SERVER)
-        .context("failed to set a timeout")?;
+    let listener = listen(path, metric)?;
     let target = path.target(metric);
+    let cpu_before = cpu_time(path.tunnels)?;
     thread::scope(|scope| {
         let server = scope.spawn(|| {
             path.server.run(|| {
                 pin(metric.cpus()[1])?;
                 match metric {
-                    Metric::Throughput => drain(&listener),
+                    Metric::Throughput | Metric::CpuPerGb => drain(&listener),
                     Metric::Connections | Metric::ConnectionsOneCpu => accept(&listener),
-                    _ => answer(&listener),
+                    _ => echo(next(&listener)?).map(|()| None),
                 }
             })
         });
         let client = path.client.run(|| {
             pin(metric.cpus()[0])?;
             match metric {
-                Metric::Throughput => pour(target, time),
+                Metric::Throughput | Metric::CpuPerGb => pour(target, time),
                 Metric::Connections | Metric::ConnectionsOneCpu => connect(target, time),
-                Metric::Latency => ask_timed(target, time),
+                Metric::Latency => median_round_trip(&mut open(target)?, time, Duration::ZERO),
                 _ => ask(target, time),
             }
         });
@@ -59,12 +55,28 @@ pub(super) fn measure(path: &Path<'_>, metric: Metric, time: Duration) -> Result
                 let (bytes, lasted) = served.context("the server saw no stream")?;
                 Ok(bytes as f64 * 8.0 / lasted.as_secs_f64() / 1e9)
             }
+            Metric::CpuPerGb => {
+                let (bytes, _) = served.context("the server saw no stream")?;
+                let used = cpu_time(path.tunnels)? - cpu_before;
+                Ok(used.as_secs_f64() / (bytes as f64 / 1e9))
+            }
             _ => Ok(client),
         }
     })
 }
 
-fn open(target: SocketAddr) -> Result<TcpStream> {
+pub(super) fn listen(path: &Path<'_>, metric: Metric) -> Result<TcpListener> {
+    let listener = path
+        .server
+        .run(|| TcpListener::bind(path.listen(metric)))
+        .with_context(|| format!("failed to listen on port {}", metric.port()))?;
+    // It bounds accept, so that a client that failed does not leave its server waiting (socket(7)).
+    setsockopt(&listener, ReceiveTimeout, &PATIENCE_OF_SERVER)
+        .context("failed to set a timeout")?;
+    Ok(listener)
+}
+
+pub(super) fn open(target: SocketAddr) -> Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&target, PATIENCE).context("failed to connect")?;
     stream
         .set_nodelay(true)
@@ -78,7 +90,7 @@ fn open(target: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn next(listener: &TcpListener) -> Result<TcpStream> {
+pub(super) fn next(listener: &TcpListener) -> Result<TcpStream> {
     let (stream, _) = listener.accept().context("failed to accept")?;
     stream
         .set_nodelay(true)
@@ -93,23 +105,33 @@ fn next(listener: &TcpListener) -> Result<TcpStream> {
 type ServerSample = Option<(u64, Duration)>;
 
 fn pour(target: SocketAddr, time: Duration) -> Result<f64> {
-    let mut stream = open(target)?;
-    let chunk = vec![0; CHUNK];
+    let stream = open(target)?;
     let start = Instant::now();
-    while start.elapsed() < time {
-        stream.write_all(&chunk).context("failed to write")?;
-    }
+    write_until(stream, || start.elapsed() >= time)?;
     Ok(start.elapsed().as_secs_f64())
 }
 
+pub(super) fn write_until(mut stream: TcpStream, is_over: impl Fn() -> bool) -> Result<()> {
+    let chunk = vec![0; CHUNK];
+    while !is_over() {
+        stream.write_all(&chunk).context("failed to write")?;
+    }
+    Ok(())
+}
+
 fn drain(listener: &TcpListener) -> Result<ServerSample> {
-    let mut stream = next(listener)?;
+    let stream = next(listener)?;
+    let start = Instant::now();
+    Ok(Some((read_all(stream)?, start.elapsed())))
+}
+
+/// Counts the bytes until the stream's end.
+pub(super) fn read_all(mut stream: TcpStream) -> Result<u64> {
     let mut chunk = vec![0; CHUNK];
     let mut bytes = 0;
-    let start = Instant::now();
     loop {
         match stream.read(&mut chunk).context("failed to read")? {
-            0 => return Ok(Some((bytes, start.elapsed()))),
+            0 => return Ok(bytes),
             read => bytes += read as u64,
         }
     }
@@ -135,14 +157,18 @@ fn rate(time: Duration, mut step: impl FnMut() -> Result<()>) -> Result<f64> {
 }
 
 /// The median time of one ping-pong, microseconds.
-fn ask_timed(target: SocketAddr, time: Duration) -> Result<f64> {
-    let mut stream = open(target)?;
+pub(super) fn median_round_trip(
+    stream: &mut TcpStream,
+    time: Duration,
+    pause: Duration,
+) -> Result<f64> {
     let mut times = Vec::new();
     let start = Instant::now();
     while start.elapsed() < time {
         let sent = Instant::now();
-        ping(&mut stream)?;
+        ping(stream)?;
         times.push(sent.elapsed());
+        thread::sleep(pause);
     }
     times.sort_unstable();
     let median = times.get(times.len() / 2).context("nothing was answered")?;
@@ -155,14 +181,13 @@ fn ping(stream: &mut TcpStream) -> Result<()> {
     stream.read_exact(&mut byte).context("failed to read")
 }
 
-fn answer(listener: &TcpListener) -> Result<ServerSample> {
-    let mut stream = next(listener)?;
+pub(super) fn echo(mut stream: TcpStream) -> Result<()> {
     let mut byte = [0];
     loop {
         match stream.read(&mut byte) {
-            Ok(0) => return Ok(None),
+            Ok(0) => return Ok(()),
             Ok(_) => stream.write_all(&byte).context("failed to write")?,
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(()),
             Err(error) => return Err(error).context("failed to read"),
         }
     }
