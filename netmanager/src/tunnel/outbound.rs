@@ -20,6 +20,8 @@ use super::{
 const QUEUE_LIMIT: usize = 4 << 20;
 /// Reads in one turn, before the worker looks at its socket again.
 const MAX_READS: usize = 64;
+/// Drops after which a turn's reading ends: a flood that ignores loss must not take all the time from encryption.
+const MAX_DROPS: usize = 4;
 /// Bytes that are encrypted in one turn at least, if they wait.
 const TURN_BYTES: usize = 32 << 10;
 /// Bytes from which a queued train keeps the buffer that it was read into; a shorter one is copied.
@@ -59,7 +61,7 @@ impl<'a> Outbound<'a> {
     /// # Errors
     /// When the device is gone.
     pub(super) fn read(&mut self, socket: &Socket) -> io::Result<()> {
-        let mut has_sealed = false;
+        let (mut has_sealed, mut drops) = (false, 0);
         for _ in 0..MAX_READS {
             let Some(len) = self.tun.read(&mut self.buffer)? else {
                 break;
@@ -73,7 +75,10 @@ impl<'a> Outbound<'a> {
                 self.sealer.outbox.send_complete(socket);
                 has_sealed = true;
             } else {
-                self.enqueue(flow, len);
+                drops += self.enqueue(flow, len);
+                if drops >= MAX_DROPS {
+                    break;
+                }
             }
         }
         if has_sealed {
@@ -82,7 +87,8 @@ impl<'a> Outbound<'a> {
         Ok(())
     }
 
-    fn enqueue(&mut self, flow: u64, len: usize) {
+    /// Queues the last read; returns the number of packets that were dropped to make room.
+    fn enqueue(&mut self, flow: u64, len: usize) -> usize {
         let train = if len < KEEPS_BUFFER {
             self.buffer[..len].to_vec()
         } else {
@@ -92,9 +98,12 @@ impl<'a> Outbound<'a> {
             std::mem::replace(&mut self.buffer, next)
         };
         self.queue.push(flow, train);
+        let mut drops = 0;
         while let Some(dropped) = self.queue.pop_excess() {
             self.recycle(dropped);
+            drops += 1;
         }
+        drops
     }
 
     fn recycle(&mut self, buffer: Vec<u8>) {
