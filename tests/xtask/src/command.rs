@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, package, sim, software,
-    suites, tally::Tally, upgrade, vm,
+    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, network, package, sim,
+    software, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -40,6 +40,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
     Software(software::SoftwareArgs),
+    /// Runs meshes behind NATs and firewalls, with no network flag, each claim checked.
+    Network(network::NetworkArgs),
     /// Runs Weft on a real Kubernetes cluster of this machine.
     #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
@@ -85,6 +87,7 @@ impl Xtask {
             Command::Ebpf => ebpf::rebuild(),
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
+            Command::Network(args) => network::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
             Command::Image { path } => kubernetes::release_image(&path),
             Command::Package(args) => package::run(&args),

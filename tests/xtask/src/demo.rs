@@ -74,10 +74,7 @@ pub(crate) fn in_a_lab(
     if !args.keep {
         interrupt.takes_down(mesh.id());
     }
-    report.say(&format!(
-        "lab {} is up: three clusters, six nodes, three leads",
-        mesh.id()
-    ));
+    report.say(&format!("lab {} is up", mesh.id()));
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
         if args.watch {

@@ -15,6 +15,7 @@ mod host;
 mod kubernetes;
 mod manual;
 mod mixed;
+mod network;
 mod package;
 mod room;
 mod sim;

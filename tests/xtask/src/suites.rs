@@ -11,8 +11,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Adds what is too slow for CI: the demo, outages, upgrades from each release, ten minutes of faults and 1,000
-    /// seeds of the simulation.
+    /// Adds what is too slow for CI: the demo, outages, the long network stories, upgrades from each release, ten
+    /// minutes of faults and 1,000 seeds of the simulation.
     #[arg(long)]
     all: bool,
     /// Adds the demo.
@@ -79,12 +79,14 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
             })
         }),
         special("netns", || check::netns(None)),
+        plain("network", None),
         plain("software --only servers", None),
         plain("software --only trust,postgres,etcd", None),
         special("package --test", || package::test().map(|()| Tally::PASSED)),
         plain("kubernetes test", no_kubernetes),
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only outages", slow.clone()),
+        plain("network --long", slow.clone()),
         plain("sim --seeds 1000", slow.clone()),
         plain("faults --minutes 10 --debug", slow.clone()),
     ];
@@ -148,12 +150,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "7 passed, 0 failed, 8 skipped"),
-            (&CI, Some("cgroup v2"), "", "6 passed, 0 failed, 9 skipped"),
-            (&demo, None, "", "8 passed, 0 failed, 7 skipped"),
-            (&all, None, "", "15 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "14 passed, 1 failed, 0 skipped"),
-            (&all, None, "verify", "0 passed, 1 failed, 14 skipped"),
+            (&CI, None, "", "8 passed, 0 failed, 9 skipped"),
+            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 10 skipped"),
+            (&demo, None, "", "9 passed, 0 failed, 8 skipped"),
+            (&all, None, "", "17 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "16 passed, 1 failed, 0 skipped"),
+            (&all, None, "verify", "0 passed, 1 failed, 16 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

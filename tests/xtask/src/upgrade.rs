@@ -67,7 +67,7 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
 }
 
 /// Replaces a binary that may be running.
-fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> {
+pub(crate) fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> {
     let failed = || format!("failed to put {program} into {}", folder.display());
     let new = folder.join(format!("{program}.new"));
     fs::copy(from.join(program), &new).with_context(failed)?;

@@ -52,7 +52,7 @@ impl<'a> App<'a> {
     }
 
     /// `weft apply --wait`, which may fail.
-    pub(super) fn try_apply(&self) -> Result<Outcome> {
+    pub(crate) fn try_apply(&self) -> Result<Outcome> {
         let file = self.mesh.dir().join(format!("{}.yaml", self.name));
         fs::write(&file, &self.goal).context("failed to write the goal file")?;
         self.wait_for(&["apply", "-f", &file.display().to_string()])

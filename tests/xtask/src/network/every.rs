@@ -1,0 +1,206 @@
+//! `examples/topologies/every-network.yaml`: every pair connects, recovers, and tells its path.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{
+    DEADLINE, LEASE, Lab,
+    calls::Servers,
+    paths::{Pair, Paths, site},
+};
+use crate::demo::{
+    self,
+    mesh::{Mesh, text, topology, wait, wait_every},
+    report::{Report, seconds},
+};
+
+/// The promised time from the nodes' start to traffic.
+const START_LIMIT: Duration = Duration::from_secs(10);
+/// The promised time from a fault to traffic.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(5);
+/// Clock ticks per second in `/proc`: `USER_HZ` (times(2)).
+const TICKS_PER_SECOND: f64 = 100.0;
+
+pub(super) fn run(lab: Lab<'_>) -> Result<()> {
+    let file = topology("every-network");
+    let options = [["-f", &file], LEASE].concat();
+    demo::in_a_lab(lab.args, lab.binaries, &options, steps)
+}
+
+/// The state that a pair of the topology must settle in.
+fn wanted(pair: Pair<'_>) -> &'static str {
+    let has = |sites: &[&str]| pair.iter().any(|node| sites.contains(&site(node)));
+    let is_dialled = has(&["hub", "open", "vm-a", "vm-b"]);
+    if has(&["office"]) || (has(&["six"]) && !has(&["hub"])) || (has(&["mobile"]) && !is_dialled) {
+        "relayed"
+    } else {
+        "direct"
+    }
+}
+
+fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
+    report.step("the start");
+    let servers = Servers::start(mesh)?;
+    let (pairs, starts) = (servers.pairs(), starts(mesh)?);
+    let claim =
+        "every pair calls both ways within 10 s of its nodes' start, servers' start included";
+    report.check(claim, || {
+        servers.flow_within(START_LIMIT, &pairs, |[a, b]| starts[a].max(starts[b]))
+    });
+    report.check("pairs are direct where UDP can pass, else relayed", || {
+        settled(mesh, &pairs)
+    });
+    told(mesh, report, &servers);
+
+    report.step("faults");
+    let of = |name: &str| -> Vec<Pair<'_>> {
+        let is_across = |pair: &Pair<'_>| pair.iter().filter(|it| site(it) == name).count() == 1;
+        pairs.iter().copied().filter(is_across).collect()
+    };
+    for (fault, args) in [
+        ("a flushed NAT", &["flush", "shop"][..]),
+        ("a node's new address", &["renumber", "open"]),
+        ("a NAT's new address", &["renumber", "shop"]),
+        ("cut UDP", &["cut", "vm-a", "--udp"]),
+    ] {
+        report.check(&format!("calls flow within 5 s of {fault}"), || {
+            mesh.lab(args[0], &args[1..])?;
+            let since = Instant::now();
+            servers.flow_within(RECOVERY_LIMIT, &of(args[1]), |_| since)
+        });
+    }
+    report.check("the site without UDP is told as relayed", || {
+        Paths::wait(mesh, &of("vm-a"), |_| "relayed").map(|(_, took)| seconds(took))
+    });
+    mesh.lab("heal", &[])?;
+    report.check("all paths are as before once UDP is back", || {
+        let figures = settled(mesh, &pairs)?;
+        servers.flow(&pairs).map(|_| figures)
+    });
+
+    report.step("a node is revoked");
+    report.check("it is cut off from the relay", || revoked(mesh, &servers));
+    Ok(())
+}
+
+/// The start of each node's NetManager.
+fn starts(mesh: &Mesh) -> Result<BTreeMap<String, Instant>> {
+    let number = |path: &str, field: usize| -> Result<f64> {
+        let line = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
+        let word = line.split_whitespace().nth(field);
+        Ok(word.with_context(|| format!("{path} is short"))?.parse()?)
+    };
+    let mut starts = BTreeMap::new();
+    for process in mesh.processes()? {
+        if process["kind"] == "netmanager" {
+            // `starttime` in proc_pid_stat(5).
+            let ticks = number(&format!("/proc/{}/stat", process["pid"]), 21)?;
+            let age = number("/proc/uptime", 0)? - ticks / TICKS_PER_SECOND;
+            let start = Instant::now() - Duration::from_secs_f64(age.max(0.0));
+            let known = starts.entry(text(&process, "machine").to_owned());
+            let known = known.or_insert(start);
+            *known = start.min(*known);
+        }
+    }
+    Ok(starts)
+}
+
+fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
+    let (paths, took) = Paths::wait(mesh, pairs, wanted)?;
+    let [direct, relayed] = ["direct", "relayed"].map(|state| paths.count(pairs, state));
+    let took = seconds(took);
+    Ok(format!("{direct} direct, {relayed} relayed, after {took}"))
+}
+
+/// Checks that each command shows the relayed pairs.
+fn told(mesh: &Mesh, report: &Report, servers: &Servers<'_>) {
+    report.check("get nodes gives reasons, ways out and the relay", || {
+        let paths = Paths::read(mesh)?;
+        for (pair, cause) in [
+            (["office-1", "open-1"], "udp_blocked"),
+            (["mobile-1", "shop-1"], "udp_blocked"),
+            (["six-1", "four-1"], "no_common_family"),
+        ] {
+            let [seen, reason, remedy, relay] =
+                ["cause", "reason", "remedy", "relay"].map(|it| paths.field(pair, it));
+            ensure!(
+                seen == cause && !reason.is_empty() && !remedy.is_empty() && !relay.is_empty(),
+                "{pair:?}: {seen:?}, {reason:?}, {remedy:?}, {relay:?}"
+            );
+        }
+        let table = mesh.attempt(&["get", "nodes"])?.succeeded()?;
+        table.says("relayed").map(|_| "")
+    });
+    report.check("status counts the same pairs", || {
+        let (pairs, mut summary) = (servers.pairs(), Value::Null);
+        wait("the counts agree", DEADLINE, || {
+            summary = mesh.cli(&["status"])?["paths"].take();
+            let paths = Paths::read(mesh)?;
+            for state in ["direct", "relayed", "unreachable"] {
+                let count = paths.count(&pairs, state);
+                ensure!(summary[state] == count, "{count} are {state}: {summary}");
+            }
+            Ok(())
+        })?;
+        let status = mesh.attempt(&["status"])?.succeeded()?;
+        status.says("relayed").map(|_| summary)
+    });
+    report.check("trace names the path", || {
+        for (from, to, state) in [
+            ("office-1", "open-1", "relayed"),
+            ("vm-a-1", "vm-b-1", "direct"),
+        ] {
+            let socket = mesh.dir().join(format!("node/{from}/observe.sock"));
+            let (socket, to) = (socket.display(), servers.address(to));
+            let line = format!("weft trace --from node --to {to} --socket {socket}");
+            let said = mesh.say(from, &line.split(' ').collect::<Vec<_>>())?;
+            ensure!(said.contains(state), "not {state}: {said}");
+        }
+        Ok("")
+    });
+    report.check("diagnose lists relayed pairs and finds no fault", || {
+        let outcome = mesh.attempt(&["diagnose"])?.succeeded()?;
+        outcome.says("relayed")?.says("office").map(|_| "")
+    });
+}
+
+/// The local addresses of a machine's connections to the lead's port.
+fn connections(mesh: &Mesh, machine: &str) -> Result<BTreeSet<String>> {
+    let filter = ["ss", "-Htn", "state", "established", "dport", "=", ":443"];
+    let listed = mesh.say(machine, &filter)?;
+    let local = |line: &str| Some(line.split_whitespace().nth(2)?.to_owned());
+    Ok(listed.lines().filter_map(local).collect())
+}
+
+/// Peers drop a revoked node's key too, so the proof is its connections to the relay and not its calls alone.
+fn revoked(mesh: &Mesh, servers: &Servers<'_>) -> Result<String> {
+    const NODE: &str = "office-1";
+    let before = connections(mesh, NODE)?;
+    ensure!(!before.is_empty(), "{NODE} was not at the relay");
+    let holder = format!("weft://lab-{}/node/office/{NODE}", mesh.id());
+    let revoke = mesh.attempt(&["certificate", "revoke", &holder])?;
+    revoke.succeeded()?;
+    let took = wait("the relay closes its connections", DEADLINE, || {
+        let now = connections(mesh, NODE)?;
+        ensure!(now.is_disjoint(&before), "{now:?} are open");
+        Ok(())
+    })?;
+    // The node dials again, and a refused handshake does not last from one look to the next.
+    let mut looks = Vec::new();
+    wait_every(Duration::from_secs(1), "four looks", DEADLINE, || {
+        looks.push(connections(mesh, NODE)?);
+        ensure!(looks.len() >= 4);
+        Ok(())
+    })?;
+    let lasts = looks.windows(2).any(|two| !two[0].is_disjoint(&two[1]));
+    ensure!(!lasts, "it is connected again: {looks:?}");
+    ensure!(servers.call([NODE, "hub-1"]).is_err(), "it still calls");
+    servers.flow(&[["four-1", "six-1"]])?;
+    Ok(format!("after {}; others stay relayed", seconds(took)))
+}
