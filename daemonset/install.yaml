@@ -1002,7 +1002,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: f31b9598c2 }
+      annotations: { checksum/configuration: f81d40ac70 }
     spec:
       serviceAccountName: weft-agent
       priorityClassName: system-cluster-critical
@@ -1091,7 +1091,7 @@ spec:
             - --peer=weft-lead-2=weft-lead-2.weft-lead.weft-system.svc:7000
           ports: [{ name: weft, containerPort: 7000 }]
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
-          resources: { requests: { cpu: 100m, memory: 128Mi } }
+          resources: {"requests":{"cpu":"100m","memory":"128Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: data, mountPath: /var/lib/weft }

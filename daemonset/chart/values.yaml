@@ -41,6 +41,9 @@ leads:
     # Caps of one lead's relay, as in 500Mbps: for all nodes together, and for what one node sends. None when they are empty.
     rate: ""
     nodeRate: ""
+  # A lead and its relay get this share of a busy node.
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
   storage:
     size: 1Gi
     # The cluster's default class when it is empty.

@@ -1,7 +1,7 @@
 {{- if not .Values.join }}
 {{- $namespace := .Release.Namespace }}
 {{- $addresses := .Values.leads.addresses | default list | compact }}
-{{- /* After helm upgrade --reuse-values, the values of an older chart lack "relay". */}}
+{{- /* After helm upgrade --reuse-values, the values of an older chart lack "relay" and "resources". */}}
 {{- $relay := .Values.leads.relay | default dict }}
 # Any lead, for agents and users.
 apiVersion: v1
@@ -103,7 +103,7 @@ spec:
             {{- end }}
           ports: [{ name: weft, containerPort: 7000 }]
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
-          resources: { requests: { cpu: 100m, memory: 128Mi } }
+          resources: {{ .Values.leads.resources | default (dict "requests" (dict "cpu" "100m" "memory" "128Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: data, mountPath: /var/lib/weft }
