@@ -37,7 +37,7 @@ use self::{
 };
 use crate::{
     config::KubernetesConfig,
-    driver::{Driver, Families, Scheduler, State, Status, Statuses},
+    driver::{Driver, ExternalIps, Families, Scheduler, State, Status, Statuses},
 };
 
 mod actions;
@@ -46,6 +46,7 @@ mod attach;
 mod backoff;
 mod controller;
 mod exports;
+mod external_ips;
 mod fleet;
 mod goals;
 mod manifest;
@@ -89,6 +90,7 @@ pub enum KubernetesError {
 pub struct KubernetesDriver {
     shared: Arc<Shared>,
     scheduler: Scheduler,
+    external_ips: watch::Receiver<ExternalIps>,
     prefixes: Vec<IpNet>,
     tasks: [AbortHandle; 2],
 }
@@ -148,6 +150,7 @@ impl KubernetesDriver {
             attached: controller.attached.clone(),
             declared: controller.declarations(),
         };
+        let external_ips = worker.external_ips.subscribe();
         let tasks = [
             tokio::spawn(worker.run(changes)),
             tokio::spawn(controller.run()),
@@ -155,6 +158,7 @@ impl KubernetesDriver {
         Ok(Self {
             shared,
             scheduler,
+            external_ips,
             prefixes,
             tasks: tasks.map(|it| it.abort_handle()),
         })
@@ -230,6 +234,10 @@ impl Driver for KubernetesDriver {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.shared.statuses.subscribe()
+    }
+
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        Some(self.external_ips.clone())
     }
 
     fn scheduler(&self) -> Option<Scheduler> {

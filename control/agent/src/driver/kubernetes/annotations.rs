@@ -1,6 +1,6 @@
 //! Parses and validates user-written annotations.
 
-use std::{collections::BTreeSet, str::FromStr};
+use std::{collections::BTreeSet, net::IpAddr, str::FromStr};
 
 use control_core::{declared::Export, goal::PolicyName, name::Name};
 use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
@@ -20,6 +20,8 @@ pub(super) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 pub(super) const POLICIES: &str = "weft.dev/policies";
 const ALLOW_NAMESPACES: &str = "weft.dev/allow-namespaces";
 const ALLOW_HOSTS: &str = "weft.dev/allow-hosts";
+/// On a Node: addresses that lead to it from outside, where the cloud sets no ExternalIP.
+pub(super) const PUBLIC_ADDRESS: &str = "weft.dev/public-address";
 /// The prefix of the annotations in which Weft writes a Service's VIPs.
 pub(super) const VIP: &str = "weft.dev/vip.";
 
@@ -86,6 +88,26 @@ pub(super) fn export(metadata: &ObjectMeta) -> (Option<Export>, Option<String>) 
             .or(hosts.err())
             .or(wrong)
             .or(many),
+    )
+}
+
+/// The valid addresses that a Node is annotated with, and the first mistake in its annotations.
+pub(super) fn public_addresses(metadata: &ObjectMeta) -> (Vec<IpAddr>, Option<String>) {
+    let address = |word: &str| {
+        let address = word.parse::<IpAddr>().ok();
+        address
+            .filter(|it| !(it.is_unspecified() || it.is_loopback() || it.is_multicast()))
+            .ok_or_else(|| {
+                format!(
+                    "{PUBLIC_ADDRESS}: {word:?} is no address that other nodes can dial: write IP addresses without a port, such as 192.0.2.1"
+                )
+            })
+    };
+    let listed = || words(annotation(metadata, PUBLIC_ADDRESS).unwrap_or_default()).map(address);
+    let mistake = check_keys(metadata, &[PUBLIC_ADDRESS]).err();
+    (
+        listed().flatten().collect(),
+        mistake.or_else(|| listed().find_map(Result::err)),
     )
 }
 

@@ -63,6 +63,8 @@ impl PodFacts {
 pub(super) struct PodInventory {
     pub(super) pods: BTreeMap<String, Arc<PodFacts>>,
     pub(super) namespaces: BTreeMap<String, NamespaceFacts>,
+    /// The Nodes with a mistake in their annotations.
+    pub(super) node_mistakes: Vec<(Object, String)>,
 }
 
 impl PodInventory {
@@ -116,6 +118,9 @@ impl PodInventory {
                     .clone()
                     .map(|it| object.write(Op::Warn("InvalidAnnotation", it))),
             );
+        }
+        for (node, mistake) in &self.node_mistakes {
+            writes.push(node.write(Op::Warn("InvalidAnnotation", mistake.clone())));
         }
         let mut endpoints = attached.values().flat_map(|it| it.endpoints.values());
         let has_ipv4 = endpoints.any(|it| it.addr4.is_some());

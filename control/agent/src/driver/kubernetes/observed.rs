@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     attach::PodFacts,
+    external_ips::PublicAddresses,
     fleet::{self, INSTANCE, InstanceKey},
     manifest::{MANAGED_BY, MANAGER, NAME, PART_OF, VERSION},
 };
@@ -114,6 +115,7 @@ pub(super) struct CachedDeployment {
 #[derive(Clone, Debug)]
 pub(super) struct CachedNode {
     pub(super) pod_cidrs: Vec<IpNet>,
+    pub(super) public: PublicAddresses,
     allocatable: Requests,
     /// The node is schedulable.
     is_open: bool,
@@ -207,6 +209,7 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
         .flat_map(|it| it.pod_cidrs.iter().flatten());
     let seen = CachedNode {
         pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
+        public: PublicAddresses::of(node),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
         is_open: !cordoned,
     };

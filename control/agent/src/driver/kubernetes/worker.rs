@@ -27,12 +27,13 @@ use super::{
     annotations::{self, NamespaceFacts},
     attach::PodInventory,
     backoff::Backoff,
+    external_ips,
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     is_over,
     manifest::{MANAGED_BY, MANAGER, object_name},
     observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow},
 };
-use crate::driver::{Capacity, Families, State, Status, update};
+use crate::driver::{Capacity, ExternalIps, Families, State, Status, update};
 
 /// A watch event for one object.
 pub(super) enum Change {
@@ -79,6 +80,7 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     actions: Arc<Actions>,
     pub(super) nodes: watch::Sender<Capacity>,
+    pub(super) external_ips: watch::Sender<ExternalIps>,
     pub(super) pods: watch::Sender<BTreeMap<String, Pods>>,
     pub(super) residents: watch::Sender<PodInventory>,
     pub(super) seen: ObjectCache,
@@ -96,6 +98,7 @@ impl Worker {
             shared,
             actions: Arc::new(Actions::new(client)),
             nodes: watch::Sender::default(),
+            external_ips: watch::Sender::default(),
             pods: watch::Sender::default(),
             residents: watch::Sender::default(),
             seen: ObjectCache::default(),
@@ -348,12 +351,15 @@ impl Worker {
         }
         update(&self.pods, instances);
         update(&self.nodes, capacity);
+        update(&self.external_ips, external_ips::by_node(&self.seen.nodes));
         let pods = self.seen.pods.known.iter();
+        let nodes = self.seen.nodes.known.values();
         let residents = PodInventory {
             pods: pods
                 .map(|(uid, it)| (uid.clone(), it.facts.clone()))
                 .collect(),
             namespaces: namespaces.clone(),
+            node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
         update(&self.residents, residents);
     }

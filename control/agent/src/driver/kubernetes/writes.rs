@@ -40,6 +40,7 @@ pub(super) enum Kind {
     EndpointSlice,
     MeshApplication,
     Namespace,
+    Node,
     Pod,
     Service,
 }
@@ -51,6 +52,7 @@ impl Kind {
             Self::EndpointSlice => ("discovery.k8s.io", "v1", "EndpointSlice"),
             Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
             Self::Namespace => ("", "v1", "Namespace"),
+            Self::Node => ("", "v1", "Node"),
             Self::Pod => ("", "v1", "Pod"),
             Self::Service => ("", "v1", "Service"),
         };
