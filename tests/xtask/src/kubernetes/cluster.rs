@@ -1,6 +1,7 @@
 //! A real Kubernetes cluster on this machine: each node has namespaces of its own (`tests/kubernetes`).
 
 use std::{
+    fs,
     io::Write,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -62,6 +63,31 @@ impl Cluster {
 
     pub(super) fn kubeconfig(&self) -> PathBuf {
         run_dir(&self.name).join("kubeconfig")
+    }
+
+    /// Cables the two clusters' NAT routers together.
+    pub(super) fn connect(&self, other: &Self) -> Result<()> {
+        self.script("connect.sh", &[&other.name])
+    }
+
+    /// The address that `connect.sh` gives the router.
+    pub(super) fn public_address(&self) -> Result<String> {
+        let number = fs::read_to_string(run_dir(&self.name).join("number"))?;
+        Ok(format!("198.51.100.{}", number.trim()))
+    }
+
+    /// Forwards a public port of the router, `tcp` or `udp`, to a port of node n1.
+    pub(super) fn forward(&self, protocol: &str, port: u16, node_port: u16) -> Result<()> {
+        let (port, node_port) = (port.to_string(), node_port.to_string());
+        self.script("forward.sh", &[protocol, &port, &node_port])
+    }
+
+    /// Sets the router's public link `up` or `down`.
+    pub(super) fn set_uplink(&self, state: &str) -> Result<()> {
+        let mut command = Command::new("ip");
+        let router = format!("k8s-{}-router", self.name);
+        command.args(["-n", &router, "link", "set", "dev", "wan", state]);
+        said(command, "").map(drop)
     }
 
     fn script(&self, script: &str, args: &[&str]) -> Result<()> {

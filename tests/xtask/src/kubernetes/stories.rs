@@ -8,8 +8,10 @@ mod goals;
 mod load;
 mod nodes;
 mod partition;
+mod paths;
 pub(super) mod pods;
 mod refusals;
+mod values;
 
 use anyhow::{Result, ensure};
 
@@ -35,6 +37,7 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     install(bed)?;
     join(bed)?;
     annotated::export(bed)?;
+    paths::across_nats(bed)?;
     goals::apply(bed)?;
     goals::moves(bed)?;
     chart::upgrade(bed)?;
@@ -53,9 +56,13 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     goals::delete(bed)?;
     if scope == Scope::Faults {
         attachments::served_by_ipv6(bed)?;
+        paths::with_public_address(bed)?;
         nodes::changes(bed)?;
     }
     chart::uninstall(bed, &before)?;
+    if scope == Scope::Faults {
+        values::show(bed);
+    }
     let manual = bed.manual.borrow();
     ensure!(
         manual.left().is_empty(),

@@ -1,4 +1,4 @@
-//! Two clusters with joined underlays and all images, and the claims that are made about them.
+//! Two clusters with all images, each behind its own NAT, and the claims that are made about them.
 
 use std::{
     cell::RefCell,
@@ -30,6 +30,9 @@ pub(super) const CLUSTERS: [&str; 2] = ["berlin", "paris"];
 pub(super) const BOOKINFO: &str = "localhost/bookinfo:1";
 /// The same programs as the chart's image, for an upgrade.
 pub(super) const NEXT_IMAGE: &str = "localhost/weft:2";
+/// The only open port of either router, which leads to the chart's `leads.nodePort` in berlin.
+const LEADS_PORT: u16 = 443;
+const NODE_PORT: u16 = 30700;
 /// The longest wait for anything, on a machine that is busy.
 pub(super) const PATIENCE: Duration = Duration::from_secs(150);
 
@@ -48,6 +51,7 @@ impl Testbed {
     /// Starts the clusters, with images of the programs in `built`.
     pub(super) fn up(built: &Path, report: Report) -> Result<Self> {
         host::check(host::Needs::KUBERNETES)?;
+        host::check(host::Needs::NETFILTER)?;
         is_possible()?;
         let (programs, folder) = (programs()?, build::target().join("kubernetes"));
         if folder.exists() {
@@ -83,12 +87,8 @@ impl Testbed {
             programs,
             folder,
         };
-        testbed.shell(
-            "ip -n k8s-berlin-cp link add name far type veth peer name far netns k8s-paris-cp",
-        )?;
-        for cluster in testbed.clusters() {
-            cluster.on("cp", "ip link set dev far master eth0 up")?;
-        }
+        testbed.berlin.connect(&testbed.paris)?;
+        testbed.berlin.forward("tcp", LEADS_PORT, NODE_PORT)?;
         // The clusters have no provisioner of volumes.
         for (number, node) in ["n1", "n2", "n1"].into_iter().enumerate() {
             let there =
@@ -127,6 +127,7 @@ impl Testbed {
 
     /// Runs a script as a reader of the manual would.
     pub(super) fn shell(&self, script: &str) -> Result<String> {
+        let leads = format!("{}:{LEADS_PORT}", self.berlin.public_address()?);
         let mut command = Command::new("bash");
         command
             .args(["-euc", script])
@@ -136,6 +137,7 @@ impl Testbed {
                 format!("{}:{}", self.programs.display(), env::var("PATH")?),
             )
             .env("KUBECONFIG", self.kubeconfig())
+            .env("LEADS", leads)
             .envs([("IMAGE", WEFT.0), ("NEXT_IMAGE", NEXT_IMAGE)]);
         said(command, "")
     }
@@ -177,7 +179,17 @@ impl Testbed {
 
     /// Prints the state of both clusters and the tail of Weft's logs.
     fn look_back(&self) {
+        let nodes = self.berlin.weft("get nodes", "");
+        eprintln!("{}", nodes.unwrap_or_else(|error| format!("{error:#}")));
         for cluster in self.clusters() {
+            for node in NODES {
+                let log = cluster.on(node, "tail -n 25 /var/lib/weft/node/paths.log");
+                eprintln!(
+                    "{}/{node}: paths.log\n{}",
+                    cluster.name(),
+                    log.unwrap_or_else(|error| format!("{error:#}"))
+                );
+            }
             for line in [
                 "get pods,meshapplications -A -o wide",
                 "get events -A --field-selector type=Warning --sort-by=.lastTimestamp",

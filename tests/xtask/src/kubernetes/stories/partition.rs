@@ -47,7 +47,7 @@ impl Partition {
             goals::shows(&bed.berlin, "french", &["Running"])
         })?;
         let stale = pods_in_paris(bed)?;
-        bed.berlin.on("cp", "ip link set dev far down")?;
+        bed.berlin.set_uplink("down")?;
         let since = Instant::now();
         bed.soon(
             "the two that may leave run in berlin, and Bookinfo's page is served",
@@ -109,7 +109,7 @@ impl Partition {
             "paris is back after {}",
             seconds(self.since.elapsed())
         ));
-        bed.berlin.on("cp", "ip link set dev far up")?;
+        bed.berlin.set_uplink("up")?;
         bed.soon(
             "its stale pods end, and its nginx takes requests again",
             || {
