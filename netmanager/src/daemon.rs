@@ -195,7 +195,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     let (told, mut conditions) = watch::channel(Conditions::default());
     let (identified, mut pods) = watch::channel(None);
     let (revoked, revocations) = watch::channel(Default::default());
-    let traversal = Traversal::start(&mut tasks, &settings, &store, revocations).await?;
+    let traversal = Traversal::start(&mut tasks, &settings, &store, revocations).await;
     let mut path_status = traversal.status.clone();
     let tunnel = tunnels::spawn(
         &mut tasks,

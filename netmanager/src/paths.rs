@@ -84,7 +84,7 @@ async fn serve(state: &Path) -> Result<(), PathsError> {
     tokio::select! {
         () = manager::run(shim, requested, status) => {}
         () = control::serve(listener, requests, statuses) => {}
-        () = process::deleted(state) => {}
+        () = process::watch_files(state) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

@@ -23,7 +23,7 @@ use crate::{
         control::{Config, DeviceConfig, PeerConfig, Status},
         process::Supervisor,
     },
-    store::{Store, StoreError},
+    store::Store,
     wireguard::Device,
 };
 
@@ -78,7 +78,7 @@ impl Traversal {
         settings: &Settings,
         store: &Store,
         revoked: watch::Receiver<Revoked>,
-    ) -> Result<Self, StoreError> {
+    ) -> Self {
         let (config, configs) = watch::channel(None);
         let (statuses, mut status) = watch::channel(None);
         if settings.traversal.credentials.is_some() {
@@ -91,13 +91,20 @@ impl Traversal {
             tasks.spawn(supervisor.run());
             let _ = timeout(START_TIMEOUT, status.wait_for(Option::is_some)).await;
         }
-        Ok(Self {
+        let hints = store.load(HINTS_FILE).unwrap_or_else(|error| {
+            tracing::warn!(
+                error = chain(&error),
+                "ignored the saved relays and candidates"
+            );
+            None
+        });
+        Self {
             config,
             status,
             revoked,
             on_shim: BTreeSet::new(),
-            hints: store.load(HINTS_FILE)?.unwrap_or_default(),
-        })
+            hints: hints.unwrap_or_default(),
+        }
     }
 }
 
@@ -108,7 +115,8 @@ impl Node {
         if hints == *known {
             return;
         }
-        if let Err(error) = self.parts.store.save(HINTS_FILE, &hints) {
+        // Not synced: candidates change often, and the agent has them too.
+        if let Err(error) = self.parts.store.note(HINTS_FILE, &hints) {
             tracing::warn!(
                 error = chain(&error),
                 "failed to keep relays and candidates"

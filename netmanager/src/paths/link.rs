@@ -13,8 +13,9 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::message::Train;
 
-/// A direct path has failed when nothing arrived for this long after a send. A probe is answered within 1 s or retried.
-const STALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A direct path has failed when two sends are unanswered, the second for this long. A probe is answered within 1 s. One
+/// send proves nothing: it may be a reply or a keepalive.
+const STALL_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// Length of a trial: two probes each way.
 const TRIAL: Duration = Duration::from_millis(2_500);
 /// Bytes that a trial copies to each candidate.
@@ -66,6 +67,8 @@ pub(super) enum Relay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Copies {
     None,
+    /// Copy them to the likeliest endpoint only, since the relay is not known to work.
+    Likeliest,
     /// Copy them to the candidates.
     Trial,
     /// The same, and tell the peer that a trial begins.
@@ -89,8 +92,10 @@ pub(super) struct Link {
     /// Received and sent bytes at the last poll.
     counters: Option<(u64, u64)>,
     last_sent: Duration,
-    /// The first poll that showed a send without a reply.
-    unanswered_since: Option<Duration>,
+    /// Polls that showed a send since the last one that showed a receipt, and the time of the second.
+    unanswered: (u32, Duration),
+    /// True from a fallback until the peer is heard. It may merely be quiet, as with a one-way flow and rare probes.
+    is_doubtful: bool,
     trial_ends: Duration,
     trial_bytes: usize,
     next_trial: Duration,
@@ -120,16 +125,24 @@ impl Link {
         self.last_direct
     }
 
+    /// True if nothing has arrived since the direct path was given up.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.is_doubtful
+    }
+
     /// Takes the result of a poll.
     pub(super) fn observe(&mut self, sample: Sample, now: Duration) -> Option<Action> {
         let counters = (sample.rx_bytes, sample.tx_bytes);
         let (rx_bytes, tx_bytes) = self.counters.replace(counters).unwrap_or(counters);
         if sample.tx_bytes != tx_bytes {
             self.last_sent = now;
-            self.unanswered_since.get_or_insert(now);
+            if self.unanswered.0 < 2 {
+                self.unanswered = (self.unanswered.0 + 1, now);
+            }
         }
         if sample.rx_bytes != rx_bytes {
-            self.unanswered_since = None;
+            self.is_doubtful = false;
+            self.unanswered.0 = 0;
         }
         let endpoint = match sample.endpoint {
             Endpoint::Direct(endpoint) => endpoint,
@@ -139,7 +152,7 @@ impl Link {
             }
         };
         if self.direct() != Some(endpoint) {
-            self.unanswered_since = None;
+            self.unanswered.0 = 0;
         }
         let since = self.direct.map_or(now, |(_, since)| since);
         self.direct = Some((endpoint, since));
@@ -148,15 +161,14 @@ impl Link {
         if now - since >= STABLE {
             self.reset_backoff();
         }
-        // A single send proves nothing: it may itself have been a reply.
-        let is_stalled = |first: Duration| self.last_sent > first && now - first >= STALL_TIMEOUT;
-        if self.unanswered_since.is_some_and(is_stalled) {
+        if self.unanswered.0 == 2 && now - self.unanswered.1 >= STALL_TIMEOUT {
+            self.is_doubtful = true;
             self.direct = None;
             return Some(Action::PointAtShim);
         }
         if now - self.last_sent >= KEEPALIVE_INTERVAL {
             self.last_sent = now;
-            self.unanswered_since = None;
+            self.unanswered.0 = 0;
             return Some(Action::KeepAlive(endpoint));
         }
         None
@@ -172,7 +184,10 @@ impl Link {
             }
         }
         if now >= self.trial_ends || self.trial_bytes == 0 {
-            return Copies::None;
+            return match relay == Relay::Absent || self.is_doubtful {
+                true => Copies::Likeliest,
+                false => Copies::None,
+            };
         }
         self.trial_bytes = self.trial_bytes.saturating_sub(bytes);
         match begins {

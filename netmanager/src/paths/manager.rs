@@ -46,6 +46,7 @@ struct Peer {
     seen: Option<SocketAddr>,
     /// The peer's address as it was last reported to the peer.
     reported: Option<SocketAddr>,
+    rx_bytes: u64,
 }
 
 struct Manager {
@@ -111,7 +112,9 @@ pub(super) async fn run(
 }
 
 impl Manager {
-    fn configure(&mut self, config: Config, now: Duration) {
+    fn configure(&mut self, mut config: Config, now: Duration) {
+        // A daemon that has just started knows of no revocation.
+        config.revoked.join(self.config.revoked.clone());
         let has_device = |id: &LinkId| config.devices.iter().any(|it| it.port == id.port);
         self.early.retain(|id, _| has_device(id));
         self.peers.retain(|id, _| has_device(id));
@@ -219,8 +222,23 @@ impl Manager {
         if copies == Copies::NewTrial && self.relay(id, Body::Offer(self.own_candidates(id)), now) {
             tracing::debug!(node = id.node, port = id.port, "a trial begins");
         }
+        let peer = &self.peers[&id];
+        match copies {
+            Copies::None => {}
+            Copies::Likeliest => {
+                let in_table = || self.config.peers.get(&id.node)?.endpoint;
+                if let Some(to) = peer.link.last_direct().or_else(in_table) {
+                    send_from(id.port, to, train.datagrams());
+                }
+            }
+            Copies::Trial | Copies::NewTrial => {
+                self.copy(id, peer, &train.datagrams().collect::<Vec<_>>());
+            }
+        }
+        if relay == Relay::Absent {
+            return;
+        }
         if copies != Copies::None {
-            self.copy(id, &self.peers[&id], &train.datagrams().collect::<Vec<_>>());
             self.delayed.push_back((now + HEAD_START, id, train));
         } else if self.delayed.iter().any(|(_, other, _)| *other == id) {
             self.delayed.push_back((now, id, train));
@@ -313,16 +331,28 @@ impl Manager {
         &mut self,
         id: LinkId,
         keys: (PublicKey, PublicKey),
-        sample: Sample,
+        mut sample: Sample,
         now: Duration,
     ) -> Option<Action> {
+        // During a renewal the peer may answer on the other device.
+        let others = self.config.devices.iter().filter(|it| it.port != id.port);
+        let others = others.filter_map(|it| {
+            self.peers.get(&LinkId {
+                port: it.port,
+                ..id
+            })
+        });
+        let other_rx_bytes: u64 = others.map(|it| it.rx_bytes).sum();
         let peer = self.peers.entry(id).or_insert_with(|| Peer {
             link: Link::new(self.config.node, id.node),
             keys,
             offered: Vec::new(),
             seen: None,
             reported: None,
+            rx_bytes: 0,
         });
+        peer.rx_bytes = sample.rx_bytes;
+        sample.rx_bytes += other_rx_bytes;
         let before = peer.link.direct();
         let action = peer.link.observe(sample, now);
         let direct = peer.link.direct();
@@ -380,7 +410,7 @@ impl Manager {
         let on_shim = self.peers.iter();
         let on_shim =
             on_shim.filter(|(id, it)| Some(id.port) == sending && it.link.direct().is_none());
-        let paths = on_shim.map(|(id, peer)| (id.node, self.path(*id, peer, now)));
+        let paths = on_shim.filter_map(|(id, peer)| Some((id.node, self.path(*id, peer, now)?)));
         let newest = self.config.devices.last();
         Status {
             candidates: newest
@@ -390,19 +420,18 @@ impl Manager {
         }
     }
 
-    fn path(&self, id: LinkId, peer: &Peer, now: Duration) -> PeerPath {
+    /// `None` while it is open whether the relay or a direct copy reaches the peer.
+    fn path(&self, id: LinkId, peer: &Peer, now: Duration) -> Option<PeerPath> {
         let Some((relay, _)) = self.relays.best(id.node, now) else {
-            return PeerPath::broken(self.relays.cause(now));
+            return Some(PeerPath::broken(self.relays.cause(now)));
         };
         let cause = match lack_a_common_family(&self.own_candidates(id), &self.published(id, peer))
         {
             true => PathCause::NoCommonFamily,
             false => PathCause::UdpBlocked,
         };
-        PeerPath {
-            cause,
-            relay: relay.to_owned(),
-        }
+        let relay = relay.to_owned();
+        (!peer.link.is_doubtful()).then_some(PeerPath { cause, relay })
     }
 }
 

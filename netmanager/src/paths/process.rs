@@ -11,6 +11,7 @@ use std::{
 };
 
 use tokio::{
+    net::UnixStream,
     sync::watch,
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
@@ -26,7 +27,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// Back-off between failed starts.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A process that ran this long restarts without back-off.
+const STEADY: Duration = Duration::from_secs(30);
 
 /// Locks the pid file for the life of the process.
 pub(super) fn lock(state: &Path) -> io::Result<File> {
@@ -39,9 +42,11 @@ pub(super) fn lock(state: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns once the pid file is gone: no daemon could find this process again.
-pub(super) async fn deleted(state: &Path) {
+/// Keeps the log short. Returns once the pid file is gone: no daemon could find this process again.
+pub(super) async fn watch_files(state: &Path) {
     while state.join(PID_FILE).try_exists().unwrap_or(true) {
+        // Opening truncates a long log.
+        let _ = open_log(&state.join(LOG_FILE));
         sleep(Duration::from_secs(1)).await;
     }
 }
@@ -105,16 +110,18 @@ impl Supervisor {
             tracing::info!(version = status.version, "replacing the path manager");
             let _ = stop(&self.state).await;
         }
-        let mut delay = MIN_RETRY_DELAY;
+        let (mut delay, mut last_error) = (MIN_RETRY_DELAY, None);
         loop {
             let started = Instant::now();
             let Err(error) = self.session().await;
             self.status.send_replace(None);
-            if started.elapsed() >= MAX_RETRY_DELAY {
-                delay = MIN_RETRY_DELAY;
+            if started.elapsed() >= STEADY {
+                (delay, last_error) = (MIN_RETRY_DELAY, None);
             }
-            let log = self.state.join(LOG_FILE);
-            tracing::warn!(%error, log = %log.display(), "no path manager: peers are neither punched nor relayed");
+            if last_error.replace(error.kind()) != Some(error.kind()) {
+                let log = self.state.join(LOG_FILE);
+                tracing::warn!(%error, log = %log.display(), "no path manager: peers are neither punched nor relayed");
+            }
             sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);
         }
@@ -149,6 +156,8 @@ impl Supervisor {
 
     async fn start(&self) -> io::Result<(Channel, Status)> {
         if let Some(keeper) = self.keeper.clone() {
+            // An absent keeper is awaited: its pod may be starting.
+            UnixStream::connect(&keeper).await?;
             let state = self.state.clone();
             let started = async {
                 let asked = spawn_blocking(move || start_paths(&keeper, state)).await?;

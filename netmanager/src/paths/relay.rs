@@ -12,7 +12,7 @@ use std::{
 
 use futures::{SinkExt, StreamExt};
 use netmanager_api::{
-    dial,
+    dial::{self, HostPort},
     identity::{
         CertificateInfo, Credentials, Revoked, RevokedList, Role, SERVER_NAME, VerifiedStream,
     },
@@ -36,6 +36,7 @@ const SMALL_PACKET_BYTES: usize = 256;
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(100);
 /// Unsent bytes that the kernel may hold (`TCP_NOTSENT_LOWAT`).
 const UNSENT_BYTES: u32 = 32 << 10;
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Stream = Framed<VerifiedStream<TlsStream<TcpStream>>, FrameCodec>;
 
@@ -61,15 +62,18 @@ pub(super) async fn dial(
     let is_relay = |role: &Role| matches!(role, Role::Lead { .. } | Role::Relay { .. });
     let tls = credentials.client(&[ALPN], is_relay);
     let tls = TlsConnector::from(tls.map_err(io::Error::other)?);
-    let started = Instant::now();
-    let tcp = dial::connect(address).await?;
-    let connected = Instant::now();
-    tcp.set_nodelay(true)?;
-    SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES)?;
-    let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
-    let stream = tls.connect(name, tcp).await?;
-    // Each step takes one round trip, plus name lookup or signatures.
-    let rtt = (connected - started).min(connected.elapsed());
+    let address: HostPort = address.parse().map_err(io::Error::other)?;
+    let (tls, started) = (&tls, Instant::now());
+    let handshake = |tcp: TcpStream| async move {
+        let connected = Instant::now();
+        tcp.set_nodelay(true)?;
+        SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES)?;
+        let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
+        let stream = tls.connect(name, tcp).await?;
+        // Each step takes one round trip, plus name lookup or signatures.
+        Ok((stream, (connected - started).min(connected.elapsed())))
+    };
+    let (stream, rtt) = dial::connect_with(&address, handshake).await?;
     let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
     let (name, is_lead) = match &shown.identity.role {
         Role::Lead { name } => (format!("lead/{name}"), true),
@@ -78,7 +82,8 @@ pub(super) async fn dial(
     };
     let stream = VerifiedStream::new(stream, Arc::new(shown), credentials.revoked());
     let mut stream = Framed::new(stream, FrameCodec);
-    let Some(Frame::Welcome(welcome)) = stream.next().await.transpose()? else {
+    let first = timeout(WELCOME_TIMEOUT, stream.next()).await?;
+    let Some(Frame::Welcome(welcome)) = first.transpose()? else {
         return Err(io::Error::other("the relay closed the connection"));
     };
     Ok(Dialled {

@@ -16,7 +16,7 @@ use netmanager_api::{
     relay::{Frame, Peers},
     table::PathCause,
 };
-use tokio::{sync::mpsc, task::JoinSet, time::timeout};
+use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
     control::Config,
@@ -29,8 +29,6 @@ const LINGER: Duration = Duration::from_secs(60);
 /// A connection without a frame for this long is replaced: two pings are missing.
 const SUSPECT_AFTER: Duration = Duration::from_millis(2_250);
 const CLOSE_AFTER: Duration = Duration::from_secs(10);
-/// Includes a proxy's timeout and the direct attempt after it.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The limit for an address that keeps leading to relays that are connected already.
@@ -43,6 +41,8 @@ struct Address {
     delay: Duration,
     /// The relay that the last dial reached; `None` if it failed.
     reached: Option<String>,
+    /// True once it has led to two relays, as a load balancer does.
+    is_shared: bool,
     error: Option<String>,
 }
 
@@ -160,13 +160,10 @@ impl Relays {
         let healthy = |it: &&Connection| it.is_healthy(now);
         let leads = self.connections.values().filter(healthy);
         let leads = leads.filter(|it| it.is_lead).count();
-        // An address that fails probably belongs to a lead that is down, which no other address leads to.
-        let unreached = self.addresses.values().filter(|it| it.reached.is_none());
-        let accounted = leads + unreached.count();
         for (text, address) in &mut self.addresses {
             let reached = address.reached.as_ref();
             let connection = reached.and_then(|name| self.connections.get(name));
-            let is_complete = |it: &Connection| !it.is_lead || accounted >= it.group_size as usize;
+            let is_complete = |it: &Connection| !it.is_lead || leads >= it.group_size as usize;
             let is_done = connection.filter(healthy).is_some_and(is_complete);
             if is_done || address.is_dialling || now < address.due {
                 continue;
@@ -175,8 +172,8 @@ impl Relays {
             let text = text.clone();
             let (credentials, revoked) = (config.credentials.clone(), config.revoked.clone());
             self.dials.spawn(async move {
-                let dialled = timeout(DIAL_TIMEOUT, relay::dial(&text, credentials, revoked)).await;
-                (text, dialled.unwrap_or_else(|late| Err(late.into())))
+                let dialled = relay::dial(&text, credentials, revoked).await;
+                (text, dialled)
             });
         }
     }
@@ -222,16 +219,24 @@ impl Relays {
     }
 
     fn dialled(&mut self, text: &str, dialled: io::Result<Dialled>, now: Duration) {
+        let has_failing = self.addresses.values().any(|it| it.error.is_some());
         let Some(address) = self.addresses.get_mut(text) else {
             return;
         };
         address.is_dialling = false;
-        address.reached = dialled.as_ref().ok().map(|it| it.name.clone());
+        let reached = dialled.as_ref().ok().map(|it| it.name.clone());
+        address.is_shared |=
+            reached.is_some() && address.reached.is_some() && reached != address.reached;
+        address.reached = reached;
         let known = address.reached.as_ref();
         let known = known.and_then(|name| self.connections.get(name));
         let is_repeat = known.is_some_and(|it| it.is_healthy(now));
         let (delay, limit) = match (&dialled, is_repeat) {
             (Err(_), _) => (address.delay * 2, MAX_RETRY_DELAY),
+            // The missing lead is probably down and behind the failing address. The others are spared the handshakes.
+            (Ok(_), true) if has_failing && !address.is_shared => {
+                (address.delay * 4, MAX_REPEAT_DELAY)
+            }
             (Ok(_), true) => (address.delay * 3 / 2, MAX_REPEAT_DELAY),
             (Ok(_), false) => (address.delay * 2, MIN_RETRY_DELAY * 10),
         };

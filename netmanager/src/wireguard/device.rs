@@ -142,7 +142,8 @@ impl WireGuard {
 
     /// Makes a device of the kernel's with our key and port; one that is there keeps its sessions.
     async fn ensure_kernel(&self) -> Result<WgDevice, TunnelsError> {
-        if self.read().await.is_err() {
+        // The path manager makes a device without a key if it sets an endpoint just as the device is removed.
+        if !self.read().await.is_ok_and(|it| it.public_key.is_some()) {
             self.update(
                 DeviceUpdate::new()
                     .set_private_key(self.key.key())

@@ -2,8 +2,8 @@
 //!
 //! A peer's endpoint in the table is where its node *says* it listens. A device knows better: it answers to
 //! the address that the last authenticated packet came from, which behind a NAT is another. So the table's
-//! endpoint, or the path manager's shim in its place, is only used for a peer that is new or dead. Only the
-//! [path manager](crate::paths) moves a live one.
+//! endpoint is only used for a peer that is new or dead. With a [path manager](crate::paths), a new peer starts on
+//! its shim, and all later moves are the manager's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +16,7 @@ use ipnet::{IpNet, Ipv6Net};
 use netmanager_api::table::Table;
 
 use super::key::{BadKey, PublicKey};
+use crate::paths::shim;
 
 /// A session older than this carries nothing (`REJECT_AFTER_TIME`, WireGuard whitepaper section 6.1): the
 /// peer is dead until a new handshake.
@@ -166,7 +167,10 @@ pub fn diff(
     let put = want.iter().filter_map(|(key, want)| {
         let have = have.get(key);
         let endpoint = want.endpoint.filter(|endpoint| {
-            have.is_none_or(|have| !have.is_alive() && have.endpoint != Some(*endpoint))
+            let is_managed = shim::node_at(*endpoint).is_some();
+            have.is_none_or(|have| {
+                !is_managed && !have.is_alive() && have.endpoint != Some(*endpoint)
+            })
         });
         let allowed = have
             .is_none_or(|have| have.allowed != want.allowed)

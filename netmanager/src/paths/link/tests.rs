@@ -39,7 +39,7 @@ fn unanswered_probes_lead_back_to_the_shim() {
     let cut_after_5_s = |now: u64| (now.min(5_000) / 1_000, now / 1_000);
     assert_eq!(
         first_action(cut_after_5_s),
-        Some((7_500, Action::PointAtShim))
+        Some((8_500, Action::PointAtShim))
     );
 }
 
@@ -50,6 +50,33 @@ fn a_last_reply_is_no_stall_and_an_idle_path_is_kept_alive() {
         first_action(one_reply),
         Some((16_500, Action::KeepAlive(PEER)))
     );
+}
+
+#[test]
+fn a_probe_after_a_keepalive_gets_time_for_its_reply() {
+    let sent = |now| u64::from(now >= 1_000) + u64::from(now >= 9_000);
+    let action = first_action(|now| (u64::from(now >= 9_500), sent(now)));
+    assert_eq!(action, Some((24_000, Action::KeepAlive(PEER))));
+}
+
+#[test]
+fn a_quiet_peer_keeps_getting_direct_copies_until_it_is_heard() {
+    let mut link = Link::new(1, 2);
+    let sample = |endpoint, rx_bytes, tx_bytes| Sample {
+        endpoint,
+        rx_bytes,
+        tx_bytes,
+    };
+    let mut polls = (0..3_000).step_by(500);
+    assert!(polls.any(|now| {
+        link.observe(sample(Endpoint::Direct(PEER), 0, now), ms(now))
+            .is_some()
+    }));
+    let bulk = |link: &mut Link| link.copies(TRIAL_BYTES, Relay::Present, ms(3_000));
+    assert_eq!(bulk(&mut link), Copies::NewTrial);
+    assert_eq!(bulk(&mut link), Copies::Likeliest);
+    link.observe(sample(Endpoint::Shim, 1, 9_000), ms(3_000));
+    assert_eq!(bulk(&mut link), Copies::None);
 }
 
 #[test]
@@ -87,7 +114,7 @@ fn trials_back_off_until_something_changes() {
 fn without_a_relay_every_datagram_is_copied() {
     let mut link = Link::new(1, 2);
     for now in (0..60_000).step_by(100) {
-        assert_ne!(link.copies(100, Relay::Absent, ms(now)), Copies::None);
+        assert_ne!(link.copies(1 << 20, Relay::Absent, ms(now)), Copies::None);
     }
 }
 

@@ -12,9 +12,10 @@ use super::{
 
 /// Memory budget per process, MiB. Excludes map memory and code, which is shared and larger in the demo's build than in
 /// a release.
-const BUDGETS: [(&str, u64); 4] = [
+const BUDGETS: [(&str, u64); 5] = [
     ("netmanager", 15),
     ("tunnel", 16),
+    ("paths", 8),
     ("lead", 50),
     ("agent", 20),
 ];

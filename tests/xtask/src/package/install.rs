@@ -16,8 +16,8 @@ const B: &str = "host-b";
 const GREETING: &str = "Hello from 10.";
 /// Without retries.
 const FETCH: &str = "curl -fsS --max-time 10 http://10.24.0.80/";
-/// Lists the instance's process and the userspace tunnel's, if the kernel has no WireGuard.
-const SURVIVORS: &str = "pgrep -f '^[^ ]*weft(-netmanager tunnel| lab hello)'";
+/// Lists the instance's process, the path manager's, and the userspace tunnel's if the kernel has no WireGuard.
+const SURVIVORS: &str = "pgrep -f '^[^ ]*weft(-netmanager (tunnel|paths)| lab hello)'";
 
 pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
     host::check(host::Needs::CONTAINERS)?;
