@@ -172,9 +172,12 @@ async fn session(
     tracing::info!(%cluster, session, "an agent is connected");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
     let _linked = clusters.calls.link(cluster, &outbound, knows);
-    if let Some(ends_ms) = certificate_ends_ms {
-        note_certificate(lead, cluster, ends_ms).await;
-    }
+    let noting = async {
+        if let Some(ends_ms) = certificate_ends_ms {
+            note_certificate(lead, cluster, ends_ms).await;
+        }
+        std::future::pending().await
+    };
     let (reports, said) = watch::channel(None);
     let (amended, with_refusals) = watch::channel(None);
     let newest_report = if takes_jobs {
@@ -198,6 +201,7 @@ async fn session(
     };
     let exchange = conditions::Exchange::new(lead, cluster, session);
     tokio::select! {
+        ended = noting => ended,
         ended = listen(limits, cluster, inbound, heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
@@ -293,10 +297,16 @@ fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
 
 /// Records the expiry of the agent's certificate in the Knowledge Base.
 async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
+    // A new mesh is at level 0 until all its leads have answered.
+    let mut applied = lead.replica.watch();
+    while !lead.replica.read(|base| base.supports(Feature::Base)) {
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
     let is_new = lead.replica.read(|base| {
         let known = base.clusters.get(cluster);
-        base.supports(Feature::Base)
-            && known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
+        known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
     });
     if !is_new {
         return;
