@@ -64,7 +64,8 @@ fn programs(prefix: Option<&str>) -> Result<Vec<PathBuf>> {
         .iter()
         .flat_map(|package| ["--package", package])
         .collect();
-    build::run(&[&["build", "--quiet", "--bins"], &packages[..]].concat())?;
+    // With the development dependencies' features, so that both builds share their libraries.
+    build::run(&[&["build", "--quiet", "--bins", "--examples"], &packages[..]].concat())?;
     let mut args = vec!["test", "--no-run", "--features", "weft-tests/vm"];
     // A prefix that is the name of a test file needs no other program built.
     let pattern = prefix

@@ -11,7 +11,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{DEADLINE, in_netns, on_machine, paths::Pair};
+use super::{
+    DEADLINE, in_netns, on_machine,
+    paths::{Pair, all_pairs},
+};
 use crate::{
     demo::{
         mesh::{Mesh, PORT, find, text, wait},
@@ -79,11 +82,8 @@ impl<'a> Servers<'a> {
         })
     }
 
-    /// Every pair of nodes, once.
     pub(super) fn pairs(&self) -> Vec<Pair<'_>> {
-        let nodes = || self.vips.keys().map(String::as_str);
-        let all = nodes().flat_map(|a| nodes().map(move |b| [a, b]));
-        all.filter(|[a, b]| a < b).collect()
+        all_pairs(&self.vips)
     }
 
     /// The IPv4 VIP of a node's server.

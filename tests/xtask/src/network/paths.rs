@@ -14,6 +14,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Two nodes, by name.
 pub(super) type Pair<'a> = [&'a str; 2];
 
+/// Every pair of the nodes that are a map's keys, once.
+pub(super) fn all_pairs<T>(nodes: &BTreeMap<String, T>) -> Vec<Pair<'_>> {
+    let names = || nodes.keys().map(String::as_str);
+    let all = names().flat_map(|a| names().map(move |b| [a, b]));
+    all.filter(|[a, b]| a < b).collect()
+}
+
 /// The site of a lab's node, which is named `SITE-NUMBER`.
 pub(super) fn site(node: &str) -> &str {
     node.rsplit_once('-').map_or(node, |(site, _)| site)
