@@ -38,7 +38,7 @@ leads:
   # Each lead relays sealed datagrams between nodes that have no direct path (docs/relay.md).
   relay:
     enabled: true
-    # Caps of one lead's relay, as in 500Mbps: for all nodes together, and for what one node sends. None when they are empty.
+    # Caps of one lead's relay: for all nodes together (200Mbps when it is empty), and for what one node sends (100Mbps).
     rate: ""
     nodeRate: ""
   # A lead and its relay get this share of a busy node.
