@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result};
 use netmanager_api::table::Peer;
 use weft_netmanager::{
-    tunnel::{key_path, pid_path},
+    tunnel::{key_path, pid_path, socket_path},
     wireguard::key::PrivateKey,
 };
 use weft_tests::{Netns, Process, topology, wait_for};
@@ -175,6 +175,7 @@ impl Drop for Machine {
         // The daemon first, then the tunnel and the path manager, which outlive it by design.
         let _ = self.daemon.0.kill();
         end_processes(&self.dir.join("state"));
+        let _ = fs::remove_file(socket_path(&self.device));
         let _ = nix::mount::umount2(&self.dir.join("bpf"), nix::mount::MntFlags::MNT_DETACH);
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("failed to remove {}: {error}", self.dir.display());
