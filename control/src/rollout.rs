@@ -258,7 +258,7 @@ struct Move<'a> {
 }
 
 impl Move<'_> {
-    /// Waits while a link of the application has no path, or none that is known.
+    /// Waits while a link of the moved service has no path, or none that is known.
     async fn wait_for_links(&mut self) -> anyhow::Result<()> {
         let path = format!("/v1/rollouts/{}", self.slot.service.app());
         loop {
@@ -267,11 +267,20 @@ impl Move<'_> {
                 Err(error) if error.is::<Refused>() => return Ok(()),
                 answer => answer?,
             };
-            if rollout.blocked_links.is_empty() {
+            // A reason begins with "link CALLER -> CALLEE:".
+            let service = self.slot.service.service.as_str();
+            let mut blocked = rollout.blocked_links.clone();
+            blocked.retain(|it| {
+                it.split([' ', ':'])
+                    .skip(1)
+                    .take(3)
+                    .any(|end| end == service)
+            });
+            if blocked.is_empty() {
                 print_notes(&rollout);
                 return Ok(());
             }
-            let state = format!("done, but {}", rollout.blocked_links.join("; "));
+            let state = format!("done, but {}", blocked.join("; "));
             if state != self.state {
                 eprintln!("{} moves to {}: {state}", self.slot, self.to);
                 self.state = state;

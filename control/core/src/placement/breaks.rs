@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Reach, Unfit, View, stay};
 use crate::{
     base::KnowledgeBase,
-    goal::Link,
+    goal::{Grantee, Link},
     migration::State,
     name::{AppName, Name, ServiceName, Slot},
 };
@@ -117,6 +117,19 @@ impl<C: Copy + PartialEq> Origin<C> {
         converted.unwrap_or(Origin::New)
     }
 
+    /// The first of `users` that a serving slot reaches now, and would not reach from `at`.
+    pub(super) fn strands(
+        self,
+        at: C,
+        mut users: impl Iterator<Item = C>,
+        is_broken: impl Fn(C, C) -> bool,
+    ) -> Option<C> {
+        let (Self::Serves(here) | Self::Stays(here)) = self else {
+            return None;
+        };
+        users.find(|user| is_broken(at, *user) && !is_broken(here, *user))
+    }
+
     /// The first cluster at a link's other end whose break with `at` keeps the slot out of `at`.
     ///
     /// `is_lasting` is `None` for two clusters without a break.
@@ -179,6 +192,43 @@ pub(super) struct LinkEnd<I> {
 }
 
 impl View<'_> {
+    /// The clusters from which a service is used without a link: its ingress, and the hosts that it is granted to.
+    /// Empty while the mesh has no break.
+    pub(super) fn users(&self, service: &ServiceName) -> Vec<&Name> {
+        let app = self.kb.applications.get(&service.app());
+        let Some(app) = app.filter(|_| !self.grounds().paths.unreachable.is_empty()) else {
+            return Vec::new();
+        };
+        let grants = app.spec.grants.iter();
+        let grants =
+            grants.filter(|it| it.services.is_empty() || it.services.contains(&service.service));
+        let hosts = grants.filter_map(|grant| match &grant.to {
+            Grantee::HostsOf(cluster) => Some(cluster),
+            Grantee::Namespace(_) => None,
+        });
+        let goal = app.spec.services.get(&service.service).into_iter();
+        let ingress = goal.flat_map(|goal| &goal.ingress).map(|it| &it.cluster);
+        ingress
+            .chain(hosts)
+            .filter(|it| self.is_there(it))
+            .collect()
+    }
+
+    /// Checks that a move to `name` cuts the slot off from none of its users.
+    pub(super) fn stranded_users(&self, slot: &Slot, name: &Name) -> Option<Unfit> {
+        let users = self.users(&slot.service);
+        if users.is_empty() {
+            return None;
+        }
+        let breaks = &self.grounds().paths.unreachable;
+        let is_broken = |a, b| breaks.get(a, b).is_some();
+        let user = Origin::of(self.kb, slot).strands(name, users.into_iter(), is_broken)?;
+        Some(Unfit::Users {
+            cluster: user.clone(),
+            cause: breaks.get(name, user)?.cause,
+        })
+    }
+
     /// Checks the slot's links against the breaks between `name` and the slots that are placed.
     pub(crate) fn breaks(&self, slot: &Slot, name: &Name) -> Vec<Unfit> {
         let calls = self.calls(&slot.service);

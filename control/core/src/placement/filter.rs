@@ -103,6 +103,9 @@ pub enum Unfit {
         reporter: Atom,
         cause: PathCause,
     },
+    /// The service's users in another cluster would lose it.
+    #[error("path: its users in {cluster} do not reach this cluster ({}; {})", cause.reason(), cause.remedy())]
+    Users { cluster: Name, cause: PathCause },
     /// A link would be too long.
     #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}{hint}")]
     Latency {
@@ -168,6 +171,7 @@ impl View<'_> {
         }
         reasons.extend(self.spread(slot, name, held));
         reasons.extend(self.breaks(slot, name));
+        reasons.extend(self.stranded_users(slot, name));
         self.latency(slot, name, &mut reasons);
         reasons
     }

@@ -112,6 +112,11 @@ impl<'p> Layout<'p> {
             Route::Broken { is_lasting } => Some(is_lasting),
             Route::Open | Route::Relayed => None,
         };
+        let origin = origin.copied().unwrap_or(Origin::New);
+        let (users, is_broken) = (service.users.iter(), |a, b| is_lasting(a, b).is_some());
+        if origin.strands(cluster, users.copied(), is_broken).is_some() {
+            return false;
+        }
         service.calls.iter().all(|call| {
             let there = |service: usize, pods: usize| {
                 let slots = self.spread[service].iter().map(|(cluster, _)| *cluster);
@@ -124,7 +129,6 @@ impl<'p> Layout<'p> {
                 callers: there(call.from, 0),
                 callees: there(call.to, call.pods.len()),
             };
-            let origin = origin.copied().unwrap_or(Origin::New);
             origin.cut_off(cluster, &end, is_lasting).is_none()
         })
     }

@@ -60,6 +60,8 @@ pub(super) struct Service<'v> {
     /// The links that could cross a break, and the origin of each slot by instance; empty while the mesh has none.
     pub(super) calls: Vec<Call>,
     pub(super) origins: Vec<Origin<usize>>,
+    /// The clusters that use it without a link; empty while the mesh has no break.
+    pub(super) users: Vec<usize>,
     /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
     /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
@@ -231,8 +233,12 @@ impl<'v> Problem<'v> {
             };
             self.services[service].calls.push(call);
         }
+        let users = view.users(&name).into_iter();
+        self.services[service].users = users.filter_map(|it| self.cluster(it)).collect();
         let own = &self.services[service];
-        let goal = own.goal.filter(|_| !own.calls.is_empty());
+        let goal = own
+            .goal
+            .filter(|_| !own.calls.is_empty() || !own.users.is_empty());
         let slots = (0..goal.map_or(0, |it| it.replicas)).map(|instance| name.slot(instance));
         let origins = slots.map(|slot| Origin::of(view.kb, &slot).map(|it| self.cluster(it)));
         self.services[service].origins = origins.collect();
@@ -275,6 +281,7 @@ impl<'v> Problem<'v> {
             links: Vec::new(),
             calls: Vec::new(),
             origins: Vec::new(),
+            users: Vec::new(),
             fits: self.names.iter().map(fit).collect(),
             alone: self.names.iter().zip(&self.sites).map(count).collect(),
             name,
@@ -294,6 +301,7 @@ impl<'v> Problem<'v> {
                 links: Vec::new(),
                 calls: Vec::new(),
                 origins: Vec::new(),
+                users: Vec::new(),
                 fits: Vec::new(),
                 homes: BTreeMap::new(),
                 alone: Vec::new(),

@@ -155,6 +155,15 @@ fn a_lasting_break_moves_what_must_follow_to_where_it_is_reached() {
 }
 
 #[test]
+fn an_isolated_caller_does_not_pull_a_service_away_from_its_users() {
+    let mut world = serving(&chain("ingress: [{ cluster: cloud, rate: 1 }]", ""));
+    cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
+    world.run(2 * LASTING);
+    assert_eq!(places(&world), ["edge", "cloud", "cloud"]);
+    assert_eq!(blocked(&world, CLIENT).len(), 1);
+}
+
+#[test]
 fn a_callee_follows_the_caller_of_another_application() {
     let caller = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: other }\nspec:
   services: [{ name: c, command: [c], constraints: { tier: [edge] } }]\n  links: [{ from: c, to: default/app/a }]\n";
