@@ -76,7 +76,10 @@ pub fn keep(options: &Options) -> io::Result<()> {
 fn answer(stream: UnixStream, tunnels: &mut BTreeMap<String, u32>) -> io::Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut line = String::new();
-    BufReader::new(&stream).read_line(&mut line)?;
+    if BufReader::new(&stream).read_line(&mut line)? == 0 {
+        // The daemon checked that a keeper listens.
+        return Ok(());
+    }
     let why = match serde_json::from_str(&line) {
         Ok(request) => act(request, tunnels).err(),
         Err(error) => Some(error.to_string()),

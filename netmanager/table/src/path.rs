@@ -99,7 +99,7 @@ impl PathCause {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::UdpBlocked => {
-                "for a direct path, forward the tunnel's UDP ports (27460 and 27461 by default) to one of the nodes and name that address with --advertise"
+                "for a direct path, forward the tunnel's UDP ports (27460 and 27461 by default) to one of the nodes and name that address with --advertise or the Node annotation weft.dev/public-address"
             }
             Self::NoCommonFamily => {
                 "for a direct path, give one of the nodes an address of the other family"
