@@ -95,7 +95,7 @@ impl<P: AsRef<[u8]>> Coalescer<P> {
         }
     }
 
-    /// Whether segmenting the longer train would give `next` back, but for PSH and an IPv4 identification under DF.
+    /// True if segmenting the longer train would give `next` back, but for PSH and an IPv4 identification under DF.
     fn is_continued_by(&self, next: &[u8], layout: Layout) -> bool {
         let (first, start) = (self.segments[0].as_ref(), layout.start);
         let same = |range: Range<usize>| first[range.clone()] == next[range];

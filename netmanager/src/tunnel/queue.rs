@@ -47,7 +47,7 @@ impl FairQueue {
         self.active.is_empty()
     }
 
-    /// Whether a packet of this flow would overtake another if it bypassed the queue.
+    /// True if a packet of this flow would overtake another if it bypassed the queue.
     pub(super) fn holds(&self, hash: u64) -> bool {
         !self.flows[index(hash)].packets.is_empty()
     }

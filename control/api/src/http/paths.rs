@@ -58,7 +58,7 @@ pub struct PathBreak {
     pub clusters: [String; 2],
     /// The number of unreachable pairs of their nodes.
     pub pairs: u32,
-    /// Whether no node of one cluster reaches a node of the other, so that placement puts no link between them.
+    /// True if no node of one cluster reaches a node of the other, so that placement puts no link between them.
     pub is_total: bool,
     /// One of the pairs, as `cluster/node`: the node that gives the reason, then its peer.
     pub nodes: [String; 2],

@@ -103,7 +103,7 @@ impl<'p> Layout<'p> {
             && self.is_connected(slot, cluster)
     }
 
-    /// Whether no link would cross a break, as far as its other end is placed.
+    /// True if no link would cross a break, as far as its other end is placed.
     fn is_connected(&self, slot: SlotNumber, cluster: usize) -> bool {
         let problem = self.problem;
         let service = &problem.services[slot.service];

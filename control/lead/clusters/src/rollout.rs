@@ -134,7 +134,7 @@ impl LinkReport {
     }
 }
 
-/// Whether a link's break has lasted, and placement moves neither end.
+/// True if a link's break has lasted, and placement moves neither end.
 fn is_final(base: &KnowledgeBase, name: &AppName, path: &LinkPath<'_>) -> bool {
     let (a, b) = (path.pair.reporter.cluster, path.pair.peer.cluster);
     base.paths.has_lasting_break(a, b)
