@@ -2,7 +2,7 @@
 //!
 //! Encrypted packets to one peer are nearly all of one size, so a run of them leaves in one system call and
 //! crosses the stack as one packet (`UDP_SEGMENT`, udp(7)); the receiver is given such runs whole (`UDP_GRO`).
-//! Where the kernel or the device under it refuses a run, its packets go one by one. No send blocks, and the sockets
+//! A run that the kernel or the device under it refuses is sent packet by packet. No send blocks, and the sockets
 //! are not connected, so a peer that cannot be reached costs the others nothing.
 //!
 //! A packet too large for the underlay path is dropped, not fragmented: DF is set and the kernel's path MTU is ignored.
