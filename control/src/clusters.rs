@@ -10,14 +10,14 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use control_api::{
     http::{
-        Binding, Changed, Cluster as Shown, InvitationRequest, Lead, List, RevocationRequest,
+        Binding, Changed, Cluster as Shown, InvitationRequest, Lead, List, Node, RevocationRequest,
         Status,
     },
     join::JoinString,
     volume::Volume,
 };
 use control_core::{feature::Feature, name::Name};
-use netmanager_api::dial::HostPort;
+use netmanager_api::{dial::HostPort, identity::is_node_name};
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs},
@@ -44,7 +44,7 @@ pub(crate) enum Clusters {
     Drain(Drain),
     /// Returns a drained cluster to service.
     Undrain(Undrain),
-    /// Removes a cluster from the mesh: drains it, revokes its certificates and forgets it.
+    /// Removes a cluster from the mesh: drains it, revokes its agent's certificates and forgets it.
     Leave(Leave),
     /// Forgets a cluster that has no running agent and no bindings.
     Forget(Forget),
@@ -301,6 +301,32 @@ fn find(common: &Common, name: &Name) -> anyhow::Result<Option<Shown>> {
     Ok(clusters.find(|cluster| cluster.name == name.as_str()))
 }
 
+fn mesh_name(common: &Common) -> anyhow::Result<String> {
+    let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
+    let mesh = status.mesh.context("there is no mesh yet")?;
+    Ok(mesh.name)
+}
+
+/// The identities of a cluster's nodes, without the mesh.
+fn node_holders(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
+    let nodes: List<Node> = common.leads.ask(&ApiRequest::get("/v1/nodes"))?;
+    let nodes = nodes.items.iter();
+    // An agent chose these names, and they go into a shell command.
+    let nodes = nodes.filter(|it| it.cluster == name.as_str() && is_node_name(&it.name));
+    Ok(nodes.map(|it| format!("node/{name}/{}", it.name)).collect())
+}
+
+/// Prints the command that revokes `holders`. It is the user's choice: a cluster may return with its old certificates.
+fn warn_of_certificates(mesh: &str, holders: &[String]) {
+    if !holders.is_empty() {
+        eprintln!(
+            "warning: these keep their certificates, with which nodes can use the relays; unless they will return, revoke them:\n  \
+             for holder in {}; do weft certificate revoke weft://{mesh}/$holder; done",
+            holders.join(" ")
+        );
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct Leave {
     /// The cluster.
@@ -333,11 +359,15 @@ impl Leave {
             self.change(Method::POST, "/drain?abandon_data=true")?;
         }
         wait_until_empty(common, name, self.wait).with_context(again)?;
-        self.revoke().with_context(again)?;
+        let mesh = mesh_name(common).with_context(again)?;
+        let nodes = node_holders(common, name).with_context(again)?;
+        self.revoke(&mesh).with_context(again)?;
         self.wait_until_lost().with_context(again)?;
         let path = format!("?abandon={}", self.abandon);
         let changed = self.change(Method::DELETE, &path).with_context(again)?;
-        let text = |_: &Changed| format!("cluster {name} has left: its certificates count no more");
+        warn_of_certificates(&mesh, &nodes);
+        let text =
+            |_: &Changed| format!("cluster {name} has left: its agent's certificates are revoked");
         common.write(&changed, text)
     }
 
@@ -351,9 +381,7 @@ impl Leave {
     }
 
     /// Revokes all certificates issued to the cluster's agent.
-    fn revoke(&self) -> anyhow::Result<()> {
-        let status: Status = self.common.leads.ask(&ApiRequest::get("/v1/status"))?;
-        let mesh = status.mesh.context("there is no mesh yet")?.name;
+    fn revoke(&self, mesh: &str) -> anyhow::Result<()> {
         let request = RevocationRequest {
             holder: format!("weft://{mesh}/agent/{}", self.name),
             certificate: None,
@@ -427,8 +455,15 @@ impl Forget {
             key: self.once.key(),
             ..ApiRequest::get(&path)
         };
+        let mut holders = vec![format!("agent/{}", self.name)];
+        holders.extend(node_holders(&self.common, &self.name)?);
+        let mesh = mesh_name(&self.common)?;
+        let changed: Changed = self.common.leads.ask(&ask)?;
+        if changed.changed {
+            warn_of_certificates(&mesh, &holders);
+        }
         let text = |_: &Changed| format!("cluster {} is forgotten", self.name);
-        self.common.answer(&ask, text)
+        self.common.write(&changed, text)
     }
 }
 
