@@ -36,7 +36,7 @@ pub struct Args {
     /// The directory with tls.crt, tls.key and ca.crt, role agent.
     #[arg(long, value_name = "DIR")]
     pub credentials: PathBuf,
-    /// A lead's address; name several, any of them will do.
+    /// A lead's address; name all leads, by addresses that the nodes reach too: they use them as relays.
     #[arg(
         long = "lead",
         value_name = "HOST:PORT",

@@ -111,7 +111,7 @@ impl PathCause {
                 "let the node connect to the leads' port, or set HTTPS_PROXY for its NetManager"
             }
             Self::PeerNotAtRelay => {
-                "check that the peer is up, runs 0.2.0 or later and can connect to a relay that this node reaches too"
+                "check that the peer is up, runs 0.2.0 or later and shares a relay with this node: each agent's --lead must name all leads, by addresses that its nodes reach"
             }
             Self::NoAnswer => {
                 "check that the peer's NetManager runs, and allow the tunnel's UDP ports (27460 and 27461 by default)"
