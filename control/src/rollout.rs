@@ -173,6 +173,17 @@ fn print_notes(rollout: &Rollout) {
     for note in &rollout.notes {
         eprintln!("note: {}: {note}", rollout.name);
     }
+    for warning in &rollout.warnings {
+        eprintln!("warning: {}: {warning}", rollout.name);
+    }
+}
+
+/// The reasons of the blocked links that begin or end at a service.
+fn blocked_links<'a>(rollout: &'a Rollout, service: &ServiceName) -> Vec<&'a str> {
+    let service = service.to_string();
+    let links = rollout.blocked_links.iter();
+    let own = links.filter(|it| it.services.contains(&service));
+    own.map(|it| it.reason.as_str()).collect()
 }
 
 fn progress(rollout: &Rollout) -> String {
@@ -258,7 +269,7 @@ struct Move<'a> {
 }
 
 impl Move<'_> {
-    /// Waits while a link of the moved service has no path, or none that is known.
+    /// Waits while a link or an `ingress` of the moved service has no path, or none that is known.
     async fn wait_for_links(&mut self) -> anyhow::Result<()> {
         let path = format!("/v1/rollouts/{}", self.slot.service.app());
         loop {
@@ -267,15 +278,7 @@ impl Move<'_> {
                 Err(error) if error.is::<Refused>() => return Ok(()),
                 answer => answer?,
             };
-            // A reason begins with "link CALLER -> CALLEE:".
-            let service = self.slot.service.service.as_str();
-            let mut blocked = rollout.blocked_links.clone();
-            blocked.retain(|it| {
-                it.split([' ', ':'])
-                    .skip(1)
-                    .take(3)
-                    .any(|end| end == service)
-            });
+            let blocked = blocked_links(&rollout, &self.slot.service);
             if blocked.is_empty() {
                 print_notes(&rollout);
                 return Ok(());
@@ -462,5 +465,18 @@ mod tests {
         let other = [("shop/busy".to_owned(), None)];
         assert!(!wait.is_due(&other, wait.polled));
         assert!(wait.is_due(&other, wait.polled + POLL_INTERVAL));
+    }
+
+    #[test]
+    fn a_move_does_not_wait_for_the_link_of_a_namesake() {
+        let reason = "link web -> db: edge/n1 does not reach cloud/n1";
+        let rollout = serde_json::json!({
+            "name": "shop/one", "generation": 1, "wanted": 2, "updated": 1, "waiting": [], "index": 1,
+            "blocked_links": [{ "services": ["shop/one/web", "shop/other/db"], "reason": reason }],
+        });
+        let rollout: Rollout = serde_json::from_value(rollout).unwrap();
+        let blocked = |service: &str| blocked_links(&rollout, &service.parse().unwrap());
+        assert_eq!(blocked("shop/one/web"), [reason]);
+        assert_eq!(blocked("shop/one/db"), [""; 0]);
     }
 }

@@ -22,15 +22,29 @@ pub struct Rollout {
     /// The instances of jobs that have run to their end; of many the first 16, the failed ones before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completed: Vec<CompletedSlot>,
-    /// One reason for each link that crosses an unreachable pair of nodes, or one that is not measured yet; of many the
-    /// first 16. Their callers count as waiting.
+    /// The links that cross an unreachable pair of nodes or one that is not measured yet, whose callers count as
+    /// waiting; and the `ingress` clusters that reach no instance, whose services count as waiting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocked_links: Vec<String>,
+    pub blocked_links: Vec<BlockedLink>,
     /// One note for each link whose calls pass through a relay; of many the first 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// One warning for each caller from outside the application that misses an instance: an `ingress` cluster, another
+    /// application or a grantee; of many the first 16. They do not hold up the rollout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
+}
+
+/// A link or an `ingress` that holds up a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BlockedLink {
+    /// The services at its ends, as `namespace/application/service`. A path that is not measured yet names the caller
+    /// and all its callees.
+    pub services: Vec<String>,
+    /// The reason and the way out.
+    pub reason: String,
 }
 
 /// An instance of a job that has run to its end.

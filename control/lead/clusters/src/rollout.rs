@@ -2,11 +2,11 @@
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
-use control_api::rollout::{CompletedSlot, NAMED, Rollout, SlotState, WaitingSlot};
+use control_api::rollout::{BlockedLink, CompletedSlot, NAMED, Rollout, SlotState, WaitingSlot};
 use control_core::{
     base::{AppState, Binding, KnowledgeBase},
     migration::State as Step,
-    name::{AppName, Slot},
+    name::{AppName, ServiceName, Slot},
     paths::{LinkPath, link_paths, unknown_links},
     placement::{Verdict, View},
     plan::{self, Delay, Unsettled},
@@ -14,7 +14,13 @@ use control_core::{
     update::{Hold, Pace},
 };
 
-/// The progress as the Knowledge Base records it.
+pub use self::callers::warnings;
+
+mod callers;
+#[cfg(test)]
+mod tests;
+
+/// The progress as the Knowledge Base records it, without the [`warnings`].
 pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Rollout> {
     let app = base.applications.get(name)?;
     let (mut waiting, mut completed) = (Vec::new(), Vec::new());
@@ -64,16 +70,17 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
         completed,
         blocked_links: links.blocked,
         notes: links.relayed,
+        warnings: Vec::new(),
         index: base.index,
     })
 }
 
-/// The links of an application that are not known to be direct.
+/// The links of an application that are not known to be direct, and the faults of its `ingress`.
 #[derive(Default)]
 struct LinkReport {
-    /// The slots that wait only for a link.
+    /// The slots that wait only for a path.
     callers: BTreeMap<Slot, WaitingSlot>,
-    blocked: Vec<String>,
+    blocked: Vec<BlockedLink>,
     relayed: Vec<String>,
 }
 
@@ -96,13 +103,18 @@ impl LinkReport {
             for slot in path.callers {
                 report.hold(base, slot, (SlotState::NotReady, &reason), is_stuck);
             }
-            report.blocked.push(reason);
+            report.block([&name.service(&path.link.from), &path.link.to], reason);
+        }
+        for service in services() {
+            report.add_ingress(base, &service, waiting);
         }
         // This reads every pair of hosts, so it comes last.
         if waiting.is_empty() && report.blocked.is_empty() {
             for (slot, reason) in services().flat_map(|it| unknown_links(base, &it, now_ms)) {
+                let caller = slot.service.clone();
+                let links = app.spec.links.iter().filter(|it| it.from == caller.service);
                 report.hold(base, slot, (SlotState::Starting, &reason), false);
-                report.blocked.push(reason);
+                report.block([&caller].into_iter().chain(links.map(|it| &it.to)), reason);
             }
         }
         for (_, slot) in waiting {
@@ -113,9 +125,37 @@ impl LinkReport {
         report
             .callers
             .retain(|slot, _| slot.instance < replicas(slot));
-        report.blocked.truncate(NAMED);
         report.relayed.truncate(NAMED);
         report
+    }
+
+    fn add_ingress(
+        &mut self,
+        base: &KnowledgeBase,
+        service: &ServiceName,
+        waiting: &[(WaitingSlot, Slot)],
+    ) {
+        for fault in callers::ingress_faults(base, service) {
+            // A slot that still waits may come up within reach.
+            let is_stuck = fault.is_lasting
+                && !is_moving(base, &service.app())
+                && waiting.iter().all(|(_, slot)| slot.service != *service);
+            let is_ready = |slot: &&Slot| base.live(slot).is_some_and(|(_, it)| base.is_ready(it));
+            for slot in callers::slots(base, service).filter(is_ready) {
+                self.hold(
+                    base,
+                    slot.clone(),
+                    (SlotState::NotReady, &fault.reason),
+                    is_stuck,
+                );
+            }
+            self.block([service], fault.reason);
+        }
+    }
+
+    fn block<'a>(&mut self, ends: impl IntoIterator<Item = &'a ServiceName>, reason: String) {
+        let services = ends.into_iter().map(ToString::to_string).collect();
+        self.blocked.push(BlockedLink { services, reason });
     }
 
     fn hold(

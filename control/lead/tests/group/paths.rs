@@ -58,6 +58,7 @@ async fn rollout(mesh: &TestMesh, words: &str) -> Rollout {
         let it = get().await;
         it.blocked_links
             .iter()
+            .map(|it| &it.reason)
             .chain(&it.notes)
             .any(|it| it.contains(words))
     })

@@ -16,7 +16,7 @@ use control_core::{
     plan::Lookahead,
 };
 use weft_lead_access::problem::Refusal;
-use weft_lead_clusters::rollout::{add_unsettled, rollout};
+use weft_lead_clusters::rollout::{add_unsettled, rollout, warnings};
 use weft_lead_leader::Lead;
 
 use super::{Answer, Read, Shared, Users, change, check_level, read};
@@ -40,7 +40,8 @@ pub(super) async fn show(
         .map_err(|error| Refusal::name("application", &text, &error))?;
     let now_ms = lead.clock.now_ms();
     let shown = read(&lead, query, |base, _| {
-        let rollout = rollout(base, &name, now_ms)?;
+        let mut rollout = rollout(base, &name, now_ms)?;
+        rollout.warnings = warnings(base, &name);
         let looks_done = rollout.waiting.is_empty();
         Some((
             rollout,

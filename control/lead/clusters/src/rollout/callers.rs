@@ -1,0 +1,171 @@
+//! The paths to an application's services from outside it.
+//!
+//! Only an `ingress` cluster without a path to any instance holds up a rollout. Every other caller that is cut off
+//! gives a warning, so that one stranded caller does not fail each update of a service with many.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use control_api::rollout::NAMED;
+use control_core::{
+    base::KnowledgeBase,
+    feature::Feature,
+    goal::Grantee,
+    name::{AppName, Name, ServiceName, Slot},
+    paths::{NodePair, NodeRef, link_paths},
+};
+
+/// Ready nodes by number.
+type Nodes<'a> = BTreeMap<u32, NodeRef<'a>>;
+
+/// An `ingress` cluster that has a break with the cluster of every ready instance.
+pub(super) struct IngressFault {
+    pub(super) reason: String,
+    pub(super) is_lasting: bool,
+}
+
+/// The faults of a service's `ingress`. A path that is not measured yet is no fault.
+pub(super) fn ingress_faults(base: &KnowledgeBase, service: &ServiceName) -> Vec<IngressFault> {
+    let fault = |from: &Name| {
+        let hosts = hosts(base, slots(base, service));
+        let breaks = hosts.values().map(|host| {
+            let found = base.paths.unreachable.get(from, host.cluster);
+            found.map(|it| (host.cluster, it))
+        });
+        let breaks = breaks.collect::<Option<Vec<_>>>()?;
+        let (to, first) = breaks.first()?;
+        let (reason, remedy) = (first.cause.reason(), first.cause.remedy());
+        Some(IngressFault {
+            reason: format!(
+                "ingress {from} -> {}: {from} reaches no instance, and has no path to {to}: {reason} (reported by {}); {remedy}",
+                service.service, first.reporter
+            ),
+            is_lasting: breaks.iter().all(|(_, it)| it.is_lasting),
+        })
+    };
+    // A break outlives the nodes that reported it.
+    let clusters = ingress(base, service).filter(|it| !ready_nodes(base, it).is_empty());
+    clusters.filter_map(fault).collect()
+}
+
+/// One warning for each service and each caller from outside the application that misses an instance of it; of many
+/// the first [`NAMED`], with grants last.
+#[must_use]
+pub fn warnings(base: &KnowledgeBase, name: &AppName) -> Vec<String> {
+    let app = base.applications.get(name);
+    let Some(app) = app.filter(|_| base.supports(Feature::Paths)) else {
+        return Vec::new();
+    };
+    let (mut named, mut granted) = (Vec::new(), Vec::new());
+    let mut grantees = BTreeMap::new();
+    for short in app.spec.services.keys() {
+        let service = name.service(short);
+        let hosts = hosts(base, slots(base, &service));
+        if hosts.is_empty() {
+            continue;
+        }
+        for cluster in ingress(base, &service) {
+            let nodes = ready_nodes(base, cluster);
+            let effect = match nodes.is_empty() {
+                true => Some("fail: it has no ready node; see weft get clusters".to_owned()),
+                false => effect(&nodes, &hosts),
+            };
+            named.extend(effect.map(|it| format!("calls from ingress {cluster} to {short} {it}")));
+        }
+        named.extend(foreign_links(base, &service));
+        let grants = app.spec.grants.iter();
+        for grant in grants.filter(|it| it.services.is_empty() || it.services.contains(short)) {
+            let entry = grantees.entry(&grant.to);
+            let (from, nodes) = entry.or_insert_with(|| grantee(base, &grant.to));
+            let effect = effect(nodes, &hosts);
+            granted.extend(effect.map(|it| format!("calls from {from} to {short} {it}")));
+        }
+    }
+    named.into_iter().chain(granted).take(NAMED).collect()
+}
+
+/// The broken links from the namespace's other applications. A link from another namespace counts under its grant.
+fn foreign_links(base: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
+    let mut texts = Vec::new();
+    let callers = base.callers_of(service).into_iter();
+    for caller in callers.filter(|it| it.app() != service.app()) {
+        let paths = link_paths(base, &caller).into_iter();
+        let broken = paths.filter(|it| it.link.to == *service && it.pair.is_unreachable());
+        let to = &service.service;
+        texts.extend(broken.map(|it| format!("calls from {caller} to {to} may fail: {}", it.pair)));
+    }
+    texts
+}
+
+/// The description of a grantee, and the nodes that it calls from.
+fn grantee<'a>(base: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
+    match to {
+        Grantee::HostsOf(name) => (format!("the hosts of {name}"), ready_nodes(base, name)),
+        Grantee::Namespace(name) => {
+            let slots = base.slots.keys().filter(|it| it.service.namespace == *name);
+            (format!("namespace {name}"), hosts(base, slots))
+        }
+    }
+}
+
+/// The effect on the caller that misses the most hosts, with the reason; `None` if no caller misses any.
+fn effect<'a>(callers: &Nodes<'a>, hosts: &Nodes<'a>) -> Option<String> {
+    let mut missed: BTreeMap<u32, BTreeMap<u32, NodePair<'a>>> = BTreeMap::new();
+    let there = unreachable(callers, hosts).map(|it| (it.reporter, it.peer, it));
+    let back = unreachable(hosts, callers).map(|it| (it.peer, it.reporter, it));
+    for (caller, host, pair) in there.chain(back) {
+        let pairs = missed.entry(caller.node.number).or_default();
+        pairs.entry(host.node.number).or_insert(pair);
+    }
+    let worst = missed.values().min_by_key(|it| Reverse(it.len()))?;
+    let pair = worst.values().next()?;
+    let stranded = missed.values().filter(|it| it.len() == hosts.len());
+    Some(match stranded.count() {
+        0 => format!("reach only some instances: {pair}"),
+        count => format!("fail on {count} of {} nodes: {pair}", callers.len()),
+    })
+}
+
+/// The unreachable pairs that `reporters` report of `peers`.
+fn unreachable<'a>(reporters: &Nodes<'a>, peers: &Nodes<'a>) -> impl Iterator<Item = NodePair<'a>> {
+    let pairs = reporters.values().flat_map(move |reporter| {
+        let paths = reporter.node.report.paths.iter();
+        paths.filter_map(move |(number, path)| {
+            Some(NodePair {
+                reporter: *reporter,
+                peer: *peers.get(number)?,
+                cause: path.cause,
+            })
+        })
+    });
+    pairs.filter(|it| it.is_unreachable() && it.reporter.node.number != it.peer.node.number)
+}
+
+fn ingress<'a>(base: &'a KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = &'a Name> {
+    let entries = base.goal(service).into_iter().flat_map(|it| &it.ingress);
+    entries.map(|it| &it.cluster)
+}
+
+pub(super) fn slots<'a>(
+    base: &'a KnowledgeBase,
+    service: &ServiceName,
+) -> impl Iterator<Item = &'a Slot> {
+    base.slots.range(service.slots()).map(|(slot, _)| slot)
+}
+
+/// The ready nodes on which these slots are ready.
+fn hosts<'a>(base: &'a KnowledgeBase, slots: impl Iterator<Item = &'a Slot>) -> Nodes<'a> {
+    let lives = slots.filter_map(|slot| base.live(slot));
+    let ready = lives.filter(|(_, it)| base.is_ready(it));
+    by_number(ready.filter_map(|(_, it)| base.node(&it.cluster, &it.node)))
+}
+
+fn ready_nodes<'a>(base: &'a KnowledgeBase, cluster: &Name) -> Nodes<'a> {
+    let known = base.clusters.get(cluster).into_iter();
+    let names = known.flat_map(|it| it.nodes.keys());
+    by_number(names.filter_map(|name| base.node(cluster, name)))
+}
+
+fn by_number<'a>(nodes: impl Iterator<Item = NodeRef<'a>>) -> Nodes<'a> {
+    let ready = nodes.filter(NodeRef::is_ready);
+    ready.map(|it| (it.node.number, it)).collect()
+}

@@ -1,0 +1,206 @@
+use std::net::Ipv6Addr;
+
+use control_core::{
+    command::{Batch, Command},
+    feature::LEVEL,
+    goal,
+    name::Name,
+    paths::LASTING_MS,
+    plan::Inputs,
+    report::{
+        ClusterFacts, EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Report, Tier,
+    },
+};
+
+use super::*;
+use crate::fixture;
+
+const CLIENT: &str = "{ name: client, command: [c], constraints: { tier: [edge] } }";
+const INGRESS: &str = "ingress: [{ cluster: edge, rate: 1 }]";
+
+fn application(name: &str, services: &str, rest: &str) -> String {
+    format!(
+        "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name} }}\nspec: {{ services: [{services}], {rest} }}\n"
+    )
+}
+
+/// A service in the cloud.
+fn web(rest: &str) -> String {
+    format!(
+        "{{ name: web, command: [w], ports: [{{ name: p, port: 80 }}], constraints: {{ tier: [cloud] }}, {rest} }}"
+    )
+}
+
+/// Clusters `cloud` and `edge` with nodes `n1` and `n2` each. Every instance is ready on an `n1`.
+struct Mesh {
+    base: KnowledgeBase,
+    now_ms: u64,
+}
+
+impl Mesh {
+    fn serving(goals: &[String]) -> Self {
+        let mut mesh = Self {
+            base: fixture::base(),
+            now_ms: 1_000,
+        };
+        mesh.apply(vec![Command::RaiseLevel { level: LEVEL }]);
+        mesh.apply(vec![Command::RegisterCluster {
+            cluster: "cloud".parse().unwrap(),
+            session: 1,
+            facts: Box::new(ClusterFacts::new(Tier::Cloud, "de")),
+        }]);
+        mesh.report(&[]);
+        let goals = goals.iter().flat_map(|it| goal::parse(it).unwrap());
+        mesh.apply(goals.map(|it| Command::Apply(Box::new(it))).collect());
+        mesh.apply(plan::plan(&mesh.base, &Inputs::default(), mesh.now_ms));
+        mesh.report(&[]);
+        mesh.now_ms += 2 * LASTING_MS;
+        mesh.report(&[]);
+        mesh
+    }
+
+    fn apply(&mut self, commands: Vec<Command>) {
+        let batch = Batch {
+            log_time_ms: self.now_ms,
+            commands,
+        };
+        let outcomes = self.base.apply(self.base.index + 1, &batch);
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+    }
+
+    /// Reports the paths between the clusters as direct, except those of the edge's nodes in `cut`. Without such nodes
+    /// no path is measured.
+    fn report(&mut self, cut: &[&str]) {
+        for (here, there) in [("cloud", "edge"), ("edge", "cloud")] {
+            let (cluster, other): (Name, Name) = (here.parse().unwrap(), there.parse().unwrap());
+            let node = |name: &str| {
+                let mut node = NodeReport {
+                    ready: true,
+                    cpu_milli: 4_000,
+                    memory_bytes: 8 << 30,
+                    public_key: format!("key of {here}/{name}"),
+                    version: "0.2.0".to_owned(),
+                    tunnel_mtu: 1_420,
+                    ..NodeReport::default()
+                };
+                for peer in ["n1", "n2"].into_iter().filter(|_| !cut.is_empty()) {
+                    let number = self.base.node(&other, peer).unwrap().node.number;
+                    if cut.contains(if here == "edge" { &name } else { &peer }) {
+                        let path = PeerPath::broken(PathCause::NoRelay);
+                        node.paths.insert(number, path);
+                    } else {
+                        node.rtt_us.insert(number, 1_000);
+                    }
+                }
+                (name.to_owned(), node)
+            };
+            let instance = |slot: &Slot| {
+                let (epoch, live) = self.base.live(slot)?;
+                (live.cluster == cluster).then(|| InstanceReport {
+                    id: slot.at(epoch),
+                    node: "n1".to_owned(),
+                    phase: Phase::Ready,
+                    endpoint: Some(EndpointFact {
+                        addr6: Ipv6Addr::LOCALHOST,
+                        addr4: None,
+                    }),
+                    reason: String::new(),
+                    exit_code: None,
+                })
+            };
+            let report = Box::new(Report {
+                nodes: ["n1", "n2"].map(node).into(),
+                instances: self.base.slots.keys().filter_map(instance).collect(),
+            });
+            self.apply(vec![Command::Report {
+                cluster,
+                session: 1,
+                report,
+            }]);
+        }
+    }
+
+    fn rollout(&self) -> Rollout {
+        rollout(&self.base, &"default/app".parse().unwrap(), self.now_ms).unwrap()
+    }
+
+    /// The warnings of a complete rollout, without their causes.
+    fn warnings(&self) -> Vec<String> {
+        assert_eq!(self.rollout().waiting, []);
+        let all = warnings(&self.base, &"default/app".parse().unwrap());
+        let cause = format!(": {}", PathCause::NoRelay.reason());
+        let short = |it: &String| it.split(&cause).next().unwrap().to_owned();
+        all.iter().map(short).collect()
+    }
+}
+
+#[test]
+fn an_ingress_that_reaches_no_instance_holds_up_the_rollout() {
+    let mut mesh = Mesh::serving(&[application("app", &web(INGRESS), "")]);
+    assert_eq!(mesh.warnings(), [""; 0], "no path is measured yet");
+
+    mesh.report(&["n1", "n2"]);
+    let broken = mesh.rollout();
+    assert_eq!((broken.updated, broken.waiting[0].is_stuck), (0, false));
+    let reason = &broken.waiting[0].reason;
+    assert!(reason.starts_with("ingress edge -> web"), "{reason}");
+    assert!(reason.contains(PathCause::NoRelay.remedy()), "{reason}");
+    assert_eq!(broken.blocked_links[0].services, ["default/app/web"]);
+
+    mesh.now_ms += LASTING_MS;
+    mesh.report(&["n1", "n2"]);
+    assert!(mesh.rollout().waiting[0].is_stuck);
+}
+
+#[test]
+fn an_ingress_that_is_partly_cut_off_or_lost_gives_a_warning() {
+    let mut mesh = Mesh::serving(&[application("app", &web(INGRESS), "")]);
+    mesh.report(&["n2"]);
+    assert_eq!(
+        mesh.warnings(),
+        ["calls from ingress edge to web fail on 1 of 2 nodes: edge/n2 does not reach cloud/n1"]
+    );
+
+    mesh.report(&["n1", "n2"]);
+    mesh.apply(vec![Command::Lost {
+        cluster: fixture::edge(),
+        session: 1,
+    }]);
+    assert_eq!(
+        mesh.warnings(),
+        ["calls from ingress edge to web fail: it has no ready node; see weft get clusters"]
+    );
+}
+
+#[test]
+fn other_applications_and_grantees_that_are_cut_off_give_warnings() {
+    let grants = "grants: [{ toHostsOf: edge }, { toHostsOf: cloud }, { toNamespace: default }]";
+    let link = "links: [{ from: client, to: default/app/web }]";
+    let mut mesh = Mesh::serving(&[
+        application("app", &web(""), grants),
+        application("other", CLIENT, link),
+    ]);
+    assert_eq!(mesh.warnings(), [""; 0]);
+
+    mesh.report(&["n1", "n2"]);
+    assert_eq!(
+        mesh.warnings(),
+        [
+            "calls from default/other/client to web may fail: cloud/n1 does not reach edge/n1",
+            "calls from the hosts of edge to web fail on 2 of 2 nodes: edge/n1 does not reach cloud/n1",
+            "calls from namespace default to web fail on 1 of 2 nodes: edge/n1 does not reach cloud/n1",
+        ]
+    );
+}
+
+#[test]
+fn a_blocked_link_names_its_ends_in_full() {
+    let link = "links: [{ from: client, to: default/other/web }]";
+    let mut mesh = Mesh::serving(&[
+        application("other", &web(""), ""),
+        application("app", CLIENT, link),
+    ]);
+    mesh.report(&["n1"]);
+    let ends = ["default/app/client", "default/other/web"];
+    assert_eq!(mesh.rollout().blocked_links[0].services, ends);
+}
