@@ -74,6 +74,12 @@ pub struct Rendezvous {
     candidates: BTreeMap<u32, Entry<NodeCandidates>>,
     /// Addresses by relay name.
     relays: BTreeMap<String, Entry<Vec<String>>>,
+    /// Leaders have listened for [`STALE`], so every live relay has announced itself.
+    #[serde(default)]
+    is_complete: bool,
+    /// Seconds for which this lead has aged this copy as the leader.
+    #[serde(skip)]
+    age: u64,
 }
 
 impl Rendezvous {
@@ -82,11 +88,12 @@ impl Rendezvous {
         known.map(|entry| entry.value.clone()).collect()
     }
 
-    /// The addresses of all relays, each once.
-    pub fn relays(&self) -> Vec<String> {
+    /// The addresses of all relays, each once. `None` while it is too early to say that there are none, since an empty list
+    /// makes nodes close their connections.
+    pub fn relays(&self) -> Option<Vec<String>> {
         let addresses = self.relays.values().flat_map(|entry| &entry.value);
         let addresses: BTreeSet<_> = addresses.cloned().collect();
-        addresses.into_iter().collect()
+        (self.is_complete || !addresses.is_empty()).then(|| addresses.into_iter().collect())
     }
 
     /// Stores the candidates that a cluster reports. Those that it leaves out expire: an agent that has just started
@@ -108,7 +115,10 @@ impl Rendezvous {
     }
 
     fn tick(&mut self) -> bool {
-        age(&mut self.candidates) | age(&mut self.relays)
+        self.age += TICK.as_secs();
+        let completes = !self.is_complete && self.age > STALE.as_secs();
+        self.is_complete |= completes;
+        completes | age(&mut self.candidates) | age(&mut self.relays)
     }
 }
 
@@ -238,11 +248,23 @@ mod tests {
             assert!(!rendezvous.tick());
             assert!(!rendezvous.report(vec![candidates(1, 1)]));
         }
-        assert_eq!(rendezvous.relays(), ["r:1"]);
+        assert_eq!(rendezvous.relays().unwrap(), ["r:1"]);
         assert!(rendezvous.tick());
-        assert!(rendezvous.relays().is_empty());
+        assert!(rendezvous.relays().unwrap().is_empty());
         assert!(rendezvous.report(vec![candidates(1, 2)]));
         assert_eq!(rendezvous.candidates_of(&[1, 2].into()), [candidates(1, 2)]);
+    }
+
+    #[test]
+    fn the_list_is_empty_only_once_every_relay_had_time_to_announce_itself() {
+        let mut rendezvous = Rendezvous::default();
+        for _ in 0..STALE.as_secs() {
+            assert!(!rendezvous.tick());
+            assert_eq!(rendezvous.relays(), None);
+        }
+        assert!(rendezvous.tick());
+        assert_eq!(rendezvous.relays(), Some(Vec::new()));
+        assert!(!rendezvous.tick());
     }
 
     #[test]
@@ -253,6 +275,6 @@ mod tests {
             assert_eq!(is_taken, number < MAX_RELAYS);
         }
         assert!(rendezvous.announce("0".to_owned(), vec!["r:2".to_owned()]));
-        assert_eq!(rendezvous.relays(), ["r:1", "r:2"]);
+        assert_eq!(rendezvous.relays().unwrap(), ["r:1", "r:2"]);
     }
 }

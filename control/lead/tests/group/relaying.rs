@@ -270,6 +270,32 @@ async fn the_ipv6_wildcard_serves_both_families_and_reports_plain_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_lead_does_not_withdraw_the_relays_that_it_has_yet_to_hear_of() {
+    undisturbed(async || {
+        let mut mesh = start(&["a"]).await;
+        let relays = Some(vec!["relay.example:443".to_owned()]);
+        mesh.stop("a").await;
+        mesh.start_lead("a").await;
+        let (mut edge, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        edge.stay_alive();
+        // The list from before the restart.
+        edge.conditions.relays.clone_from(&relays);
+        edge.say(FromAgent::Conditions(Conditions::default()))
+            .await?;
+        edge.hear("an answer", |it| it.conditions.relays != relays)
+            .await?;
+        let first = edge.conditions.relays.clone();
+
+        let _relay = standalone(&mesh, &["a"]);
+        edge.hear("the relay", |it| it.conditions.relays == relays)
+            .await?;
+        mesh.end().await;
+        crate::stopwatch::ensure(first.is_none(), format!("the first list was {first:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
     undisturbed(async || {
         let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
@@ -280,8 +306,11 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
             .unwrap();
         assert!(welcome.relays);
         fog.stay_alive();
-        let node = Node::dial(&mesh, "node/edge/n1", mesh.address(&first)).await;
-        assert_eq!(node.unwrap().welcome.group_size, 3);
+        wait_for("a follower's relay to know the group", LIMIT, async || {
+            let node = Node::dial(&mesh, "node/edge/n1", mesh.address(&first)).await;
+            node.is_ok_and(|it| it.welcome.group_size == 3)
+        })
+        .await;
         // This is its only question: all else is pushed.
         fog.say(report(Vec::new())).await?;
         fog.say(FromAgent::Conditions(Conditions::default()))

@@ -87,7 +87,7 @@ impl<'a> Exchange<'a> {
             {
                 let rendezvous = rendezvous.borrow_and_update();
                 conditions.candidates = rendezvous.candidates_of(&self.filter.nodes);
-                conditions.relays = Some(rendezvous.relays());
+                conditions.relays = rendezvous.relays();
             }
             if is_answer || sent.as_ref() != Some(&conditions) {
                 sent = Some(conditions.clone());
