@@ -1,11 +1,6 @@
 //! `weft backup`, `weft restore` and `weft lead recover`.
 
-use std::{
-    fs::{self, OpenOptions},
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
 use ::http::Method;
 use anyhow::{Context, bail};
@@ -15,6 +10,7 @@ use weft_lead::Recovery;
 
 use crate::{
     client::{ApiRequest, Leads, is_undone},
+    security::write_out,
     user::Common,
 };
 
@@ -34,7 +30,7 @@ impl Backup {
         let out = self.out.display();
         let text = std::str::from_utf8(&text).context("the lead's answer is not a backup")?;
         let (header, base) = control_core::backup::read(text).context("the answer is not sound")?;
-        write_new(&self.out, text.as_bytes()).with_context(|| format!("failed to write {out}"))?;
+        write_out(&self.out, text)?;
         println!(
             "mesh {} up to entry {} is in {out}",
             header.mesh, header.index
@@ -47,14 +43,6 @@ impl Backup {
         }
         Ok(())
     }
-}
-
-fn write_new(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let mut file = options.open(path)?;
-    file.write_all(content)?;
-    file.sync_all()
 }
 
 /// Restores applications and their addresses from a backup, as a new incarnation of the mesh.

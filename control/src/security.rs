@@ -1,14 +1,14 @@
 //! `weft token`, `weft certificate` and `weft audit`.
 
 use std::{
-    fs::OpenOptions,
-    io::Write,
+    fs::{self, OpenOptions},
+    io::{ErrorKind, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
 use ::http::Method;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use control_api::http::{
     AuditEntry, Changed, Revocation, RevocationRequest, Token as Shown, TokenRequest,
@@ -106,6 +106,23 @@ pub(crate) fn random_secret() -> anyhow::Result<String> {
     Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
+/// Writes the new, owner-only file of `--out`, whole or not at all.
+pub(crate) fn write_out(path: &Path, content: &str) -> anyhow::Result<()> {
+    let out = path.display();
+    let failed = || format!("failed to write {out}");
+    let mut options = OpenOptions::new();
+    let mut file = match options.write(true).create_new(true).mode(0o600).open(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            bail!("--out {out} exists: remove it, or name another file")
+        }
+        opened => opened.with_context(failed)?,
+    };
+    file.write_all(content.as_bytes())
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| _ = fs::remove_file(path))
+        .with_context(failed)
+}
+
 /// Writes a secret to a new owner-only file before registering it, because a registered but lost secret would block the
 /// next one. Removes the file if the leads refuse. If no lead answers, `check` tells the user how to find out the
 /// result.
@@ -116,18 +133,11 @@ pub(crate) fn keep_secret<T>(
     ask: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let out = path.display();
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let failed = || format!("failed to write {out}");
-    let mut file = options.open(path).with_context(failed)?;
-    // The secret is not valid then, so a leftover file is harmless.
-    let remove = || _ = std::fs::remove_file(path);
-    let written = file.write_all(content.as_bytes());
-    let written = written.and_then(|()| file.sync_all());
-    written.inspect_err(|_| remove()).with_context(failed)?;
+    write_out(path, content)?;
     ask().map_err(|error| {
         if error.is::<Refused>() {
-            remove();
+            // The secret is not valid, so a leftover file is harmless.
+            _ = fs::remove_file(path);
             return error;
         }
         error.context(format!(

@@ -1,6 +1,8 @@
 //! The `weft` binary as a user runs it: an authority, three leads, a goal file and killed processes.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cli/clusters.rs"]
+mod clusters;
 #[path = "cli/diagnose.rs"]
 mod diagnose;
 #[path = "cli/names.rs"]
@@ -538,6 +540,11 @@ fn the_only_copy_of_a_token_stays_where_no_lead_refused_it() {
     assert!(error.contains("weft token list"), "{error}");
     let kept = std::fs::read_to_string(dir.join("ci.token")).unwrap();
     assert!(kept.starts_with("ci."));
+
+    let (_, error) = refused(dir, &[&create[..], &["--out", "ci.token"], &rest].concat());
+    let way_out = "--out ci.token exists: remove it, or name another file";
+    assert!(error.contains(way_out), "{error}");
+    assert_eq!(std::fs::read_to_string(dir.join("ci.token")).unwrap(), kept);
 }
 
 #[test]
