@@ -38,18 +38,17 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let listed = leads.answer(&["lead", "list"]);
     assert_eq!(listed["items"][1]["advertised"], b);
 
-    let invite = ["cluster", "join-string", "edge", "--out", "edge.join"];
     let end = Instant::now() + LIMIT;
     // The feature level may not allow invitations yet.
-    loop {
-        let output = leads.ask(&invite);
+    let string = loop {
+        let output = leads.ask(&["cluster", "join-string", "edge"]);
         if output.status.success() {
-            break;
+            break text(&output.stdout);
         }
         assert!(Instant::now() < end, "{}", text(&output.stderr));
         std::thread::sleep(Duration::from_millis(50));
-    }
-    let string = fs::read_to_string(dir.join("edge.join")).unwrap();
+    };
+    fs::write(dir.join("edge.join"), &string).unwrap();
     let want = format!("@{a},{}/", leads.addresses[0]);
     assert!(string.contains(&want), "{string}");
     let joined = Command::new(env!("CARGO_BIN_EXE_weft"))
@@ -83,4 +82,25 @@ fn a_bad_address_is_refused_with_the_flag_the_value_and_the_form() {
             assert!(error.contains(needle), "{command}: {error}");
         }
     }
+}
+
+#[test]
+#[cfg(feature = "kubernetes")]
+fn a_kubeconfig_works_beside_a_proxy_whose_password_stays_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = "
+current-context: it
+contexts: [{ name: it, context: { cluster: it } }]
+clusters: [{ name: it, cluster: { server: 'http://127.0.0.1:1' } }]
+";
+    fs::write(dir.path().join("config"), config).unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_weft"))
+        .args("kubernetes init --cluster a --lead a --namespace weft".split(' '))
+        .env("KUBECONFIG", dir.path().join("config"))
+        .env("HTTPS_PROXY", "http://ann:MARKER@127.0.0.1:2")
+        .output()
+        .unwrap();
+    let error = text(&output.stderr);
+    assert!(error.contains("Connection refused"), "{error}");
+    assert!(!error.contains("MARKER"), "{error}");
 }
