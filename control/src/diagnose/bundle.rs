@@ -76,6 +76,9 @@ impl Workloads {
         for text in texts.filter(|it| !it.is_empty()) {
             WITHHELD.clone_into(text);
         }
+        for entry in self.audit.iter_mut().flat_map(|it| &mut it.items) {
+            withhold_command(&mut entry.what);
+        }
         let explanations = self.explanations.iter();
         let mut explanations = explanations
             .map(|(name, it)| (name.clone(), answer(it)))
@@ -91,6 +94,15 @@ impl Workloads {
             ("explanations", explanations),
             ("audit", answer(&self.audit)),
         ]
+    }
+}
+
+/// Cuts the command line of `weft exec` from its audit entry; it may hold a password.
+fn withhold_command(what: &mut String) {
+    if let Some((instance, _)) = what.split_once(": ")
+        && instance.starts_with("run in ")
+    {
+        *what = format!("{instance}: {WITHHELD}");
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use super::{GOAL, LIMIT, Leads, cert, done, text, weft};
 
 /// Retries `attempt` until it succeeds.
-fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + LIMIT;
     loop {
         match attempt() {
@@ -144,16 +144,17 @@ fn each_address_without_a_lead_has_its_own_reason() {
 
 /// Connects as the agent of `edge`, whose two nodes do not reach each other. Its instances quote `MARKER` as their reason;
 /// those of the service `bad` are refused. It ends with the runtime.
-fn agent(leads: &Leads) -> Runtime {
+pub(super) fn agent(leads: &Leads) -> Runtime {
     cert(leads.dir.path(), "agent", "edge");
     let credentials = Credentials::load(&leads.dir.path().join("agent-edge")).unwrap();
     let lead = leads.addresses[0];
     let runtime = Runtime::new().unwrap();
     runtime.spawn(async move {
+        let mut session = None;
         loop {
             // A new leader ends the stream.
             let channel = weft_lead::dial::dial(&credentials, lead, |_| true).unwrap();
-            let ended = session(LeadDoorClient::new(channel)).await;
+            let ended = follow(LeadDoorClient::new(channel), &mut session).await;
             println!("the agent's stream ended: {ended:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -161,12 +162,16 @@ fn agent(leads: &Leads) -> Runtime {
     runtime
 }
 
-async fn session(mut client: LeadDoorClient<tonic::transport::Channel>) -> anyhow::Result<()> {
+async fn follow(
+    mut client: LeadDoorClient<tonic::transport::Channel>,
+    session: &mut Option<u64>,
+) -> anyhow::Result<()> {
     let (sender, messages) = mpsc::unbounded::<FromAgent>();
     let send =
         |message: Value| anyhow::Ok(sender.unbounded_send(serde_json::from_value(message)?)?);
     let facts = json!({ "tier": "edge", "region": "de", "cpu_price_ueur_h": 1, "cpu_power_mw": 1, "carbon_g_kwh": 1 });
-    send(json!({ "hello": { "cluster": "edge", "facts": facts, "version": "0.2.0" } }))?;
+    let hello = json!({ "cluster": "edge", "facts": facts, "session": session, "takes_calls": true, "version": "0.2.0" });
+    send(json!({ "hello": hello }))?;
     let mut answers = client.follow(messages).await?.into_inner();
     let node = |key: &str, peer: &str| {
         json!({
@@ -177,6 +182,9 @@ async fn session(mut client: LeadDoorClient<tonic::transport::Channel>) -> anyho
     };
     let nodes = json!({ "n1": node("A", "2"), "n2": node("B", "1") });
     while let Some(answer) = answers.message().await? {
+        if let ToAgent::Welcome(welcome) = &answer {
+            *session = Some(welcome.session);
+        }
         let ToAgent::Assignments(assignments) = answer else {
             continue;
         };
@@ -212,9 +220,17 @@ fn a_bundle_shows_the_broken_path_and_no_secret() {
 ";
     fs::write(dir.join("one.yaml"), goal).unwrap();
     leads.answer(&["apply", "-f", "one.yaml"]);
-    leads.answer(&[
-        "token", "create", "ci", "--access", "viewer", "--out", "ci.token",
-    ]);
+    // An attempt without an answer keeps its file, and may have used up its name.
+    let mut attempts = 0;
+    let token = eventually(|| {
+        attempts += 1;
+        let name = format!("ci{attempts}");
+        let output = leads.ask(&[
+            "token", "create", &name, "--access", "viewer", "--out", &name,
+        ]);
+        let token = output.status.success().then_some(name);
+        token.ok_or_else(|| text(&output.stderr))
+    });
     // The API does show the agent's text.
     for command in [&["get", "bindings"], &["explain", "shop/one/bad"]] {
         eventually(|| {
@@ -222,6 +238,17 @@ fn a_bundle_shows_the_broken_path_and_no_secret() {
             shown.contains("MARKER").then_some(()).ok_or(shown)
         });
     }
+
+    // The lead notes the command before it finds that this agent does not answer.
+    let exec = format!(
+        "exec shop/one/web --lead {} --credentials user-ann -- login MARKER",
+        leads.addresses[0]
+    );
+    eventually(|| {
+        weft(dir, &exec.split(' ').collect::<Vec<_>>());
+        let audit = leads.answer(&["audit"]).to_string();
+        audit.contains("login MARKER").then_some(()).ok_or(audit)
+    });
 
     fs::write(dir.join("b.tar"), "an older file that all may read").unwrap();
     let parts = [
@@ -244,6 +271,7 @@ fn a_bundle_shows_the_broken_path_and_no_secret() {
         ("migrations.json", "items"),
         ("explanations.json", "refused here: (withheld)"),
         ("audit.json", "set secret shop/db"),
+        ("audit.json", "run in shop/one/web#0@"),
     ] {
         assert!(
             bundle[file].to_string().contains(part),
@@ -252,7 +280,7 @@ fn a_bundle_shows_the_broken_path_and_no_secret() {
         );
     }
     let read = |name: &str| text(&fs::read(dir.join(name)).unwrap());
-    let (archive, token, key) = (read("b.tar"), read("ci.token"), read("user-ann/tls.key"));
+    let (archive, token, key) = (read("b.tar"), read(&token), read("user-ann/tls.key"));
     let token = token.trim().split_once('.').unwrap().1;
     for secret in ["MARKER", token].into_iter().chain(key.lines()) {
         assert_eq!(archive.lines().find(|it| it.contains(secret)), None);

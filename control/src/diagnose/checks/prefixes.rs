@@ -1,5 +1,5 @@
-//! Collisions with the mesh's prefixes. The leads compare the prefixes that clusters declare; node addresses are
-//! compared here.
+//! Collisions with the mesh's prefixes. The leads compare the prefixes that clusters declare; the addresses of
+//! nodes and leads are compared here.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -38,6 +38,23 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             }
         }
     }
+    // A lead within a cluster's declared prefix is covered by that cluster's warning.
+    let declared = mesh.clusters.iter().flat_map(|it| &it.prefixes);
+    let declared: Vec<IpNet> = declared.filter_map(|it| it.parse().ok()).collect();
+    for lead in &mesh.status.members {
+        let address = lead.address.ip();
+        if let Some(prefix) = own.iter().find(|it| it.contains(&address))
+            && !declared.iter().any(|it| it.contains(&address))
+        {
+            found.fault(
+                format!(
+                    "lead {} has the address {address}, inside the mesh's {prefix}",
+                    lead.name
+                ),
+                "give the lead an address outside it: nodes route that prefix into the mesh",
+            );
+        }
+    }
     let undeclared = mesh.clusters.iter();
     let undeclared = undeclared.filter(|it| it.prefixes.is_empty() && it.without_ipv4.is_none());
     let undeclared: Vec<_> = undeclared.map(|it| &it.name).collect();
@@ -55,7 +72,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         let own: Vec<_> = own.iter().map(ToString::to_string).collect();
         let own = own.join(" or ");
         mesh.ok(
-            format!("no node's address and no declared prefix collides with {own}"),
+            format!("no address of a node or lead and no declared prefix collides with {own}"),
             found,
         );
     }

@@ -300,6 +300,7 @@ fn versions_clusters_and_prefixes_are_checked() {
         (|m| { m.clusters[1].lost_since_ms = Some(NOW); m.damage(0, "edge/n1", PathCause::NoAnswer); }, &["clusters FAULT: cluster edge is lost since 2027", "paths not checked: not measured, for lack of a ready node: edge"]),
         (|m| (m.clusters[1].lost_since_ms, m.clusters[1].drained_since_ms) = (Some(NOW), Some(NOW)), &["clusters warning: cluster edge (drained) is lost", "paths not checked"]),
         (|m| m.nodes[2].underlay.push([10, 31, 0, 1].into()), &["prefixes FAULT: node edge/n1 has the address 10.31.0.1, inside the mesh's 10.16.0.0/12"]),
+        (|m| m.status.members[0].address.set_ip([10, 20, 0, 5].into()), &["prefixes FAULT: lead a has the address 10.20.0.5, inside the mesh's 10.16.0.0/12"]),
         (|m| m.nodes[2].underlay.push([10, 32, 0, 1].into()), &[]),
         (|m| m.nodes[2].tunnel = "[fd00:1::5]:27460".parse().ok(), &["prefixes FAULT: node edge/n1 has the address fd00:1::5"]),
         (|m| { m.nodes[2].underlay.push([10, 31, 0, 1].into()); m.clusters[1].without_ipv4 = Some("why".to_owned()); }, &["prefixes warning: cluster edge runs without the mesh's IPv4: why"]),
