@@ -17,7 +17,7 @@ use control_core::{
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub use self::paths::{NodePath, PathBreak, PathSummary};
+pub use self::paths::{NodePath, PathBreak, PathSummary, RelayedPair};
 use crate::watch::Revision;
 
 mod paths;

@@ -90,6 +90,14 @@ pub(super) fn status(summary: &PathSummary) -> Vec<(&'static str, String)> {
     if named < summary.unreachable {
         lines.push(("break", "and more: see weft get nodes".to_owned()));
     }
+    for it in &summary.relayed_examples {
+        let [node, peer] = &it.nodes;
+        lines.push((
+            "relayed",
+            format!("such as {node} -> {peer}: {}", it.reason),
+        ));
+        lines.push(("", format!("way out: {}", it.remedy)));
+    }
     lines
 }
 
@@ -154,20 +162,24 @@ mod tests {
             "clusters": ["cloud", "edge"], "pairs": 2, "is_total": true, "nodes": ["edge/n1", "cloud/n1"],
             "reason": "no relay", "remedy": "run one",
         });
+        let relayed =
+            json!({ "nodes": ["fog/n1", "cloud/n1"], "reason": "no UDP", "remedy": "open it" });
         let status = json!({
             "lead": "a", "leader": "a", "term": 1, "members": [], "log_index": 7, "applied_index": 7, "mesh": null,
             "log_time_ms": 0, "failover": "run", "stale": false, "version": "0.2.0",
-            "paths": { "direct": 5, "relayed": 0, "unreachable": 3, "breaks": [cut] },
+            "paths": { "direct": 5, "relayed": 1, "unreachable": 3, "breaks": [cut], "relayed_examples": [relayed] },
         });
         let text = show::status(&serde_json::from_value(status).unwrap());
         assert_eq!(
             text.lines().skip(4).collect::<Vec<_>>(),
             [
-                "paths     5 direct, 3 unreachable",
+                "paths     5 direct, 1 relayed, 3 unreachable",
                 "break     cloud - edge: no path, so no link is placed across",
                 "          edge/n1 -> cloud/n1: no relay",
                 "          way out: run one",
                 "break     and more: see weft get nodes",
+                "relayed   such as fog/n1 -> cloud/n1: no UDP",
+                "          way out: open it",
             ]
         );
     }

@@ -49,6 +49,20 @@ pub struct PathSummary {
     /// The unreachable pairs, grouped by their clusters; of many groups the first 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub breaks: Vec<PathBreak>,
+    /// One relayed pair for each cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relayed_examples: Vec<RelayedPair>,
+}
+
+/// Two ready nodes that reach each other only through a relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RelayedPair {
+    /// The nodes, as `cluster/node`: the one that gives the reason, then its peer.
+    pub nodes: [String; 2],
+    /// The cause in words.
+    pub reason: String,
+    /// The way to a direct path.
+    pub remedy: String,
 }
 
 /// The pairs of ready nodes of two clusters, or within one, that do not reach each other.

@@ -100,6 +100,9 @@ async fn a_rollout_waits_for_the_path_of_its_link_and_every_view_names_a_break()
         report(&edge, Some(PathCause::UdpBlocked)).await?;
         let relayed = rollout(&mesh, "through a relay").await;
         assert!(relayed.waiting.is_empty() && relayed.blocked_links.is_empty());
+        let (_, status): (_, Status) = mesh.get("a", "/v1/status").await;
+        let example = &status.paths.unwrap().relayed_examples[0];
+        assert_eq!(example.remedy, PathCause::UdpBlocked.remedy());
         mesh.end().await;
         Ok(())
     })

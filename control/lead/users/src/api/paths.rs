@@ -1,7 +1,7 @@
 //! Converts the paths between nodes to the control API's types.
 
 use control_api::{
-    http::{NodePath, PathBreak, PathSummary},
+    http::{NodePath, PathBreak, PathSummary, RelayedPair},
     rollout::NAMED,
 };
 use control_core::{
@@ -64,11 +64,23 @@ pub(super) fn summary(base: &KnowledgeBase) -> Option<PathSummary> {
         reason: pair.cause.reason().to_owned(),
         remedy: pair.cause.remedy().to_owned(),
     });
+    let mut relayed_examples: Vec<RelayedPair> = Vec::new();
+    for (_, _, (_, pair)) in census.indirect.iter() {
+        let reason = pair.cause.reason();
+        if !pair.is_unreachable() && relayed_examples.iter().all(|it| it.reason != reason) {
+            relayed_examples.push(RelayedPair {
+                nodes: [pair.reporter, pair.peer].map(|it| it.to_string()),
+                reason: reason.to_owned(),
+                remedy: pair.cause.remedy().to_owned(),
+            });
+        }
+    }
     Some(PathSummary {
         direct: census.all.direct,
         relayed: census.all.relayed,
         unreachable: census.all.unreachable,
         breaks: breaks.collect(),
+        relayed_examples,
     })
 }
 
