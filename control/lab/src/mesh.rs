@@ -111,6 +111,12 @@ pub(crate) fn environment(lab: &Lab, manifest: &Manifest) -> Vec<(&'static str, 
         ("PATH", format!("{}:{path}", manifest.binaries.display())),
         ("WEFT_LEAD", lead_addresses(&manifest.spec).join(",")),
         ("WEFT_CREDENTIALS", credentials(lab, USER)),
+        // The host's proxy is out of the lab's reach.
+        (
+            "HTTPS_PROXY",
+            env::var("WEFT_LAB_PROXY").unwrap_or_default(),
+        ),
+        ("https_proxy", String::new()),
     ]
 }
 

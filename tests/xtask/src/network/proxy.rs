@@ -68,7 +68,7 @@ fn steps(mesh: &Mesh, report: &Report, binaries: &Path) -> Result<()> {
     start
         .args(["lab", "start", "--lab", mesh.id()])
         .args(machines);
-    debian::output(start.env("HTTPS_PROXY", format!("http://{PROXY}")))?;
+    debian::output(start.env("WEFT_LAB_PROXY", format!("http://{PROXY}")))?;
     report.check("the agent reaches the lead", || {
         is_office("ready").map(seconds)
     });
