@@ -13,7 +13,7 @@ mod proxy;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, future::ready, io, net::SocketAddr, pin::pin, time::Duration};
+use std::{collections::VecDeque, io, net::SocketAddr, pin::pin, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
@@ -45,18 +45,6 @@ pub const TIMEOUT: Duration = RESOLVE_TIMEOUT
     .saturating_add(CONNECT_TIMEOUT)
     .saturating_add(RESPONSE_TIMEOUT)
     .saturating_add(HANDSHAKE_TIMEOUT);
-
-/// Connects to `HOST:PORT`.
-///
-/// # Errors
-/// When the address is malformed, or as [`connect_with`].
-pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    let target = address.parse::<HostPort>().map_err(|error| {
-        let message = format!("invalid address {address:?}: {error}");
-        io::Error::new(io::ErrorKind::InvalidInput, message)
-    })?;
-    connect_with(&target, |tcp| ready(Ok(tcp))).await
-}
 
 /// Connects and runs `handshake`. The direct way is also tried if the handshake fails through the proxy, as it does
 /// with one that intercepts TLS.

@@ -63,12 +63,11 @@ async fn handshake(mut tcp: TcpStream) -> io::Result<SocketAddr> {
 }
 
 #[tokio::test]
-async fn a_name_is_resolved_and_a_malformed_address_is_named() {
+async fn a_name_is_resolved() {
     let (address, _lead) = lead().await;
-    let tcp = connect(&format!("localhost:{}", address.port())).await;
+    let name = format!("localhost:{}", address.port()).parse().unwrap();
+    let tcp = connect_with(&name, async |tcp| Ok(tcp)).await;
     assert_eq!(tcp.unwrap().peer_addr().unwrap(), address);
-    let error = connect("localhost").await.unwrap_err().to_string();
-    assert!(error.contains("\"localhost\": it has no port"), "{error}");
 }
 
 #[tokio::test]
