@@ -9,6 +9,7 @@
 mod address;
 mod cni;
 mod leads;
+mod paths;
 mod programs;
 mod relay;
 mod requests;
@@ -24,7 +25,7 @@ pub struct Target {
 }
 
 /// Every target; the last needs root.
-pub const TARGETS: [Target; 15] = [
+pub const TARGETS: [Target; 16] = [
     Target {
         name: "address",
         run: address::run,
@@ -68,6 +69,10 @@ pub const TARGETS: [Target; 15] = [
     Target {
         name: "relay",
         run: relay::run,
+    },
+    Target {
+        name: "paths",
+        run: paths::run,
     },
     Target {
         name: "stream",
