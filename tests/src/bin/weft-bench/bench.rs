@@ -34,6 +34,9 @@ const LOAD: Duration = Duration::from_millis(250);
 /// The metrics of `tunnel` that are compared with the plain tunnel alone, and not with wireguard-go.
 const PLAIN_ONLY: [Metric; 2] = [Metric::RequestResponse, Metric::Connections];
 
+/// The metrics of `tunnel` that measure bulk streams.
+const STREAMS: [Metric; 3] = [Metric::Throughput, Metric::Streams, Metric::CpuPerGb];
+
 /// Measures Weft beside its peers.
 #[derive(Debug, Parser)]
 #[command(name = "weft-bench")]
@@ -311,9 +314,16 @@ impl Bench {
         let (plain, vip) = (tunnel::plain(&self.binaries)?, tunnel::vip(&self.binaries)?);
         let go = tunnel::wireguard_go(wireguard_go)?;
         let mut figures = Figures::default();
-        let mut compare = |cases: &[&Case], metrics| match self.metrics(metrics) {
-            metrics if metrics.is_empty() => Ok(()),
-            metrics => self.rounds().values(cases, &metrics, &mut figures),
+        let mut compare = |cases: &[&Case], metrics| -> Result<()> {
+            for metric in self.metrics(metrics) {
+                let mut rounds = self.rounds();
+                // A tunnel's queues take long to fill, so each turn of a stream has a round's whole time.
+                if STREAMS.contains(&metric) {
+                    rounds.time *= metric.turns();
+                }
+                rounds.values(cases, &[metric], &mut figures)?;
+            }
+            Ok(())
         };
         compare(&[&plain, &vip, &go], &[Metric::Throughput, Metric::Latency])?;
         compare(&[&plain, &vip], &PLAIN_ONLY)?;

@@ -104,12 +104,11 @@ impl Metric {
     /// the cases differ. Streams take longer turns: they have queues to fill.
     pub(crate) const fn turns(self) -> u32 {
         match self {
-            Self::Throughput
-            | Self::Latency
-            | Self::Streams
-            | Self::CpuPerGb
-            | Self::DelayBesideBulk => 1,
-            Self::Datagrams => 5,
+            Self::DelayBesideBulk => 1,
+            Self::CpuPerGb => 2,
+            Self::Datagrams | Self::Streams => 5,
+            Self::Throughput => 8,
+            Self::Latency => 25,
             Self::RequestResponse
             | Self::Connections
             | Self::RequestResponseOneCpu
