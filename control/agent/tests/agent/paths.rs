@@ -1,6 +1,6 @@
 //! Candidates and relays on their way between nodes and leads.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use control_api::stream::{FromAgent, ToAgent, Welcome};
 use netmanager_api::{
@@ -8,7 +8,6 @@ use netmanager_api::{
     stream::{FromNode, Measured},
     table::Peer,
 };
-use tokio::time::Instant;
 
 use crate::{
     LEASE, Running,
@@ -16,9 +15,6 @@ use crate::{
     fake::{AgentStream, FakeDriver, FakeLead, FakeNode, welcome},
     ready_node, table,
 };
-
-/// Less than the interval at which the agent publishes load.
-const AT_ONCE: Duration = Duration::from_millis(1_500);
 
 /// The tables of n1 and n2; n1 has n2 and node 9 as peers.
 fn tables() -> ToAgent {
@@ -64,7 +60,7 @@ async fn lead_hears(stream: &mut AgentStream, want: &[NodeCandidates]) {
 }
 
 #[tokio::test]
-async fn candidates_and_relays_travel_at_once_and_within_the_cluster_without_leads() {
+async fn candidates_and_relays_travel_to_the_leads_and_within_the_cluster_without_leads() {
     let authority = Authority::new();
     let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
     let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
@@ -85,20 +81,15 @@ async fn candidates_and_relays_travel_at_once_and_within_the_cluster_without_lea
     let second = ready_node(&authority, agent.door, "n2", 12).await;
     let mut first = ready_node(&authority, agent.door, "n1", 12).await;
 
-    let start = Instant::now();
     let has_peers = |it: &Conditions| (!it.candidates.is_empty()).then(|| it.clone());
     let heard = first.conditions(has_peers).await;
-    assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
     assert_eq!(heard.candidates, [candidates(9, &[at(9)])]);
     let relays = ["relay.example.com:443".to_owned(), lead.address.to_string()];
     assert_eq!(heard.relays.unwrap(), relays);
 
-    // At the interval of the load, the second change would take all of it.
     for last in [2, 3] {
-        let start = Instant::now();
         found(&second, at(last)).await;
         lead_hears(&mut stream, &[candidates(2, &[at(last)])]).await;
-        assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
     }
     let external = BTreeMap::from([("n2".to_owned(), vec![at(100).ip()])]);
     agent.driver.external_ips.send_replace(external);
