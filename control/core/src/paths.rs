@@ -27,7 +27,8 @@ mod nodes;
 /// The age from which a fault may move instances: well beyond a fallback to the relay, a restart and a lease.
 pub const LASTING_MS: u64 = 30_000;
 
-/// The pairs of clusters without a direct path. A pair keeps its last state while nothing is known of it.
+/// The pairs of clusters without a direct path. A pair keeps its last state while nothing is known of it, until one
+/// cluster has reported no ready node for [`LASTING_MS`].
 ///
 /// It is part of the [`Grounds`](crate::placement::Grounds), so fields are in the order of their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

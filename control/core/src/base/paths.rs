@@ -75,6 +75,7 @@ impl KnowledgeBase {
                     recent,
                 )
             }
+            Verdict::Unknown if self.is_down(a) || self.is_down(b) => (None, None, None),
             Verdict::Unknown if self.clusters.contains_key(a) => {
                 let paused = |known| Break {
                     is_lasting: false,
@@ -93,6 +94,17 @@ impl KnowledgeBase {
         self.recent_paths.set(a, b, recent);
         self.lookup.touch_facts(self.index);
         self.lookup.touch_standing(self.index);
+    }
+
+    /// True if the cluster has reported no ready node for [`LASTING_MS`], so that nothing can confirm or end its faults.
+    /// A lost cluster keeps them: they block nothing, and tell its slots' replacements which partners were cut off.
+    fn is_down(&self, name: &Name) -> bool {
+        let cluster = self.clusters.get(name).filter(|_| !self.is_lost(name));
+        cluster.is_some_and(|cluster| {
+            let is_old = |since_ms: u64| since_ms.saturating_add(LASTING_MS) <= cluster.reported_ms;
+            let mut nodes = cluster.nodes.values();
+            nodes.all(|it| it.not_ready_since_ms.is_some_and(is_old))
+        })
     }
 
     /// One node that reaches the other cluster is proof of a path. A break needs the word of both ends of a pair,

@@ -1,9 +1,17 @@
 //! The constraint that no link crosses a break, an unreachable pair of clusters.
 //!
-//! A slot never goes where a break would cut it off from a partner. Its [`Origin`] excuses only the breaks that cut it
-//! off already, so that one stranded caller blocks neither the update nor the failover of a service with many.
+//! A slot never goes where a break would cut it off from a partner. One stranded partner must not block a service with
+//! many, so the slot's [`Origin`] makes two exceptions:
+//!
+//! - a slot that must move, or is added to a running service, may stay cut off from the partners that are so already;
+//! - a slot that is down may go wherever it is of use to some partner.
+//!
+//! Among such clusters, the search takes the one that cuts off the fewest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    vec,
+};
 
 use super::{Reach, Unfit, View, stay};
 use crate::{
@@ -72,11 +80,13 @@ pub(super) type Calls = BTreeMap<ServiceName, Vec<Call>>;
 /// The cluster that a slot comes from, by name or number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin<C> {
-    /// It had no instance.
+    /// It had no instance, and no other replica serves.
     New,
+    /// It had no instance; the first replica that serves is there.
+    Joins(C),
     /// It serves there, and leaves if a break lasts.
     Serves(C),
-    /// It serves there, and is pinned, is a job, or is due for an update.
+    /// It serves there, and no break moves it: it is pinned, is a job, or is due for an update or a drain.
     Stays(C),
     /// Its instance there does not serve, or is gone.
     Left(C),
@@ -94,15 +104,25 @@ impl<'a> Origin<&'a Name> {
             });
             let data = kb.data_of(slot).map(|it| &it.cluster);
             let left = data.or(migration.map(|it| &it.from));
-            return left.map_or(Self::New, Self::Left);
+            return left.map_or_else(|| Self::of_new(kb, &slot.service), Self::Left);
         };
+        let cluster = kb.clusters.get(&live.cluster);
+        let is_due = cluster.is_some_and(|it| it.drained_since_ms.is_some())
+            || !kb.is_current(&slot.service, live);
         if !kb.is_ready(live) {
             Self::Left(&live.cluster)
-        } else if stay(kb, slot).is_some() || live.is_job() || !kb.is_current(&slot.service, live) {
+        } else if stay(kb, slot).is_some() || live.is_job() || is_due {
             Self::Stays(&live.cluster)
         } else {
             Self::Serves(&live.cluster)
         }
+    }
+
+    fn of_new(kb: &'a KnowledgeBase, service: &ServiceName) -> Self {
+        let slots = kb.slots.range(service.slots());
+        let mut replicas = slots.filter_map(|(slot, _)| kb.live(slot));
+        let serving = replicas.find(|(_, it)| kb.is_ready(it));
+        serving.map_or(Self::New, |(_, it)| Self::Joins(&it.cluster))
     }
 }
 
@@ -110,6 +130,7 @@ impl<C: Copy + PartialEq> Origin<C> {
     pub(super) fn map<D>(self, convert: impl FnOnce(C) -> Option<D>) -> Origin<D> {
         let converted = match self {
             Self::New => None,
+            Self::Joins(cluster) => convert(cluster).map(Origin::Joins),
             Self::Serves(cluster) => convert(cluster).map(Origin::Serves),
             Self::Stays(cluster) => convert(cluster).map(Origin::Stays),
             Self::Left(cluster) => convert(cluster).map(Origin::Left),
@@ -130,7 +151,30 @@ impl<C: Copy + PartialEq> Origin<C> {
         users.find(|user| is_broken(at, *user) && !is_broken(here, *user))
     }
 
-    /// The first cluster at a link's other end whose break with `at` keeps the slot out of `at`.
+    /// True if the slot is down, and would be of use in `at`: a user or a caller reaches it there, or, if no link leads
+    /// to it, it reaches a callee. No break keeps it out of such a cluster.
+    pub(super) fn is_needed<I: Iterator<Item = C>>(
+        self,
+        at: C,
+        users: &Users<C>,
+        mut ends: impl Iterator<Item = LinkEnd<I>> + Clone,
+        is_broken: impl Fn(C, C) -> bool,
+    ) -> bool {
+        if !matches!(self, Self::Left(_)) {
+            return false;
+        }
+        let is_reached = |other: C| !is_broken(at, other);
+        let is_called = ends.clone().any(|end| end.role == Role::Callee);
+        users.has_namespace
+            || users.clusters.iter().copied().any(is_reached)
+            || ends.any(|mut end| match end.role {
+                Role::Callee => end.callers.any(is_reached),
+                Role::Caller => !is_called && end.callees.any(is_reached),
+                Role::Both => false,
+            })
+    }
+
+    /// The clusters at a link's other end whose breaks with `at` keep the slot out of `at`.
     ///
     /// `is_lasting` is `None` for two clusters without a break.
     pub(super) fn cut_off(
@@ -138,28 +182,50 @@ impl<C: Copy + PartialEq> Origin<C> {
         at: C,
         end: &LinkEnd<impl Iterator<Item = C> + Clone>,
         is_lasting: impl Fn(C, C) -> Option<bool>,
-    ) -> Option<C> {
+    ) -> Vec<C> {
+        let is_here = self == Self::Serves(at);
         let is_cut = |other: &C| {
             is_lasting(at, *other).is_some_and(|lasts| match self {
-                Self::Serves(here) if here == at => lasts,
-                Self::Stays(here) => here != at,
-                Self::Left(before) => is_lasting(before, *other).is_none(),
-                Self::New | Self::Serves(_) => true,
+                Self::New | Self::Serves(_) => lasts || !is_here,
+                Self::Joins(before) | Self::Stays(before) | Self::Left(before) => {
+                    is_lasting(before, *other).is_none()
+                }
             })
         };
-        let (mut callers, mut callees) = (end.callers.clone(), end.callees.clone());
+        let (callers, callees) = (end.callers.clone(), end.callees.clone());
         match (end.role, end.reach) {
-            (Role::Caller | Role::Both, Reach::Every) => callees.find(is_cut),
-            (Role::Callee, Reach::Every) => callers.find(is_cut),
-            (Role::Both, Reach::Nearest) => None,
+            (Role::Caller | Role::Both, Reach::Every) => callees.filter(is_cut).collect(),
+            (Role::Callee, Reach::Every) => callers.filter(is_cut).collect(),
+            (Role::Both, Reach::Nearest) => Vec::new(),
             (Role::Caller, Reach::Nearest) => {
-                let first = callees.clone().next();
-                first.filter(|_| callees.all(|it| is_cut(&it)))
+                let is_gone = |it| is_lasting(at, it).is_some_and(|lasts| lasts || !is_here);
+                let has_none = callees.clone().all(is_gone);
+                callees.filter(|it| has_none && is_cut(it)).collect()
             }
-            (Role::Callee, Reach::Nearest) => callers.filter(is_cut).find(|caller| {
-                let mut others = callees.clone();
-                others.all(|other| is_lasting(*caller, other).is_some())
-            }),
+            (Role::Callee, Reach::Nearest) => {
+                let has_none = |caller: &C| {
+                    let mut others = callees.clone();
+                    others.all(|other| is_lasting(*caller, other).is_some())
+                };
+                callers.filter(is_cut).filter(has_none).collect()
+            }
+        }
+    }
+}
+
+/// The users of a service that have no link to it.
+pub(super) struct Users<C> {
+    /// The clusters of its ingress, and of the hosts that it is granted to.
+    pub(super) clusters: Vec<C>,
+    /// True if it is granted to a namespace, whose instances may call from anywhere.
+    pub(super) has_namespace: bool,
+}
+
+impl<C> Default for Users<C> {
+    fn default() -> Self {
+        Self {
+            clusters: Vec::new(),
+            has_namespace: false,
         }
     }
 }
@@ -192,31 +258,31 @@ pub(super) struct LinkEnd<I> {
 }
 
 impl View<'_> {
-    /// The clusters from which a service is used without a link: its ingress, and the hosts that it is granted to.
     /// Empty while the mesh has no break.
-    pub(super) fn users(&self, service: &ServiceName) -> Vec<&Name> {
+    pub(super) fn users(&self, service: &ServiceName) -> Users<&Name> {
         let app = self.kb.applications.get(&service.app());
         let Some(app) = app.filter(|_| !self.grounds().paths.unreachable.is_empty()) else {
-            return Vec::new();
+            return Users::default();
         };
         let grants = app.spec.grants.iter();
-        let grants =
+        let mut grants =
             grants.filter(|it| it.services.is_empty() || it.services.contains(&service.service));
-        let hosts = grants.filter_map(|grant| match &grant.to {
+        let hosts = grants.clone().filter_map(|grant| match &grant.to {
             Grantee::HostsOf(cluster) => Some(cluster),
             Grantee::Namespace(_) => None,
         });
         let goal = app.spec.services.get(&service.service).into_iter();
         let ingress = goal.flat_map(|goal| &goal.ingress).map(|it| &it.cluster);
-        ingress
-            .chain(hosts)
-            .filter(|it| self.is_there(it))
-            .collect()
+        let clusters = ingress.chain(hosts).filter(|it| self.is_there(it));
+        Users {
+            clusters: clusters.collect(),
+            has_namespace: grants.any(|it| matches!(it.to, Grantee::Namespace(_))),
+        }
     }
 
     /// Checks that a move to `name` cuts the slot off from none of its users.
     pub(super) fn stranded_users(&self, slot: &Slot, name: &Name) -> Option<Unfit> {
-        let users = self.users(&slot.service);
+        let users = self.users(&slot.service).clusters;
         if users.is_empty() {
             return None;
         }
@@ -231,23 +297,25 @@ impl View<'_> {
 
     /// Checks the slot's links against the breaks between `name` and the slots that are placed.
     pub(crate) fn breaks(&self, slot: &Slot, name: &Name) -> Vec<Unfit> {
-        let calls = self.calls(&slot.service);
-        if calls.is_empty() {
+        if self.calls(&slot.service).is_empty() {
             return Vec::new();
         }
-        let breaks = &self.grounds().paths.unreachable;
         let origin = Origin::of(self.kb, slot);
-        let unfit = |call: &Call| {
-            let callers = self.partners(&call.from, slot);
-            let mut callees = self.partners(&call.to, slot);
-            callees.extend(call.pods.iter().filter(|it| self.is_there(it)));
-            let end = LinkEnd {
-                role: Role::of(call, &slot.service),
-                reach: call.reach,
-                callers: callers.iter().copied(),
-                callees: callees.iter().copied(),
-            };
-            let other = origin.cut_off(name, &end, |a, b| Some(breaks.get(a, b)?.is_lasting))?;
+        let (users, ends) = (self.users(&slot.service), self.ends(slot));
+        let is_broken = |a, b| self.grounds().paths.is_broken(a, b);
+        match origin.is_needed(name, &users, ends, is_broken) {
+            true => Vec::new(),
+            false => self.crossings(slot, name, origin),
+        }
+    }
+
+    /// The slot's links that would cross a break from `name`, except those that `origin` excuses.
+    pub(super) fn crossings(&self, slot: &Slot, name: &Name, origin: Origin<&Name>) -> Vec<Unfit> {
+        let breaks = &self.grounds().paths.unreachable;
+        let calls = self.calls(&slot.service).iter().zip(self.ends(slot));
+        let crossings = calls.filter_map(|(call, end)| {
+            let cut = origin.cut_off(name, &end, |a, b| Some(breaks.get(a, b)?.is_lasting));
+            let other = *cut.first()?;
             let found = breaks.get(name, other)?;
             Some(Unfit::Unreachable {
                 from: call.from.service.clone(),
@@ -256,7 +324,24 @@ impl View<'_> {
                 reporter: found.reporter.clone(),
                 cause: found.cause,
             })
-        };
-        calls.iter().filter_map(unfit).collect()
+        });
+        crossings.collect()
+    }
+
+    /// The slot's end of each of its service's calls.
+    fn ends<'n>(
+        &'n self,
+        slot: &'n Slot,
+    ) -> impl Iterator<Item = LinkEnd<vec::IntoIter<&'n Name>>> + Clone {
+        self.calls(&slot.service).iter().map(move |call| {
+            let mut callees = self.partners(&call.to, slot);
+            callees.extend(call.pods.iter().filter(|it| self.is_there(it)));
+            LinkEnd {
+                role: Role::of(call, &slot.service),
+                reach: call.reach,
+                callers: Vec::from_iter(self.partners(&call.from, slot)).into_iter(),
+                callees: Vec::from_iter(callees).into_iter(),
+            }
+        })
     }
 }

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use super::{
     Lost, NEAREST, Parts, Reservation, Verdict, View,
-    breaks::{LinkEnd, Origin},
+    breaks::{LinkEnd, Origin, Role},
     grounds::Load,
     objective::{PathTotals, crowded},
-    problem::{Distances, Fit, Link, Problem, Route, SlotNumber},
+    problem::{Call, Distances, Fit, Link, Problem, SlotNumber},
     reach::Reach,
 };
 use crate::name::{Name, Slot};
@@ -103,34 +103,56 @@ impl<'p> Layout<'p> {
             && self.is_connected(slot, cluster)
     }
 
-    /// True if no link would cross a break, as far as its other end is placed.
+    /// True if no break keeps the slot out of the cluster, as far as the other ends of its links are placed.
     fn is_connected(&self, slot: SlotNumber, cluster: usize) -> bool {
-        let problem = self.problem;
-        let service = &problem.services[slot.service];
+        let service = &self.problem.services[slot.service];
         let origin = service.origins.get(slot.instance as usize);
-        let is_lasting = |a, b| match problem.route(a, b) {
-            Route::Broken { is_lasting } => Some(is_lasting),
-            Route::Open | Route::Relayed => None,
-        };
         let origin = origin.copied().unwrap_or(Origin::New);
-        let (users, is_broken) = (service.users.iter(), |a, b| is_lasting(a, b).is_some());
-        if origin.strands(cluster, users.copied(), is_broken).is_some() {
+        let is_lasting = |a, b| self.problem.is_lasting(a, b);
+        let is_broken = |a, b| is_lasting(a, b).is_some();
+        let users = service.users.clusters.iter().copied();
+        if origin.strands(cluster, users, is_broken).is_some() {
             return false;
         }
-        service.calls.iter().all(|call| {
-            let there = |service: usize, pods: usize| {
-                let slots = self.spread[service].iter().map(|(cluster, _)| *cluster);
-                let all = slots.chain(call.pods[..pods].iter().copied());
-                all.filter(|cluster| problem.is_there(*cluster))
+        let mut ends = service.calls.iter().map(|call| self.end(call));
+        origin.is_needed(cluster, &service.users, ends.clone(), is_broken)
+            || ends.all(|end| origin.cut_off(cluster, &end, is_lasting).is_empty())
+    }
+
+    /// Counts the partners and users that breaks would cut the slot off from, if its origin can excuse any.
+    pub(super) fn cuts(&self, slot: SlotNumber, cluster: usize) -> u32 {
+        let service = &self.problem.services[slot.service];
+        let origin = service.origins.get(slot.instance as usize);
+        if matches!(origin, None | Some(Origin::New | Origin::Serves(_))) {
+            return 0;
+        }
+        let is_lasting = |a, b| self.problem.is_lasting(a, b);
+        let users = service.users.clusters.iter();
+        let users = users.map(|it| u32::from(is_lasting(cluster, *it).is_some()));
+        let partners = service.calls.iter().flat_map(|call| {
+            let other = match call.role {
+                Role::Callee => call.from,
+                Role::Caller | Role::Both => call.to,
             };
-            let end = LinkEnd {
-                role: call.role,
-                reach: call.reach,
-                callers: there(call.from, 0),
-                callees: there(call.to, call.pods.len()),
-            };
-            origin.cut_off(cluster, &end, is_lasting).is_none()
-        })
+            let cut = Origin::New.cut_off(cluster, &self.end(call), is_lasting);
+            // An exported service has pods instead of slots.
+            cut.into_iter().map(move |it| self.count(other, it).max(1))
+        });
+        users.chain(partners).sum()
+    }
+
+    fn end<'a>(&'a self, call: &'a Call) -> LinkEnd<impl Iterator<Item = usize> + Clone> {
+        let there = move |service: usize, pods: usize| {
+            let slots = self.spread[service].iter().map(|(cluster, _)| *cluster);
+            let all = slots.chain(call.pods[..pods].iter().copied());
+            all.filter(move |cluster| self.problem.is_there(*cluster))
+        };
+        LinkEnd {
+            role: call.role,
+            reach: call.reach,
+            callers: there(call.from, 0),
+            callees: there(call.to, call.pods.len()),
+        }
     }
 
     /// Whether a demanded spread allows one more of the service's slots in the cluster.
@@ -379,7 +401,7 @@ impl<'p> Layout<'p> {
 
 /// An unplaced slot, with the terms that do not depend on its cluster.
 pub(super) struct UnplacedSlot<'l> {
-    layout: &'l Layout<'l>,
+    pub(super) layout: &'l Layout<'l>,
     service: usize,
     /// Its service's links, with their path totals without this slot.
     links: Vec<(&'l Link, PathTotals)>,

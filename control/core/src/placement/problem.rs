@@ -15,7 +15,7 @@ use std::{
 
 use super::{
     Parts, Reservation, View,
-    breaks::{Origin, Role},
+    breaks::{Origin, Role, Users},
     grounds::{Grounds, Load, Site},
     layout::Layout,
     objective::{Rates, Traffic, alone, joining},
@@ -60,8 +60,8 @@ pub(super) struct Service<'v> {
     /// The links that could cross a break, and the origin of each slot by instance; empty while the mesh has none.
     pub(super) calls: Vec<Call>,
     pub(super) origins: Vec<Origin<usize>>,
-    /// The clusters that use it without a link; empty while the mesh has no break.
-    pub(super) users: Vec<usize>,
+    /// Empty while the mesh has no break.
+    pub(super) users: Users<usize>,
     /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
     /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
@@ -233,12 +233,16 @@ impl<'v> Problem<'v> {
             };
             self.services[service].calls.push(call);
         }
-        let users = view.users(&name).into_iter();
-        self.services[service].users = users.filter_map(|it| self.cluster(it)).collect();
+        let users = view.users(&name);
+        let clusters = users.clusters.iter().filter_map(|it| self.cluster(it));
+        self.services[service].users = Users {
+            clusters: clusters.collect(),
+            has_namespace: users.has_namespace,
+        };
         let own = &self.services[service];
         let goal = own
             .goal
-            .filter(|_| !own.calls.is_empty() || !own.users.is_empty());
+            .filter(|_| !own.calls.is_empty() || !own.users.clusters.is_empty());
         let slots = (0..goal.map_or(0, |it| it.replicas)).map(|instance| name.slot(instance));
         let origins = slots.map(|slot| Origin::of(view.kb, &slot).map(|it| self.cluster(it)));
         self.services[service].origins = origins.collect();
@@ -281,7 +285,7 @@ impl<'v> Problem<'v> {
             links: Vec::new(),
             calls: Vec::new(),
             origins: Vec::new(),
-            users: Vec::new(),
+            users: Users::default(),
             fits: self.names.iter().map(fit).collect(),
             alone: self.names.iter().zip(&self.sites).map(count).collect(),
             name,
@@ -301,7 +305,7 @@ impl<'v> Problem<'v> {
                 links: Vec::new(),
                 calls: Vec::new(),
                 origins: Vec::new(),
-                users: Vec::new(),
+                users: Users::default(),
                 fits: Vec::new(),
                 homes: BTreeMap::new(),
                 alone: Vec::new(),
@@ -364,6 +368,14 @@ impl<'v> Problem<'v> {
     /// The round-trip time between two clusters, microseconds, or [`Distances::UNKNOWN`].
     pub(super) fn distance_us(&self, a: usize, b: usize) -> u32 {
         self.distances.us(a, b)
+    }
+
+    /// `None` for two clusters without a break.
+    pub(super) fn is_lasting(&self, a: usize, b: usize) -> Option<bool> {
+        match self.route(a, b) {
+            Route::Broken { is_lasting } => Some(is_lasting),
+            Route::Open | Route::Relayed => None,
+        }
     }
 
     pub(super) fn route(&self, a: usize, b: usize) -> Route {

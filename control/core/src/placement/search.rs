@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     Decision, FEW, Lost, Reservation, Verdict, View,
+    breaks::Origin,
     layout::{Layout, UnplacedSlot},
     problem::{Fit, Problem, SlotNumber},
 };
@@ -87,14 +88,21 @@ impl NumberedTask {
         }
     }
 
-    /// The cost of an unplaced slot in a cluster, including its links and any move.
-    fn cost(&self, loose: &UnplacedSlot<'_>, slot: SlotNumber, cluster: usize) -> u64 {
+    /// The cuts of an unplaced slot in a cluster, then its cost there, including its links and any move.
+    fn cost(&self, loose: &UnplacedSlot<'_>, slot: SlotNumber, cluster: usize) -> (u32, u64) {
         let bound = self.movable.get(&slot);
         let moving = bound.is_some_and(|bound| *bound != Some(cluster));
-        let parts = loose.parts(cluster);
-        parts
-            .total()
-            .saturating_add(if moving { MOVE_UEUR } else { 0 })
+        let parts = loose.parts(cluster).total();
+        let cost = parts.saturating_add(if moving { MOVE_UEUR } else { 0 });
+        (self.cuts(loose.layout, slot, cluster), cost)
+    }
+
+    /// [`Layout::cuts`], but none where the slot is bound: they choose its target, and never make it move.
+    fn cuts(&self, layout: &Layout<'_>, slot: SlotNumber, cluster: usize) -> u32 {
+        match layout.cuts(slot, cluster) {
+            cuts @ 1.. if self.held(slot, cluster) == Reservation::New => cuts,
+            _ => 0,
+        }
     }
 
     fn held(&self, slot: SlotNumber, cluster: usize) -> Reservation {
@@ -125,13 +133,14 @@ struct TrialLayout<'p> {
     layout: Layout<'p>,
     unplaced: BTreeSet<SlotNumber>,
     misplaced: usize,
+    cuts: u32,
     moves: u64,
     objective: u64,
 }
 
 impl TrialLayout<'_> {
     /// The smaller the better. A service without any instance is worse than any number of missing replicas.
-    fn rank(&self) -> (usize, usize, u64) {
+    fn rank(&self) -> (usize, usize, u32, u64) {
         let services = self.unplaced.iter().map(|slot| slot.service);
         let absent = services.filter(|service| self.layout.spread(*service).is_empty());
         let broken = match self.layout.problem.view.kb.supports(Feature::LinkPolicies) {
@@ -140,7 +149,12 @@ impl TrialLayout<'_> {
         };
         let moving = self.moves.saturating_mul(MOVE_UEUR);
         let stuck = self.unplaced.len() + self.misplaced;
-        (broken, stuck, self.objective.saturating_add(moving))
+        (
+            broken,
+            stuck,
+            self.cuts,
+            self.objective.saturating_add(moving),
+        )
     }
 }
 
@@ -182,6 +196,9 @@ fn worth_it(task: &NumberedTask, stay: &TrialLayout<'_>, go: &TrialLayout<'_>) -
     let [stuck, left] = [stay, go].map(|it| it.unplaced.len() + misplaced(&it.layout, task));
     if left != stuck {
         return left < stuck;
+    }
+    if go.cuts > stay.cuts {
+        return false;
     }
     let moved = task.movable.keys();
     let moved = moved.filter(|slot| go.layout.at(**slot) != stay.layout.at(**slot));
@@ -348,7 +365,9 @@ fn finish<'p>(
     }
     let moves = task.movable.iter();
     let moves = moves.filter(|(slot, bound)| layout.at(**slot) != **bound);
+    let cuts = |slot: &SlotNumber| Some(task.cuts(&layout, *slot, layout.at(*slot)?));
     TrialLayout {
+        cuts: order.iter().filter_map(cuts).sum(),
         moves: moves.count() as u64,
         objective: layout.objective(),
         misplaced: misplaced(&layout, task),
@@ -442,10 +461,16 @@ fn others(
         .map(|(name, verdict)| {
             let lost = match verdict {
                 Verdict::Refused(reasons) => Lost::Refused(reasons),
-                Verdict::Eligible(parts) => Lost::Dearer {
-                    parts,
-                    by: parts.total().saturating_sub(here),
-                },
+                Verdict::Eligible(parts) => {
+                    let by = parts.total().saturating_sub(here);
+                    match &view.crossings(slot, &name, Origin::New)[..] {
+                        // It lost by its cuts, not by its cost.
+                        cuts @ [_, ..] if parts.total() < here => {
+                            Lost::Refused(cuts.iter().map(ToString::to_string).collect())
+                        }
+                        _ => Lost::Dearer { parts, by },
+                    }
+                }
             };
             (name, lost)
         })
@@ -476,12 +501,13 @@ impl Layout<'_> {
             && self.allows(slot, cluster, task.held(slot, cluster))
     }
 
-    /// The cheapest allowed cluster for an unplaced slot, or `prefer` if that is allowed.
+    /// The cheapest allowed cluster with the fewest cuts for an unplaced slot, or `prefer` if that is allowed and has none.
     fn best(&self, slot: SlotNumber, task: &NumberedTask, prefer: Option<usize>) -> Option<usize> {
         if self.problem.view.is_interrupted() {
             return None;
         }
-        if let Some(prefer) = prefer.filter(|cluster| self.may_go(slot, *cluster, task)) {
+        let prefer = prefer.filter(|cluster| self.may_go(slot, *cluster, task));
+        if let Some(prefer) = prefer.filter(|cluster| task.cuts(self, slot, *cluster) == 0) {
             return Some(prefer);
         }
         let clusters = 0..self.problem.sites.len();

@@ -240,6 +240,141 @@ fn a_stranded_caller_blocks_neither_an_update_nor_a_failover() {
     assert_eq!(places(&world), ["edge", "fog", "fog"]);
 }
 
+/// `web` has a second caller, `office`, which is tied to the fog.
+fn shared(web: &str) -> String {
+    let office = "    - { name: office, command: [o], replicas: 2, constraints: { tier: [fog] } }";
+    let links = format!("{office}\n  links: [{{ from: office, to: web }}, ");
+    chain(web, "").replace("  links: [", &links)
+}
+
+const INLAND: &str = "constraints: { tier: [cloud, fog] }";
+
+fn drain(world: &mut World, cluster: &str) {
+    let cluster = name(cluster);
+    world.one(Command::DrainCluster { cluster }).unwrap();
+}
+
+#[test]
+fn a_caller_that_reached_only_the_lost_cluster_does_not_keep_a_service_down() {
+    for web in ["", INLAND, "writers: one"] {
+        let mut world = serving(&shared(web));
+        cut(&mut world, &[("fog", "edge")]);
+        world.run(LASTING);
+        assert_eq!(places(&world), ["edge", "cloud", "cloud"], "{web}");
+        world.lose("cloud");
+        world.run(LASTING);
+        assert_eq!(places(&world), ["edge", "fog", "fog"], "{web}");
+        assert_eq!(blocked(&world, CLIENT).len(), 1, "{web}");
+    }
+}
+
+#[test]
+fn a_failover_that_no_caller_would_reach_waits() {
+    let mut world = serving(&chain(INLAND, ""));
+    cut(&mut world, &[("fog", "edge")]);
+    world.lose("cloud");
+    world.run(LASTING);
+    assert_eq!(world.backends(WEB), [""; 0]);
+}
+
+#[test]
+fn a_service_with_users_fails_over_although_its_only_caller_is_cut_off() {
+    let ingress = format!("{INLAND}, ingress: [{{ cluster: fog, rate: 1 }}]");
+    let granted = chain(INLAND, "") + "  grants: [{ toNamespace: other }]\n";
+    for goal in [chain(&ingress, ""), granted] {
+        let mut world = serving(&goal);
+        cut(&mut world, &[("fog", "edge")]);
+        world.lose("cloud");
+        world.settle();
+        assert_eq!(world.backends(WEB), ["fog"], "{goal}");
+    }
+}
+
+#[test]
+fn a_failover_and_a_drain_prefer_a_dearer_cluster_that_all_callers_reach() {
+    let events: [fn(&mut World, &str); 2] = [World::lose, drain];
+    for (case, event) in events.into_iter().enumerate() {
+        let mut world = serving(&shared(&format!("{INLAND}, pinned: true")));
+        world.join("dear", facts(Tier::Cloud, 70_000));
+        world.run(2);
+        cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
+        event(&mut world, "cloud");
+        world.settle();
+        assert_eq!(world.backends(WEB), ["dear"], "{case}");
+        let decision = &world.kb.services[&service(WEB)].decisions[&0];
+        let fog = &decision.others[&name("fog")];
+        assert!(matches!(fog, placement::Lost::Refused(_)), "{fog:?}");
+    }
+}
+
+#[test]
+fn a_stranded_caller_does_not_block_a_drain() {
+    for web in ["", INLAND, "pinned: true", "writers: one"] {
+        let mut world = serving(&shared(web));
+        cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
+        world.run(LASTING);
+        drain(&mut world, "cloud");
+        world.run(LASTING);
+        assert_eq!(places(&world), ["edge", "fog", "fog"], "{web}");
+        assert_eq!(world.running("cloud"), 0, "{web}");
+    }
+}
+
+#[test]
+fn a_drain_breaks_no_link_that_works() {
+    let mut world = serving(&shared(INLAND));
+    cut(&mut world, &[("fog", "edge")]);
+    drain(&mut world, "cloud");
+    world.run(LASTING);
+    assert_eq!(world.backends(WEB), ["cloud"]);
+}
+
+#[test]
+fn a_drained_caller_keeps_the_last_replica_that_it_reaches_behind_closest() {
+    let web = format!("replicas: 2, spread: cluster, policies: [closest], {INLAND}");
+    let mut world = serving(&chain(&web, ""));
+    world.join("edge2", facts(Tier::Edge, 70_000));
+    world.run(2);
+    let pairs = [("cloud", "edge"), ("cloud", "edge2"), ("fog", "edge2")];
+    cut(&mut world, &pairs);
+    drain(&mut world, "edge");
+    world.run(LASTING);
+    assert!(!world.kb.migrations.contains_key(&service(CLIENT).slot(0)));
+}
+
+#[test]
+fn a_stranded_caller_does_not_block_scaling() {
+    for web in ["", INLAND] {
+        let mut world = serving(&shared(web));
+        cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
+        world.run(LASTING);
+        let (service, replicas) = (service(WEB), 3);
+        let app = service.app();
+        world.one(Command::Scale { service, replicas }).unwrap();
+        world.settle();
+        let backends = world.backends(WEB);
+        assert_eq!(backends.len(), 3, "{web}");
+        assert!(backends.iter().all(|it| it != "edge"), "{web}");
+        let warnings = placement::breaches(&world.kb, &app, world.now_ms);
+        assert!(warnings.concat().contains("link client -> web"), "{web}");
+    }
+}
+
+#[test]
+fn a_break_ends_once_a_cluster_has_had_no_ready_node_for_long() {
+    let web = "constraints: { tier: [cloud] }";
+    let mut world = serving(&chain(&format!("{web}, replicas: 0"), ""));
+    cut(&mut world, &[("cloud", "edge")]);
+    world.apply(&chain(web, "")).unwrap();
+    let nodes = world.agent("edge").cluster.nodes.values_mut();
+    nodes.for_each(|it| it.managed = false);
+    world.run(5);
+    assert!(is_broken(&world, "cloud", "edge") && world.backends(WEB).is_empty());
+    world.run(LASTING);
+    assert_eq!(world.backends(WEB), ["cloud"]);
+    assert!(world.kb.paths.is_empty());
+}
+
 #[test]
 fn a_move_by_hand_across_a_break_is_refused_by_name() {
     let mut world = serving(&chain("", ""));
