@@ -26,7 +26,14 @@ pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
         report: Report::new(false),
     };
     output(script().arg("up").args(packages))?;
-    let stories = [installation, first_page, upgrade, removal, without_apt];
+    let stories = [
+        installation,
+        first_page,
+        relay,
+        upgrade,
+        removal,
+        without_apt,
+    ];
     let result = stories.iter().try_for_each(|story| story(&mut hosts));
     if result.is_err() {
         for host in [A, B] {
@@ -68,6 +75,20 @@ fn first_page(hosts: &mut Hosts) -> Result<()> {
     hosts.follow("Start the clusters")?;
     greets(&hosts.follow("Fetch a page")?)?;
     hosts.follow("Renew the certificates").map(drop)
+}
+
+/// Starts the relay's unit as docs/relay.md says, on port 443.
+fn relay(hosts: &mut Hosts) -> Result<()> {
+    hosts.report.step("A relay alone");
+    on(
+        A,
+        "weft cert --ca ca --role relay --name one --out /etc/weft/relay
+        sed -i -e 's|^LISTEN=.*|LISTEN=[::]:443|' -e 's|^ADVERTISE=.*|ADVERTISE=192.0.2.1:443|' \\
+            -e 's|^LEADS=.*|LEADS=192.0.2.1:7000|' /etc/weft/relay.env
+        systemctl enable --now weft-relay
+        until ss -Htn state established sport = :443 | grep 192.0.2.2; do sleep 0.5; done",
+    )
+    .map(drop)
 }
 
 fn upgrade(hosts: &mut Hosts) -> Result<()> {
