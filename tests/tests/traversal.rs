@@ -51,11 +51,11 @@ fn figure(line: &str) {
 fn converge(mesh: &Mesh, event: &str, since: Instant, cases: &[(Pair, Option<PathCause>)]) {
     let pairs: Vec<_> = cases.iter().map(|(pair, _)| *pair).collect();
     let times = mesh.wait_flowing(&pairs, since);
-    for ((pair, cause), flowing) in cases.iter().zip(times) {
+    for ((pair, cause), [running, flowing]) in cases.iter().zip(times) {
         mesh.wait_path(*pair, *cause);
         let state = if cause.is_some() { "relayed" } else { "direct" };
         figure(&format!(
-            "{event}, {}: flows after {flowing:.1?}, {state} by {:.1?}",
+            "{event}, {}: nodes run after {running:.1?}, flows after {flowing:.1?}, {state} by {:.1?}",
             pair.join(" and "),
             since.elapsed()
         ));

@@ -313,17 +313,19 @@ impl Mesh {
         Bulk::start(client, server, service::balanced(1)[0])
     }
 
-    /// Waits until each pair answers pings both ways; returns each one's time since `since`.
-    pub(crate) fn wait_flowing(&self, pairs: &[Pair], since: Instant) -> Vec<Duration> {
+    /// Waits until each pair answers pings both ways; returns the times since `since` at which both nodes had a table, and
+    /// at which the pings were answered.
+    pub(crate) fn wait_flowing(&self, pairs: &[Pair], since: Instant) -> Vec<[Duration; 2]> {
         let wait = |[a, b]: Pair| {
             // Before its first table, a node does not know the mesh's prefix and routes it by default.
             for name in [a, b] {
                 self.node(name).wait_applied(1);
             }
+            let running = since.elapsed();
             let both = [[a, b], [b, a]].map(|way| self.pings(way, LOOK_INTERVAL));
             wait_for(&format!("{a} and {b} answer each other"), DEADLINE, || {
                 let flows = both.iter().all(|pings| pings.is_answered_after(0));
-                flows.then(|| since.elapsed())
+                flows.then(|| [running, since.elapsed()])
             })
         };
         thread::scope(|scope| {
