@@ -20,8 +20,10 @@ use crate::{
     stopwatch::undisturbed,
 };
 
-const CALLER: &str =
-    "    - { name: client, command: [/bin/true] }\n  links: [{ from: client, to: web }]\n";
+const CALLER: &str = "    - { name: client, command: [/bin/true] }
+  links: [{ from: client, to: web }]
+  grants: [{ toHostsOf: edge }]
+";
 
 /// Reports `web` on n1 and `client` on n2, with the cause that n2 gives for its path to n1; `None` if it knows none.
 async fn report(agent: &TestAgent, path: Option<PathCause>) -> Result<(), String> {
@@ -86,6 +88,8 @@ async fn a_rollout_waits_for_the_path_of_its_link_and_every_view_names_a_break()
         let broken = rollout(&mesh, "edge/n2 does not reach edge/n1").await;
         assert_eq!((broken.updated, &*broken.waiting[0].slot), (1, "shop/one/client#0"));
         assert!(broken.waiting[0].reason.contains(PathCause::NoRelay.remedy()));
+        let warning = "calls from the hosts of edge to web fail on 1 of 2 nodes";
+        assert!(broken.warnings.iter().any(|it| it.starts_with(warning)), "{broken:?}");
         let (_, nodes): (_, List<Node>) = mesh.get("a", "/v1/nodes").await;
         let (node, path) = (&nodes.items[1], &nodes.items[1].paths[0]);
         assert_eq!((&*path.peer, path.state), ("edge/n1", PathState::Unreachable));
@@ -100,6 +104,7 @@ async fn a_rollout_waits_for_the_path_of_its_link_and_every_view_names_a_break()
         report(&edge, Some(PathCause::UdpBlocked)).await?;
         let relayed = rollout(&mesh, "through a relay").await;
         assert!(relayed.waiting.is_empty() && relayed.blocked_links.is_empty());
+        assert_eq!(relayed.warnings, [""; 0]);
         let (_, status): (_, Status) = mesh.get("a", "/v1/status").await;
         let example = &status.paths.unwrap().relayed_examples[0];
         assert_eq!(example.remedy, PathCause::UdpBlocked.remedy());
