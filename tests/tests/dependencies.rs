@@ -14,6 +14,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
+    ("weft-image", &["control-core"]),
     ("weft-relay", &["control-api", "netmanager-api"]),
     (
         "weft-lead",
@@ -27,7 +28,12 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     (
         "weft-agent",
-        &["control-api", "control-core", "netmanager-api"],
+        &[
+            "control-api",
+            "control-core",
+            "netmanager-api",
+            "weft-image",
+        ],
     ),
     (
         "weft-lab",
@@ -40,6 +46,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "control-core",
             "netmanager-api",
             "weft-agent",
+            "weft-image",
             "weft-lab",
             "weft-lead",
             "weft-relay",

@@ -23,6 +23,9 @@ use control_api::call::{ExecQuery, Frame, LogsQuery};
 use control_core::{
     assignment::Run,
     goal::Requests,
+    host::HostFacts,
+    image::ImageStatus,
+    publish::Publication,
     report::{EndpointFact, InstanceId},
     volume::{VolumeId, VolumeReport},
 };
@@ -44,6 +47,9 @@ pub type Capacity = BTreeMap<String, Requests>;
 
 /// Addresses that lead to a node from outside although no interface has them, by node name.
 pub type ExternalIps = BTreeMap<String, Vec<IpAddr>>;
+
+/// The machines behind the nodes, by node name.
+pub type Hosts = BTreeMap<String, HostFacts>;
 
 /// The attached pods of each node that has listed them.
 pub type AttachedPods = BTreeMap<String, NodePods>;
@@ -118,6 +124,14 @@ pub trait Driver: Send + Sync + 'static {
         None
     }
 
+    /// The nodes' machines, now and whenever they change; `None` if the driver knows nothing of them.
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        None
+    }
+
+    /// Opens these ports on every node and closes all others. The outcome appears in [`Driver::hosts`].
+    fn publish(&self, _ports: &[Publication]) {}
+
     /// The external scheduler. With `None`, the agent chooses among its configured nodes.
     fn scheduler(&self) -> Option<Scheduler> {
         None
@@ -156,6 +170,7 @@ pub struct Status {
     /// A readable reason for not serving; empty while it serves.
     pub reason: String,
     pub families: Families,
+    pub image: ImageStatus,
 }
 
 /// The address families on which an instance accepts connections.

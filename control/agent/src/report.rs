@@ -102,6 +102,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         tunnel_mtu: node.measured.tunnel_mtu,
         path_mtu: node.paths.mtus(),
         version: hello.map(|hello| hello.version.clone()).unwrap_or_default(),
+        host: Default::default(),
     }
 }
 
@@ -203,6 +204,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         endpoint: None,
         reason: reason.to_owned(),
         exit_code: None,
+        image: Default::default(),
     }
 }
 

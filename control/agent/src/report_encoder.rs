@@ -85,6 +85,7 @@ mod tests {
             endpoint: None,
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

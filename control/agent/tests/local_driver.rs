@@ -242,6 +242,7 @@ fn shell(script: &str) -> Run {
         existing_volumes: Vec::new(),
         has_completed: false,
         spread: None,
+        pinned_image: None,
     }
 }
 

@@ -22,6 +22,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control_core::{
     assignment::Assignment,
+    host::NodeOrder,
+    publish::Publication,
     report::{Changes, ClusterFacts, InstanceId, Report},
     volume::{VolumeId, VolumeReport},
 };
@@ -148,6 +150,12 @@ pub struct Assignments {
     /// The volumes to delete; each is named until the agent no longer lists it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delete_volumes: Vec<VolumeId>,
+    /// The nodes that are drained or being removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<String, NodeOrder>,
+    /// The ports to open on every node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<Publication>,
 }
 
 /// The parameters of an agent's session.

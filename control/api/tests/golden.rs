@@ -144,6 +144,7 @@ fn a_report_has_a_golden_file() {
         }),
         reason: String::new(),
         exit_code: None,
+        image: Default::default(),
     };
     let refused = InstanceReport {
         id: id(5),
@@ -152,6 +153,7 @@ fn a_report_has_a_golden_file() {
         endpoint: None,
         reason: "no node has that".to_owned(),
         exit_code: None,
+        image: Default::default(),
     };
     let changes = Changes {
         nodes: BTreeMap::new(),
@@ -236,6 +238,7 @@ fn what_a_lead_says_has_a_golden_file() {
         existing_volumes: Vec::new(),
         has_completed: false,
         spread: None,
+        pinned_image: None,
     };
     let order = |epoch, want| Assignment {
         id: id(epoch),
@@ -250,6 +253,8 @@ fn what_a_lead_says_has_a_golden_file() {
             list: vec![order(3, Want::Stop), order(4, Want::Run(Box::new(run)))],
             revoked: netmanager_api::identity::Revoked::default(),
             delete_volumes: vec![volume()],
+            nodes: Default::default(),
+            published: Vec::new(),
         }),
     );
     let table = Table {

@@ -13,6 +13,7 @@ use self::callees::Callees;
 use crate::{
     base::{Binding, BindingState, KnowledgeBase},
     goal::{Port, Requests, Runtime, Writers},
+    image::ResolvedImage,
     name::{Name, Slot},
     report::{InstanceId, Phase},
     secret::Value,
@@ -67,6 +68,36 @@ pub struct Run {
     /// Whether it is a job that has completed. An agent that has no record of it must not start it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_completed: bool,
+    /// The digest that this version's instances run; `None` until a node has resolved the tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned_image: Option<ResolvedImage>,
+}
+
+/// The source of an instance's program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProgramSource {
+    Host,
+    Image,
+    /// The service has both `command` and `image`: the host's program if it has one and may run it, else the image's.
+    HostOrImage,
+}
+
+impl ProgramSource {
+    #[must_use]
+    pub fn of(image: Option<&str>, command: &[String], runtime: &Runtime) -> Self {
+        match image {
+            None => Self::Host,
+            Some(_) if command.is_empty() || runtime.in_image => Self::Image,
+            Some(_) => Self::HostOrImage,
+        }
+    }
+}
+
+impl Run {
+    #[must_use]
+    pub fn program_source(&self) -> ProgramSource {
+        ProgramSource::of(self.image.as_deref(), &self.command, &self.runtime)
+    }
 }
 
 /// The demand that an instance shares its node with no other replica of its service.
@@ -151,5 +182,6 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,
         }),
+        pinned_image: None,
     }
 }

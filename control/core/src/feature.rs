@@ -62,6 +62,9 @@ features! {
     12 RegionCase "`residency` matches a region in any case",
     12 ScaleLimit "`weft scale` keeps an application within the limit on replicas",
     12 Paths "nodes' paths, MTUs and versions; placement keeps links off unreachable pairs and prices relayed ones",
+    12 Containers "`args`, `entrypoint`, `readOnlyRoot`, `imagePullSecrets` and `egress`; one digest per version; pulls do not count against the start",
+    12 Hosts "nodes' architectures, labels and runtimes; `constraints.arch`, `constraints.cluster` and `nodeSelector`; `weft node`",
+    12 PublishedPorts "`ports[].publish` and the namespaces that may use it",
 }
 
 impl KnowledgeBase {

@@ -186,6 +186,7 @@ impl Cluster {
             endpoint: addr6.map(|addr6| EndpointFact { addr6, addr4: None }),
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

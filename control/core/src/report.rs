@@ -12,6 +12,7 @@ pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Changes;
+use crate::{host::HostFacts, image::ImageStatus};
 
 pub mod changes;
 
@@ -123,6 +124,8 @@ pub struct NodeReport {
     /// The version of its NetManager. An agent of 0.1.0 leaves it empty, and reports no unreachable peer either.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
+    #[serde(default, skip_serializing_if = "HostFacts::is_default")]
+    pub host: HostFacts,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -177,6 +180,8 @@ pub struct InstanceReport {
     /// With [`Phase::Completed`]: its exit code, or 128 plus the signal that ended it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
+    #[serde(default, skip_serializing_if = "ImageStatus::is_default")]
+    pub image: ImageStatus,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

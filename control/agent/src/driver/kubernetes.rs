@@ -257,6 +257,7 @@ fn status(state: State, reason: String) -> Status {
         life: 0,
         reason,
         families: Families::BOTH,
+        image: Default::default(),
     }
 }
 

@@ -234,6 +234,7 @@ impl LocalDriver {
             life: kept.life,
             reason: life.reason().to_owned(),
             families: kept.families,
+            image: Default::default(),
         };
         let (stops, orders) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
@@ -283,6 +284,7 @@ impl LocalDriver {
             life: self.shared.life(id),
             reason,
             families: Families::BOTH,
+            image: Default::default(),
         };
         self.shared.publish(id, status);
     }
@@ -340,6 +342,7 @@ impl Driver for LocalDriver {
                 life: 0,
                 reason: String::new(),
                 families: Families::BOTH,
+                image: Default::default(),
             };
             return self.shared.publish(id, gone);
         };

@@ -20,6 +20,7 @@ fn instance(phase: Phase) -> InstanceReport {
         endpoint: None,
         reason: String::new(),
         exit_code: None,
+        image: Default::default(),
     }
 }
 

@@ -91,6 +91,7 @@ impl Scene {
             life: 1,
             reason: "why".to_owned(),
             families: Families::BOTH,
+            image: Default::default(),
         };
         self.statuses.insert(id.clone(), status);
     }
@@ -155,6 +156,7 @@ pub(crate) fn run(cpu: u64, writers: Writers) -> Want {
         existing_volumes: Vec::new(),
         has_completed: false,
         spread: None,
+        pinned_image: None,
     }))
 }
 

@@ -440,6 +440,7 @@ impl FakeDriver {
                 life: 0,
                 reason: String::new(),
                 families: driver::Families::BOTH,
+                image: Default::default(),
             });
             status.state = state;
             if let Some(node) = node {

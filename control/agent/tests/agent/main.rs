@@ -172,6 +172,7 @@ fn run(writers: Writers) -> Want {
         existing_volumes: Vec::new(),
         has_completed: false,
         spread: None,
+        pinned_image: None,
     }))
 }
 

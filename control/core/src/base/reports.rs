@@ -61,6 +61,7 @@ impl KnowledgeBase {
                 endpoint: binding.endpoint.clone(),
                 reason: binding.reason.to_string(),
                 exit_code: None,
+                image: Default::default(),
             })
         };
         let report = Report {

@@ -558,6 +558,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         endpoint: None,
         reason: String::new(),
         exit_code: None,
+        image: Default::default(),
     };
     let report = Report {
         nodes: BTreeMap::new(),
@@ -608,6 +609,7 @@ fn command() -> impl Strategy<Value = Command> {
             endpoint: None,
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

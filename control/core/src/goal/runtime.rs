@@ -3,6 +3,8 @@
 //! The names and meanings are Kubernetes' where it has them. Everything here is part of a service's template: a
 //! change makes new instances. Paths are absolute, ports are the instance's own.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +54,43 @@ pub struct Runtime {
     pub limits: Limits,
     #[serde(skip_serializing_if = "Restart::is_always")]
     pub restart: Restart,
+    /// Arguments after the command, or after the image's entrypoint if there is no command.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub args: Vec<String>,
+    /// True if the command is a program of the image, even on a host that has one of that name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_image: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_only_root: bool,
+    /// Secrets of the namespace with logins to registries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub image_pull_secrets: Vec<Name>,
+    #[serde(skip_serializing_if = "Egress::is_host")]
+    pub egress: Egress,
+    /// The node's architecture must be one of these, by their OCI names; empty means any.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub arch: BTreeSet<String>,
+    /// Labels that the node must have, with these values.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+}
+
+/// An instance's way out of the mesh.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Egress {
+    /// It reaches what its host reaches.
+    #[default]
+    Host,
+    /// It reaches only its links.
+    None,
+}
+
+impl Egress {
+    #[must_use]
+    pub fn is_host(&self) -> bool {
+        *self == Self::Host
+    }
 }
 
 /// The exits after which a process is started again.

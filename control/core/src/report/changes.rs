@@ -114,6 +114,7 @@ mod tests {
                     endpoint: None,
                     reason: String::new(),
                     exit_code: None,
+                    image: Default::default(),
                 })
                 .collect(),
         })

@@ -195,6 +195,7 @@ mod tests {
             }),
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         }
     }
 

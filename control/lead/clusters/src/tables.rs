@@ -193,6 +193,8 @@ impl SentState {
             list,
             revoked: revoked.revoked.clone(),
             delete_volumes,
+            nodes: Default::default(),
+            published: Vec::new(),
         })
     }
 
@@ -336,6 +338,7 @@ spec:
                 }),
                 reason: String::new(),
                 exit_code: None,
+                image: Default::default(),
             }
         };
         let report = Report {
@@ -513,6 +516,7 @@ spec:
             endpoint: None,
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         };
         let command = Command::Report {
             cluster: edge(),

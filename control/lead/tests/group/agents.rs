@@ -95,6 +95,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
         }),
         reason: String::new(),
         exit_code: None,
+        image: Default::default(),
     }
 }
 

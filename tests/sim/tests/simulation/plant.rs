@@ -483,6 +483,7 @@ impl Inner {
                     life: instance.lives,
                     reason: instance.life.reason().to_owned(),
                     families: Families::BOTH,
+                    image: Default::default(),
                 };
                 statuses.insert(id.clone(), status);
             }
@@ -551,6 +552,7 @@ impl Driver for Plant {
                 life: 0,
                 reason: String::new(),
                 families: Families::BOTH,
+                image: Default::default(),
             };
             inner.statuses.send_if_modified(|statuses| {
                 statuses.insert(id.clone(), gone.clone()).as_ref() != Some(&gone)

@@ -319,6 +319,7 @@ impl Worker {
             life,
             reason: standing.reason,
             families: Families::BOTH,
+            image: Default::default(),
         }
     }
 

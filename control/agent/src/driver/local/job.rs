@@ -134,6 +134,7 @@ impl Job {
             life: start.life,
             reason: exit.reason,
             families: Families::BOTH,
+            image: Default::default(),
         };
         Ok(Some((start.id, status)))
     }

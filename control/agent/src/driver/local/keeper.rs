@@ -195,6 +195,7 @@ impl Keeper {
             life: self.kept.life,
             reason: self.life.reason().to_owned(),
             families: self.kept.families,
+            image: Default::default(),
         };
         self.shared.publish(&self.kept.id, status);
     }

@@ -77,6 +77,7 @@ mod tests {
             existing_volumes: Vec::new(),
             has_completed: false,
             spread: None,
+            pinned_image: None,
         }
     }
 

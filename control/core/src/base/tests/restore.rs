@@ -122,6 +122,7 @@ impl RestoredMesh {
             endpoint: None,
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         };
         Self {
             to: to.clone(),

@@ -64,6 +64,7 @@ fn with_refusals(mut report: Arc<Report>, jobs: &BTreeSet<InstanceId>) -> Arc<Re
         endpoint: None,
         reason: REASON.to_owned(),
         exit_code: None,
+        image: Default::default(),
     }));
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report

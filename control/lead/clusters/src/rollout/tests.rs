@@ -106,6 +106,7 @@ impl Mesh {
                     }),
                     reason: String::new(),
                     exit_code: None,
+                    image: Default::default(),
                 })
             };
             let report = Box::new(Report {

@@ -210,6 +210,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
             }),
             reason: String::new(),
             exit_code: None,
+            image: Default::default(),
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

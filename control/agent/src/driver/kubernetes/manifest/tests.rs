@@ -41,6 +41,7 @@ pub(in super::super) fn run() -> Run {
         existing_volumes: Vec::new(),
         has_completed: false,
         spread: None,
+        pinned_image: None,
     }
 }
 

@@ -1,0 +1,2 @@
+//! Pulls, loads and stores container images.
+#![forbid(unsafe_code)]
