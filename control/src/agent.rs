@@ -29,7 +29,7 @@ enum Step {
 
 /// Helper processes that weft agent starts for its instances.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Keepers {
+pub(crate) enum Helpers {
     /// Stops a single-writer instance when its lease expires.
     #[command(hide = true)]
     Fence(Instance),
@@ -54,7 +54,7 @@ pub(crate) struct Instance {
     instance: String,
 }
 
-impl Keepers {
+impl Helpers {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Fence(_) => {

@@ -29,14 +29,14 @@ use weft_agent::{
     },
 };
 
+#[path = "local_driver/exec.rs"]
+mod exec;
 #[path = "local_driver/health.rs"]
 mod health;
-#[path = "local_driver/inside.rs"]
-mod inside;
 #[path = "local_driver/jobs.rs"]
 mod jobs;
-#[path = "local_driver/surroundings.rs"]
-mod surroundings;
+#[path = "local_driver/sandbox.rs"]
+mod sandbox;
 #[path = "local_driver/volumes.rs"]
 mod volumes;
 
@@ -243,6 +243,7 @@ fn shell(script: &str) -> Run {
         has_completed: false,
         spread: None,
         pinned_image: None,
+        volume_node: None,
     }
 }
 

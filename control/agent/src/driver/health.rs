@@ -18,7 +18,7 @@ use crate::driver::State;
 /// Default startup time.
 const STARTUP: Duration = Duration::from_secs(30);
 /// The longest probe interval until a process is first ready, whatever its goal file sets.
-const EAGER: Duration = Duration::from_secs(1);
+const MAX_STARTING_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
@@ -58,7 +58,7 @@ impl ProbeSchedule {
         let period = Duration::from_secs(probe.period_s.max(1).into());
         Self {
             delay: Duration::from_secs(probe.initial_delay_s.into()),
-            starting: period.min(EAGER),
+            starting: period.min(MAX_STARTING_PERIOD),
             period,
             failing: period,
             failures: probe.failure_threshold.max(1),
@@ -116,8 +116,8 @@ impl Results {
         }
     }
 
-    fn count(&mut self, is_well: bool) {
-        (self.successes, self.failures) = match is_well {
+    fn count(&mut self, passed: bool) {
+        (self.successes, self.failures) = match passed {
             true => (self.successes.saturating_add(1), 0),
             false => (0, self.failures.saturating_add(1)),
         };
@@ -174,7 +174,7 @@ impl Health {
     }
 
     /// A probe is under way.
-    pub(super) fn began(&mut self, check: Check) {
+    pub(super) fn probe_started(&mut self, check: Check) {
         match check {
             Check::Readiness => self.readiness.due = None,
             Check::Liveness => self.liveness.due = None,
@@ -182,34 +182,34 @@ impl Health {
     }
 
     /// Records a probe result; returns whether the process must be restarted.
-    pub(super) fn probed(&mut self, check: Check, is_well: bool, now: Instant) -> bool {
+    pub(super) fn probed(&mut self, check: Check, passed: bool, now: Instant) -> bool {
         match check {
             Check::Readiness => {
-                self.ready(is_well, now);
+                self.ready(passed, now);
                 false
             }
             Check::Liveness => {
-                let rhythm = self.plan.liveness.unwrap_or(ProbeSchedule::LISTENING);
-                self.liveness.count(is_well);
-                self.liveness.due = Some(now + rhythm.period);
-                self.liveness.failures >= rhythm.failures
+                let schedule = self.plan.liveness.unwrap_or(ProbeSchedule::LISTENING);
+                self.liveness.count(passed);
+                self.liveness.due = Some(now + schedule.period);
+                self.liveness.failures >= schedule.failures
             }
         }
     }
 
-    fn ready(&mut self, is_well: bool, now: Instant) {
-        let rhythm = self.plan.readiness;
-        self.readiness.count(is_well);
+    fn ready(&mut self, passed: bool, now: Instant) {
+        let schedule = self.plan.readiness;
+        self.readiness.count(passed);
         let was_starting = self.state == State::Starting;
-        if self.readiness.successes >= rhythm.successes {
+        if self.readiness.successes >= schedule.successes {
             self.state = State::Serving;
-        } else if self.readiness.failures >= rhythm.failures && !was_starting {
+        } else if self.readiness.failures >= schedule.failures && !was_starting {
             self.state = State::Silent;
         }
         let wait = match self.state {
-            State::Starting => rhythm.starting,
-            _ if is_well => rhythm.period,
-            _ => rhythm.failing,
+            State::Starting => schedule.starting,
+            _ if passed => schedule.period,
+            _ => schedule.failing,
         };
         self.readiness.due = Some(now + wait);
         if was_starting && self.state == State::Serving {
@@ -248,7 +248,7 @@ mod tests {
         });
         let mut health = Health::new(plan, now);
         assert_eq!(health.next(), Some((now + 5 * SECOND, Check::Readiness)));
-        for (is_well, state, wait) in [
+        for (passed, state, wait) in [
             (false, State::Starting, 1),
             (true, State::Starting, 1),
             (false, State::Starting, 1),
@@ -263,9 +263,9 @@ mod tests {
             (true, State::Silent, 10),
             (true, State::Serving, 10),
         ] {
-            health.began(Check::Readiness);
+            health.probe_started(Check::Readiness);
             assert_eq!(health.next(), None);
-            assert!(!health.probed(Check::Readiness, is_well, now));
+            assert!(!health.probed(Check::Readiness, passed, now));
             let next = Some((now + wait * SECOND, Check::Readiness));
             assert_eq!((health.state, health.next()), (state, next));
         }
@@ -299,8 +299,8 @@ mod tests {
             ..Runtime::default()
         });
         let mut health = Health::adopted(plan, true, now);
-        for (is_well, restarts) in [(false, false), (true, false), (false, false), (false, true)] {
-            assert_eq!(health.probed(Check::Liveness, is_well, now), restarts);
+        for (passed, restarts) in [(false, false), (true, false), (false, false), (false, true)] {
+            assert_eq!(health.probed(Check::Liveness, passed, now), restarts);
             assert_eq!(health.state, State::Serving);
         }
     }

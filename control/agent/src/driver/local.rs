@@ -2,50 +2,54 @@
 //! `weft-cni` attaches by the CNI protocol.
 //!
 //! ```text
-//!  run, stop, forget --> LocalDriver --one keeper (thread) each--> life.rs    what next, without I/O
-//!                             |                                    health.rs  ready, hung: what probes mean, without I/O
-//!                             |                                    listening.rs, probe.rs   the probes
-//!                             |                                    leftover.rs  what outlives its first process
-//!                             |                                    pod.rs     folder, namespaces, hosts file
-//!                             '-- statuses <-- publish             cni.rs     the plugin, inside the node
-//!                                                                  process.rs start, look, signal
-//!                                                                  cgroup.rs  share, limit and use
-//!  inside --> logs.rs   what instances write, inside.rs   commands inside them
-//!  on disk:   volumes.rs   the slots' volumes, job.rs   how jobs ended
+//!  run, stop, forget --> LocalDriver --> supervisor.rs, a thread each --> lifecycle.rs, health.rs   decide, without I/O
+//!                             |                      |                    cni.rs        attaches, inside the node
+//!                             |                      |                    spawn.rs      starts the process
+//!                             '---- statuses <-- shared.rs                probe.rs, listening.rs   probe it
+//!                                                                         orphans.rs    stops what outlives it
+//!  logs, exec --> access.rs     at start: adopt.rs     on disk: pod.rs, volumes.rs, job.rs     limits: cgroup.rs
 //!
-//!  processes of their own:  launch.rs  becomes the instance, within surroundings.rs (private.rs, mounts.rs, account.rs)
-//!                           enter.rs   becomes a probe's or a user's command inside it
-//!                           fence.rs   ends with the lease what has one writer; records a job's exit
-//!                           output.rs  carries what all instances print into their logs
+//!  helper processes:  launch.rs  enters sandbox.rs and executes the instance's program
+//!                     enter.rs   executes a probe's or a user's command inside it
+//!                     fence.rs   stops a single writer at lease expiry; records a job's exit
+//!                     output.rs  copies the output of all instances into their logs
 //! ```
+//!
+//! No module imports one that imports it, and none imports from this file (`tests/tests/module_cycles.rs`).
 //!
 //! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
 //! is needed to take one over is in its folder. One driver works on a run directory at a time. It runs no
 //! images.
 
+mod access;
 mod account;
 mod adopt;
 mod cgroup;
 mod cni;
 mod durable;
 pub(crate) mod enter;
+mod environment;
+mod error;
 pub(crate) mod fence;
-mod inside;
 mod job;
-mod keeper;
 pub(crate) mod launch;
-mod leftover;
 mod listening;
 mod logs;
 mod mounts;
+mod netns;
+mod orphans;
 pub(crate) mod output;
 mod pod;
-mod private;
+mod port_forward;
+mod private_dirs;
 mod probe;
 mod process;
+mod sandbox;
 mod secrets;
+mod shared;
 mod signals;
-mod surroundings;
+mod spawn;
+mod supervisor;
 mod volumes;
 
 use std::{
@@ -68,15 +72,14 @@ use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::watch;
 
 use self::{
+    access::LocalAccess,
     cgroup::Cgroups,
     cni::Plugin,
-    inside::LocalAccess,
-    job::Job,
-    keeper::Keeper,
-    leftover::SignalledSet,
+    orphans::SignalledSet,
     output::Recorder,
     pod::{Pod, PodRecord, sweep},
-    process::kill_all,
+    shared::Shared,
+    supervisor::Supervisor,
     volumes::VolumeStore,
 };
 use crate::{
@@ -84,13 +87,13 @@ use crate::{
     driver::{
         Driver, Families, InstanceAccess, State, Status, Statuses, VolumeList,
         health::Plan,
-        life::{self, Lifecycle},
+        lifecycle::{self, Lifecycle},
     },
     lease,
 };
 
-/// Keepers have shallow call stacks.
-const KEEPER_STACK: usize = 256 << 10;
+/// Supervisors have shallow call stacks.
+const SUPERVISOR_STACK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
@@ -134,7 +137,7 @@ pub enum LocalError {
 #[derive(Debug)]
 pub struct LocalDriver {
     shared: Arc<Shared>,
-    keepers: Mutex<BTreeMap<InstanceId, Handle>>,
+    supervisors: Mutex<BTreeMap<InstanceId, SupervisorHandle>>,
     /// The run directory's and the data directory's; held as long as the driver lives.
     _locks: [Flock<File>; 2],
 }
@@ -148,27 +151,12 @@ pub struct AgentPaths {
     pub state: Option<PathBuf>,
 }
 
+/// The driver's end of a supervisor.
 #[derive(Debug)]
-struct Shared {
-    pods: PathBuf,
-    /// The lease file, with the deadline for single-writer instances.
-    lease: PathBuf,
-    /// Private directories and volumes of instances.
-    data: PathBuf,
-    volumes: Arc<VolumeStore>,
-    weft: PathBuf,
-    nodes: BTreeMap<String, Plugin>,
-    cgroups: Arc<Cgroups>,
-    recorder: Arc<Recorder>,
-    statuses: watch::Sender<Statuses>,
-}
-
-/// The driver's end of a keeper.
-#[derive(Debug)]
-struct Handle {
+struct SupervisorHandle {
     stops: Sender<Duration>,
     stopping: Arc<AtomicBool>,
-    renewed: Arc<Mutex<Option<Run>>>,
+    pending_run: Arc<Mutex<Option<Run>>>,
     thread: JoinHandle<()>,
 }
 
@@ -177,7 +165,7 @@ impl LocalDriver {
     ///
     /// # Errors
     /// If a directory cannot be used or another agent works on it, or the plugin is not there.
-    pub fn open(config: &LocalConfig, own: AgentPaths) -> Result<Self, LocalError> {
+    pub fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Self, LocalError> {
         let run_dir = |source| LocalError::RunDir {
             path: config.run_dir.clone(),
             source,
@@ -185,11 +173,13 @@ impl LocalDriver {
         // Instances have another working directory.
         let dir = std::path::absolute(&config.run_dir).map_err(run_dir)?;
         let pods = dir.join("pods");
-        let lock = make(&pods).and_then(|()| lock(&dir)).map_err(run_dir)?;
+        let lock = create_private_dir(&pods)
+            .and_then(|()| lock(&dir))
+            .map_err(run_dir)?;
         let lock = lock.ok_or_else(|| LocalError::Busy {
             path: config.run_dir.clone(),
         })?;
-        let (data, data_lock) = data_dir(config, own.state)?;
+        let (data, data_lock) = data_dir(config, paths.state)?;
         check_plugin(&config.cni_plugin)?;
         if let Err(error) = signals::catch_ignored() {
             tracing::warn!(%error, "instances inherit the signals that this agent ignores");
@@ -197,7 +187,7 @@ impl LocalDriver {
         sweep(&pods, &data).map_err(run_dir)?;
         let cgroups = Cgroups::find(Path::new("/sys/fs/cgroup"), &config.run_dir);
         let cgroups = Arc::new(cgroups);
-        let recorder = Recorder::start(&own.weft, &dir, cgroups.clone());
+        let recorder = Recorder::start(&paths.weft, &dir, cgroups.clone());
         let recorder = recorder.map_err(LocalError::Recorder)?;
         let data_dir = |source| LocalError::DataDir {
             path: data.clone(),
@@ -210,69 +200,71 @@ impl LocalDriver {
             recorder,
             statuses: watch::Sender::new(Statuses::new()),
             lease: dir.join(lease::FILE),
-            weft: own.weft,
+            weft: paths.weft,
             data: data.clone(),
             pods,
         });
         let driver = Self {
             shared,
-            keepers: Mutex::default(),
+            supervisors: Mutex::default(),
             _locks: [lock, data_lock],
         };
-        driver.take_over_jobs().map_err(data_dir)?;
+        adopt::adopt_jobs(&driver.shared).map_err(data_dir)?;
         for pod in Pod::list(&driver.shared.pods).map_err(run_dir)? {
-            driver.take_over(pod);
+            if let Some((record, lifecycle)) = adopt::adopt(&driver.shared, &pod) {
+                driver.spawn(pod, record, lifecycle);
+            }
         }
         Ok(driver)
     }
 
-    fn spawn(&self, pod: Pod, kept: PodRecord, life: Lifecycle) {
-        let id = kept.id.clone();
+    fn spawn(&self, pod: Pod, record: PodRecord, lifecycle: Lifecycle) {
+        let id = record.id.clone();
         let status = Status {
-            node: kept.node.clone(),
-            state: life.state(),
-            life: kept.life,
-            reason: life.reason().to_owned(),
-            families: kept.families,
+            node: record.node.clone(),
+            state: lifecycle.state(),
+            life: record.starts,
+            reason: lifecycle.reason().to_owned(),
+            families: record.families,
             image: Default::default(),
         };
-        let (stops, orders) = channel();
+        let (stops, stop_orders) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
-        let renewed = Arc::<Mutex<_>>::default();
-        let grace = kept.run.runtime.grace_s;
-        let grace = grace.map_or(life::GRACE, |s| Duration::from_secs(s.into()));
-        let told = kept.ends.and(kept.process);
-        let told = SignalledSet::of(told.map(|process| process.pid));
-        let keeper = Keeper {
-            life: life.with(Plan::of(&kept.run.runtime), grace),
+        let pending_run = Arc::<Mutex<_>>::default();
+        let grace = record.run.runtime.grace_s;
+        let grace = grace.map_or(lifecycle::GRACE, |s| Duration::from_secs(s.into()));
+        let signalled = record.kill_deadline.and(record.process);
+        let signalled = SignalledSet::of(signalled.map(|process| process.pid));
+        let supervisor = Supervisor {
+            lifecycle: lifecycle.with_probes(Plan::of(&record.run.runtime), grace),
             shared: self.shared.clone(),
             pod,
-            kept,
-            stops: orders,
+            record,
+            stops: stop_orders,
             stopping: stopping.clone(),
-            renewed: renewed.clone(),
+            pending_run: pending_run.clone(),
             child: None,
-            inside: false,
-            probing: Vec::new(),
-            told,
+            is_in_netns: false,
+            probes: Vec::new(),
+            signalled,
         };
         self.shared.publish(&id, status);
         let spawned = std::thread::Builder::new()
-            .name("keeper".to_owned())
-            .stack_size(KEEPER_STACK)
-            .spawn(move || keeper.run());
+            .name("supervisor".to_owned())
+            .stack_size(SUPERVISOR_STACK_BYTES)
+            .spawn(move || supervisor.run());
         match spawned {
             Ok(thread) => {
-                let handle = Handle {
+                let handle = SupervisorHandle {
                     stops,
                     stopping,
-                    renewed,
+                    pending_run,
                     thread,
                 };
-                self.keepers().insert(id, handle);
+                self.supervisors().insert(id, handle);
             }
             Err(error) => {
-                self.refuse(&id, "", format!("failed to start its keeper: {error}"));
+                self.refuse(&id, "", format!("failed to start its supervisor: {error}"));
             }
         }
     }
@@ -281,7 +273,7 @@ impl LocalDriver {
         let status = Status {
             node: node.to_owned(),
             state: State::Refused,
-            life: self.shared.life(id),
+            life: self.shared.starts(id),
             reason,
             families: Families::BOTH,
             image: Default::default(),
@@ -289,18 +281,20 @@ impl LocalDriver {
         self.shared.publish(id, status);
     }
 
-    fn keepers(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Handle>> {
-        self.keepers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn supervisors(&self) -> MutexGuard<'_, BTreeMap<InstanceId, SupervisorHandle>> {
+        self.supervisors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Driver for LocalDriver {
     fn run(&self, id: &InstanceId, node: &str, run: &Run) {
-        let live = |status: Status| !matches!(status.state, State::Gone | State::Refused);
-        if self.shared.status(id).is_some_and(live) {
-            if let Some(handle) = self.keepers().get(id) {
-                let renewed = handle.renewed.lock();
-                *renewed.unwrap_or_else(PoisonError::into_inner) = Some(run.clone());
+        let is_live = |status: Status| !matches!(status.state, State::Gone | State::Refused);
+        if self.shared.status(id).is_some_and(is_live) {
+            if let Some(handle) = self.supervisors().get(id) {
+                let pending_run = handle.pending_run.lock();
+                *pending_run.unwrap_or_else(PoisonError::into_inner) = Some(run.clone());
             }
             return;
         }
@@ -311,7 +305,7 @@ impl Driver for LocalDriver {
         match self.shared.job(&pod).completed() {
             Ok(None) => {}
             Ok(Some((_, status))) => {
-                self.keepers().remove(id);
+                self.supervisors().remove(id);
                 return self.shared.publish(id, status);
             }
             Err(error) => return self.refuse(id, node, error.to_string()),
@@ -320,18 +314,18 @@ impl Driver for LocalDriver {
         if let Err(reason) = admit(&self.shared, node, run) {
             return self.refuse(id, node, reason);
         }
-        let kept = PodRecord {
+        let record = PodRecord {
             id: id.clone(),
             node: node.to_owned(),
             run: run.clone(),
-            life: self.shared.life(id),
-            serves: false,
+            starts: self.shared.starts(id),
+            is_serving: false,
             process: None,
             addresses: Vec::new(),
             families: Families::BOTH,
-            ends: None,
+            kill_deadline: None,
         };
-        self.spawn(pod, kept, Lifecycle::new(Instant::now()));
+        self.spawn(pod, record, Lifecycle::new(Instant::now()));
     }
 
     fn stop(&self, id: &InstanceId, grace: Duration) {
@@ -349,28 +343,30 @@ impl Driver for LocalDriver {
         match status.state {
             State::Gone => return,
             State::Refused => status.state = State::Gone,
-            State::Completed(_) if !self.keepers().contains_key(id) => status.state = State::Gone,
+            State::Completed(_) if !self.supervisors().contains_key(id) => {
+                status.state = State::Gone
+            }
             _ => {
                 status.state = State::Stopping;
-                if let Some(handle) = self.keepers().get(id) {
+                if let Some(handle) = self.supervisors().get(id) {
                     handle.stopping.store(true, Ordering::Relaxed);
-                    // A keeper that has exited has published its final status.
+                    // A supervisor that has exited has published its final status.
                     if handle.stops.send(grace).is_err() {
                         return;
                     }
                 }
             }
         }
-        self.shared.publish_unless_over(id, status);
+        self.shared.publish_unless_gone(id, status);
     }
 
     fn forget(&self, id: &InstanceId) {
-        let over = self
+        let is_over = self
             .shared
             .status(id)
             .is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
-        if over {
-            self.keepers().remove(id);
+        if is_over {
+            self.supervisors().remove(id);
             if let Ok(pod) = Pod::of(&self.shared.pods, id)
                 && let Err(error) = self.shared.job(&pod).remove()
             {
@@ -414,11 +410,11 @@ impl Driver for LocalDriver {
 }
 
 impl Drop for LocalDriver {
-    /// Ends the keepers and leaves the instances running.
+    /// Ends the supervisors and leaves the instances running.
     fn drop(&mut self) {
         self.shared.recorder.close();
         self.shared.volumes.set_unwanted(&[]);
-        let handles = std::mem::take(&mut *self.keepers());
+        let handles = std::mem::take(&mut *self.supervisors());
         let threads: Vec<_> = handles
             .into_values()
             .map(|handle| {
@@ -429,72 +425,8 @@ impl Drop for LocalDriver {
             .collect();
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!("a keeper panicked");
+                tracing::error!("a supervisor panicked");
             }
-        }
-    }
-}
-
-impl Shared {
-    fn plugin(&self, node: &str) -> Option<&Plugin> {
-        self.nodes.get(node)
-    }
-
-    fn job(&self, pod: &Pod) -> Job {
-        Job::of(&self.data, pod)
-    }
-
-    fn status(&self, id: &InstanceId) -> Option<Status> {
-        self.statuses.borrow().get(id).cloned()
-    }
-
-    fn life(&self, id: &InstanceId) -> u64 {
-        self.status(id).map_or(0, |status| status.life)
-    }
-
-    fn publish(&self, id: &InstanceId, status: Status) {
-        self.statuses.send_if_modified(|statuses| {
-            statuses.insert(id.clone(), status.clone()).as_ref() != Some(&status)
-        });
-    }
-
-    /// Publishes what was ordered, unless the keeper was faster.
-    fn publish_unless_over(&self, id: &InstanceId, status: Status) {
-        self.statuses.send_if_modified(|statuses| {
-            let have = statuses.get(id);
-            if have.is_some_and(|have| have.state == State::Gone) || have == Some(&status) {
-                return false;
-            }
-            statuses.insert(id.clone(), status);
-            true
-        });
-    }
-
-    /// Describes an instance's exit, mentioning any OOM kill.
-    fn why_ended(&self, pod: &Pod, run: &Run, how: String) -> String {
-        if self.cgroups.ended_for_memory(pod.name()) == 0 {
-            return how;
-        }
-        let limit = run.runtime.limits.memory;
-        let (memory, field) = if limit.get() > 0 {
-            (limit, "limits.memory")
-        } else {
-            (run.requests.memory, "requests.memory")
-        };
-        format!("out of memory: it may have {memory} ({field}); {how}")
-    }
-
-    /// Removes a pod that has no readable state.
-    fn clean(&self, pod: &Pod) {
-        kill_all(&pod.processes().unwrap_or_default());
-        for plugin in self.nodes.values() {
-            if let Err(error) = plugin.del(pod) {
-                tracing::warn!(pod = pod.name(), %error, "failed to detach what an earlier life left");
-            }
-        }
-        let removed = self.cgroups.remove(pod.name()).and_then(|()| pod.remove());
-        if let Err(error) = removed {
-            tracing::warn!(pod = pod.name(), %error, "failed to remove what an earlier life left");
         }
     }
 }
@@ -508,11 +440,11 @@ fn admit(shared: &Shared, node: &str, run: &Run) -> Result<(), String> {
             known.join(", ")
         ));
     }
-    process::program(run).map(drop)
+    spawn::program(run).map(drop)
 }
 
 /// Creates a directory that only the agent can read, because it stores environments.
-fn make(dir: &Path) -> io::Result<()> {
+fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
@@ -535,7 +467,9 @@ fn data_dir(
         source,
     };
     let path = std::path::absolute(&dir).map_err(error)?;
-    let lock = make(&path).and_then(|()| lock(&path)).map_err(error)?;
+    let lock = create_private_dir(&path)
+        .and_then(|()| lock(&path))
+        .map_err(error)?;
     let lock = lock.ok_or_else(|| LocalError::Busy { path: dir.clone() })?;
     Ok((path, lock))
 }
@@ -547,7 +481,7 @@ fn nodes(config: &LocalConfig) -> Result<BTreeMap<String, Plugin>, LocalError> {
             binary: config.cni_plugin.clone(),
             socket: node.cni_socket.clone(),
             netns: node.netns.clone(),
-            own: File::open("/proc/self/ns/net").map_err(LocalError::Netns)?,
+            own_netns: File::open("/proc/self/ns/net").map_err(LocalError::Netns)?,
         };
         nodes.insert(node.name.clone(), plugin);
     }

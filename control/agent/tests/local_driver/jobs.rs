@@ -2,7 +2,7 @@
 
 use control_core::goal::runtime::{ProbeCheck, Restart};
 
-use super::{health::probe, surroundings::lease, *};
+use super::{health::probe, sandbox::lease, *};
 
 /// A job that notes each of its runs in the site.
 fn job(site: &Site, restart: Restart, script: &str) -> Run {

@@ -4,7 +4,7 @@ use std::os::unix::fs::{chown, symlink};
 
 use control_core::{goal::runtime::Volume, volume::VolumeId};
 
-use super::{surroundings::printing, *};
+use super::{sandbox::printing, *};
 
 const NOBODY: u32 = 65_534;
 

@@ -93,17 +93,17 @@ impl Account {
     }
 
     /// Makes the user the owner of a path.
-    pub(super) fn own(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn chown(&self, path: &Path) -> io::Result<()> {
         chown(path, Some(self.uid), Some(self.gid))
     }
 
     /// Makes the user the owner of an open file.
-    pub(super) fn own_open(&self, file: impl AsFd) -> io::Result<()> {
+    pub(super) fn chown_fd(&self, file: impl AsFd) -> io::Result<()> {
         fchown(file, Some(self.uid), Some(self.gid))
     }
 
     /// Permanently switches the calling process, which must be single-threaded, to this user.
-    pub(super) fn take_on(&self) -> io::Result<()> {
+    pub(super) fn switch_to(&self) -> io::Result<()> {
         let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
         setgroups(&groups)?;
         setgid(Gid::from_raw(self.gid))?;
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unknown_is_named_with_the_way_out() {
+    fn an_unknown_user_is_named_with_the_way_out() {
         for (text, name) in [
             ("nobody-here", "user \"nobody-here\""),
             ("root:no-such", "group \"no-such\""),

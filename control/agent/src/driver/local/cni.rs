@@ -16,14 +16,17 @@ use control_core::report::InstanceId;
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
-use super::pod::{Pod, on_a_thread};
+use super::{
+    netns::{self, on_thread},
+    pod::Pod,
+};
 
 /// The network's name.
 const NETWORK: &str = "weft";
 /// The interface inside the pod.
 const IFNAME: &str = "net1";
 /// The plugin bounds its own time below this.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One node's plugin.
@@ -35,7 +38,7 @@ pub(super) struct Plugin {
     /// The node's network namespace; `None` means the agent's.
     pub(super) netns: Option<PathBuf>,
     /// The agent's own network namespace.
-    pub(super) own: File,
+    pub(super) own_netns: File,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -51,10 +54,10 @@ pub(super) enum CniError {
     Refused { code: u64, message: String },
     /// Its output is not valid.
     #[error("the answer of {binary:?} is no CNI result: {text:?}")]
-    Strange { binary: PathBuf, text: String },
+    InvalidResult { binary: PathBuf, text: String },
     /// It timed out or was cancelled.
     #[error("{binary:?} did not answer in time")]
-    Late { binary: PathBuf },
+    Timeout { binary: PathBuf },
 }
 
 impl Plugin {
@@ -65,8 +68,8 @@ impl Plugin {
         id: &InstanceId,
         stop: &AtomicBool,
     ) -> Result<Vec<IpAddr>, CniError> {
-        let answer = self.call("ADD", pod, &arguments(pod, id), stop)?;
-        addresses(&answer).ok_or_else(|| self.strange(&answer))
+        let reply = self.call("ADD", pod, &arguments(pod, id), stop)?;
+        addresses(&reply).ok_or_else(|| self.invalid_result(&reply))
     }
 
     /// Detaches a pod. Also succeeds if it is not attached or its node is gone.
@@ -103,38 +106,40 @@ impl Plugin {
             binary: self.binary.clone(),
             source,
         };
-        let spawned = on_a_thread(|| Ok(self.enter().map(|()| command.spawn())));
+        let spawned = on_thread(|| Ok(self.enter().map(|()| command.spawn())));
         let mut child = spawned.map_err(run)??.map_err(run)?;
         let mut stdin = child.stdin.take().expect("stdin is piped");
         // A plugin that ends without reading says why in its answer.
         let _ = stdin.write_all(config.to_string().as_bytes());
         drop(stdin);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + PLUGIN_TIMEOUT;
         let status = loop {
             if let Some(status) = child.try_wait().map_err(run)? {
                 break status;
             }
             if Instant::now() >= deadline || stop.load(Ordering::Relaxed) {
                 child.kill().and_then(|()| child.wait()).map_err(run)?;
-                return Err(CniError::Late {
+                return Err(CniError::Timeout {
                     binary: self.binary.clone(),
                 });
             }
             std::thread::sleep(POLL_INTERVAL);
         };
-        let mut answer = String::new();
+        let mut reply = String::new();
         let mut stdout = child.stdout.take().expect("stdout is piped");
-        stdout.read_to_string(&mut answer).map_err(run)?;
+        stdout.read_to_string(&mut reply).map_err(run)?;
         if status.success() {
-            return Ok(answer);
+            return Ok(reply);
         }
-        Err(refusal(&answer).unwrap_or_else(|| self.strange(&answer)))
+        Err(refusal(&reply).unwrap_or_else(|| self.invalid_result(&reply)))
     }
 
     fn enter(&self) -> Result<(), CniError> {
         let entered = match &self.netns {
-            Some(path) => super::pod::enter(path),
-            None => setns(self.own.as_fd(), CloneFlags::CLONE_NEWNET).map_err(io::Error::from),
+            Some(path) => netns::enter(path),
+            None => {
+                setns(self.own_netns.as_fd(), CloneFlags::CLONE_NEWNET).map_err(io::Error::from)
+            }
         };
         entered.map_err(|source| CniError::NoNode {
             path: self.netns.clone().unwrap_or_default(),
@@ -142,10 +147,10 @@ impl Plugin {
         })
     }
 
-    fn strange(&self, answer: &str) -> CniError {
-        CniError::Strange {
+    fn invalid_result(&self, reply: &str) -> CniError {
+        CniError::InvalidResult {
             binary: self.binary.clone(),
-            text: answer.chars().take(200).collect(),
+            text: reply.chars().take(200).collect(),
         }
     }
 }
@@ -164,8 +169,8 @@ fn arguments(pod: &Pod, id: &InstanceId) -> String {
 }
 
 /// The addresses of a result, IPv4 and IPv6.
-fn addresses(answer: &str) -> Option<Vec<IpAddr>> {
-    let result: Value = serde_json::from_str(answer).ok()?;
+fn addresses(reply: &str) -> Option<Vec<IpAddr>> {
+    let result: Value = serde_json::from_str(reply).ok()?;
     let ips = result.get("ips")?.as_array()?;
     let addresses: Vec<_> = ips
         .iter()
@@ -177,8 +182,8 @@ fn addresses(answer: &str) -> Option<Vec<IpAddr>> {
     (!addresses.is_empty()).then_some(addresses)
 }
 
-fn refusal(answer: &str) -> Option<CniError> {
-    let error: Value = serde_json::from_str(answer).ok()?;
+fn refusal(reply: &str) -> Option<CniError> {
+    let error: Value = serde_json::from_str(reply).ok()?;
     Some(CniError::Refused {
         code: error.get("code")?.as_u64()?,
         message: error.get("msg")?.as_str()?.to_owned(),

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::private::at;
+use super::error::with_path;
 
 /// Replaces a file atomically, and returns once it is on disk.
 pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
@@ -22,7 +22,7 @@ pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
         let mut dirs = path.ancestors().skip(1).take(2);
         dirs.try_for_each(|dir| File::open(dir)?.sync_all())
     };
-    write().map_err(at("write", path))
+    write().map_err(with_path("write", path))
 }
 
 /// Reads a file; `None` if it does not exist.
@@ -31,6 +31,6 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read
             .and_then(|bytes| Ok(Some(serde_json::from_slice(&bytes)?)))
-            .map_err(at("read", path)),
+            .map_err(with_path("read", path)),
     }
 }

@@ -1,8 +1,8 @@
 //! Starts a command inside a running instance, for `weft exec` and probes.
 //!
 //! ```text
-//!  agent --standard input, cgroup.procs files, Entry--> weft enter --exec--> the command
-//!        <--why not-----------------------------------'
+//!  agent --standard input, cgroup.procs files, order--> weft enter --exec--> the command
+//!        <---error------------------------------------'
 //! ```
 //!
 //! `weft enter` starts in the instance's namespaces. It joins the cgroups before it executes the command, because
@@ -33,12 +33,14 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shared,
     account::Account,
-    launch::{LaunchError, hand_over, take, waiting},
-    pod::{Pod, PodRecord, on_a_thread},
-    process::{SpawnError, environment, refused},
-    surroundings::reset_oom_score,
+    environment::environment,
+    error::{SpawnError, exec_error},
+    launch::{LaunchError, helper_command, read_order, send_order},
+    netns::on_thread,
+    pod::{Pod, PodRecord},
+    sandbox::reset_oom_score,
+    shared::Shared,
 };
 
 /// Room for standard input and one file per cgroup hierarchy, of which v1 has three.
@@ -46,7 +48,7 @@ const DESCRIPTORS: usize = cmsg_space!(ScmRights(4));
 
 /// The order for `weft enter`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Entry {
+struct ExecOrder {
     program: String,
     arguments: Vec<String>,
     env: BTreeMap<String, String>,
@@ -56,49 +58,51 @@ struct Entry {
 /// Starts `command` in a session of its own. Its standard streams are pipes or a terminal.
 pub(super) fn spawn(
     shared: &Shared,
-    kept: &PodRecord,
+    record: &PodRecord,
     command: &[String],
     [input, output, errors]: [OwnedFd; 3],
 ) -> Result<Child, String> {
     let (program, arguments) = command.split_first().ok_or("there is no command")?;
-    let process = kept.process.ok_or("no process of it runs")?;
-    let pod = Pod::of(&shared.pods, &kept.id)?;
-    let user = kept.run.runtime.user.as_deref();
-    let mut entry = Entry {
+    let process = record.process.ok_or("no process of it runs")?;
+    let pod = Pod::of(&shared.pods, &record.id)?;
+    let user = record.run.runtime.user.as_deref();
+    let mut order = ExecOrder {
         program: program.clone(),
         arguments: arguments.to_vec(),
-        env: environment(&shared.pods, kept),
+        env: environment(&shared.pods, record),
         account: user.map(Account::find).transpose()?,
     };
     if input.is_terminal() {
-        let term = entry.env.entry("TERM".to_owned());
+        let term = order.env.entry("TERM".to_owned());
         term.or_insert_with(|| "xterm".to_owned());
     }
     let groups = shared.cgroups.open(pod.name());
-    let started = on_a_thread(|| {
-        if let Some(account) = &entry.account {
+    let started = on_thread(|| {
+        if let Some(account) = &order.account {
             // Only their owner can reopen them by name (`/dev/stderr`).
             for stream in [&input, &output, &errors] {
-                account.own_open(stream)?;
+                account.chown_fd(stream)?;
             }
         }
         // The instance's mounts may hide the binary's path.
         let weft = File::open(&shared.weft)?;
         let path = format!("/proc/self/fd/{}", weft.as_raw_fd());
-        let (mut helper, line) = waiting(Path::new(&path), "enter", pod.name())?;
+        let (mut helper, socket) = helper_command(Path::new(&path), "enter", pod.name())?;
         let groups = groups.iter().map(AsFd::as_fd);
         let descriptors: Vec<_> = [input.as_fd()].into_iter().chain(groups).collect();
-        send_descriptors(&line, &descriptors)?;
-        pod.join(process, &kept.run)?;
+        send_descriptors(&socket, &descriptors)?;
+        pod.join(process, &record.run)?;
         let helper = helper.current_dir(".").stdout(output).stderr(errors);
-        Ok((helper.spawn()?, line))
+        Ok((helper.spawn()?, socket))
     });
-    let (mut child, line) =
+    let (mut child, socket) =
         started.map_err(|error| format!("failed to enter the instance: {error}"))?;
-    if let Err(SpawnError::Never(why) | SpawnError::NotNow(why)) = hand_over(line, &entry) {
+    if let Err(SpawnError::Permanent(reason) | SpawnError::Transient(reason)) =
+        send_order(socket, &order)
+    {
         // It may have ended by itself.
         let _ = child.kill().and_then(|()| child.wait());
-        return Err(why);
+        return Err(reason);
     }
     Ok(child)
 }
@@ -109,17 +113,17 @@ pub(super) fn spawn(
 /// If no agent started it. All other errors go to the order's sender.
 pub fn enter() -> Result<(), LaunchError> {
     let descriptors = receive_descriptors().map_err(LaunchError)?;
-    let (mut line, entry) = take::<Entry>().map_err(LaunchError)?;
-    let why = match entry.prepare(descriptors) {
-        Ok(mut command) => refused(&entry.program, &command.exec()),
-        Err(error) => SpawnError::NotNow(format!("failed to enter the instance: {error}")),
+    let (mut socket, order) = read_order::<ExecOrder>().map_err(LaunchError)?;
+    let reason = match order.prepare(descriptors) {
+        Ok(mut command) => exec_error(&order.program, &command.exec()),
+        Err(error) => SpawnError::Transient(format!("failed to enter the instance: {error}")),
     };
     // The sender may be gone.
-    let _ = serde_json::to_writer(&mut line, &why);
+    let _ = serde_json::to_writer(&mut socket, &reason);
     Ok(())
 }
 
-impl Entry {
+impl ExecOrder {
     /// Makes the calling process, which must be single-threaded, a part of the instance.
     fn prepare(&self, descriptors: Vec<OwnedFd>) -> io::Result<Command> {
         let mut descriptors = descriptors.into_iter();
@@ -132,7 +136,7 @@ impl Entry {
         for procs in descriptors {
             rustix::io::write(procs, b"0")?;
         }
-        self.account.iter().try_for_each(Account::take_on)?;
+        self.account.iter().try_for_each(Account::switch_to)?;
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).envs(&self.env).stdin(input);
         Ok(command)
@@ -140,14 +144,14 @@ impl Entry {
 }
 
 /// Sends descriptors with one byte of data, which a stream socket needs to carry them (unix(7)).
-fn send_descriptors(line: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+fn send_descriptors(socket: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); DESCRIPTORS];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
         return Err(io::Error::other("it has too many cgroups"));
     }
     sendmsg(
-        line,
+        socket,
         &[IoSlice::new(&[0])],
         &mut control,
         SendFlags::NOSIGNAL,

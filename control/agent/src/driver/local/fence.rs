@@ -41,11 +41,12 @@ use tokio::{
 
 use super::{
     durable,
+    error::SpawnError,
     job::Exit,
-    launch::{Launch, hand_over, take, waiting},
-    leftover::SignalledSet,
-    process::{SpawnError, kill_all},
-    surroundings::{own_mounts, own_processes},
+    launch::{Launch, helper_command, read_order, send_order},
+    orphans::SignalledSet,
+    process::kill_all,
+    sandbox::{mount_proc, unshare_mounts},
 };
 use crate::lease::{LeaseRecord, boot, since_boot};
 
@@ -57,7 +58,7 @@ const NO_DEADLINE: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// The agent's instructions to a fence.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct FenceOrder {
     /// The instance.
     pub(super) launch: Launch,
     /// The node that it runs on.
@@ -73,11 +74,11 @@ pub(super) struct Order {
     pub(super) grace: Duration,
 }
 
-impl Order {
+impl FenceOrder {
     /// Time that a single-writer instance has to stop after lease expiry.
     pub(super) fn grace(run: &Run) -> Duration {
-        let given = run.runtime.grace_s.map(|s| Duration::from_secs(s.into()));
-        given.unwrap_or(Duration::from_millis(STOP_GRACE_MS))
+        let configured = run.runtime.grace_s.map(|s| Duration::from_secs(s.into()));
+        configured.unwrap_or(Duration::from_millis(STOP_GRACE_MS))
     }
 
     fn signal(&self) -> Signal {
@@ -103,93 +104,94 @@ pub fn fence() -> Result<u8, FenceError> {
     if getpid() != Pid::from_raw(1) {
         return Err(FenceError::NotFirst);
     }
-    let (line, order) = take::<Order>()?;
+    let (socket, order) = read_order::<FenceOrder>()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    Ok(runtime.block_on(keep(&order, line))?)
+    Ok(runtime.block_on(supervise(&order, socket))?)
 }
 
 /// Starts the instance and supervises it until it exits or the lease expires.
-async fn keep(order: &Order, mut line: UnixStream) -> io::Result<u8> {
+async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8> {
     // The first process of a PID namespace receives only the signals that it handles.
-    let mut told = signal(SignalKind::terminate())?;
-    let mut ended = signal(SignalKind::child())?;
-    let mut alarm = Alarm::new()?;
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let mut sigchld = signal(SignalKind::child())?;
+    let mut timer = BootTimer::new()?;
     let boot = boot()?;
     // Read the clock last, so that a delay can only stop the instance early.
-    let look = || (ends(order, &boot), since_boot());
-    let started = start(order, look());
-    let (mut instance, mut term) = match started {
+    let read_lease = || (lease_deadline(order, &boot), since_boot());
+    let started = start(order, read_lease());
+    let (mut instance, mut deadline) = match started {
         Ok(started) => started,
-        Err(why) => {
+        Err(reason) => {
             // An agent that has gone meanwhile needs no answer.
-            let _ = line.write_all(&serde_json::to_vec(&why)?);
+            let _ = socket.write_all(&serde_json::to_vec(&reason)?);
             return Ok(0);
         }
     };
     // Standard input is another handle of it.
-    let _ = line.shutdown(Shutdown::Both);
+    let _ = socket.shutdown(Shutdown::Both);
     loop {
-        let (lease, now) = look();
-        let wake = match term.next(lease, now) {
-            Next::Run { until } => until,
-            Next::End { by } => {
+        let (lease, now) = read_lease();
+        let wake = match deadline.next(lease, now) {
+            FenceAction::Run { until } => until,
+            FenceAction::End { by } => {
                 if instance.code.is_none() {
                     instance.terminate("it has one writer, and the lease ended");
                 }
                 by
             }
-            Next::Kill => return Ok(instance.finish(order)),
+            FenceAction::Kill => return Ok(instance.finish(order)),
         };
-        alarm.set(wake)?;
+        timer.set(wake)?;
         tokio::select! {
             // A machine that shuts down signals the fence and the command at once.
             biased;
-            _ = told.recv() => instance.terminate("it was told to stop"),
-            _ = ended.recv() => match instance.reap() {
+            _ = sigterm.recv() => instance.terminate("it was told to stop"),
+            _ = sigchld.recv() => match instance.reap() {
                 Survivors::Nobody => return Ok(instance.finish(order)),
                 Survivors::Others => {
-                    instance.tell_others();
-                    if !instance.is_told {
-                        term.end(since_boot());
+                    instance.signal_orphans();
+                    if !instance.is_terminating {
+                        deadline.end(since_boot());
                     }
                 }
                 Survivors::All => {}
             },
-            ring = alarm.rings.recv() => ring.ok_or_else(|| io::Error::other("the alarm is broken"))?,
+            tick = timer.ticks.recv() => tick.ok_or_else(|| io::Error::other("the timer failed"))?,
         }
     }
 }
 
 fn start(
-    order: &Order,
+    order: &FenceOrder,
     (lease, now): (Option<Duration>, Duration),
 ) -> Result<(Instance, FenceDeadline), SpawnError> {
-    let Some(ends) = lease.filter(|ends| now < *ends) else {
-        let why = "it has one writer, and the cluster has no lease";
-        return Err(SpawnError::NotNow(why.to_owned()));
+    let Some(expiry) = lease.filter(|expiry| now < *expiry) else {
+        let reason = "it has one writer, and the cluster has no lease";
+        return Err(SpawnError::Transient(reason.to_owned()));
     };
-    let run = |error: io::Error| SpawnError::NotNow(format!("failed to run it: {error}"));
+    let run = |error: io::Error| SpawnError::Transient(format!("failed to run it: {error}"));
     // The fence finds leftover processes through its own /proc.
-    let mounted = own_mounts(&order.launch.surroundings.pods).and_then(|()| own_processes());
+    let mounted = unshare_mounts(&order.launch.sandbox.pods).and_then(|()| mount_proc());
     mounted.map_err(run)?;
-    let pod = &order.launch.surroundings.pod;
-    let (mut command, line) = waiting(Path::new("/proc/self/exe"), "launch", pod).map_err(run)?;
+    let pod = &order.launch.sandbox.pod;
+    let (mut command, socket) =
+        helper_command(Path::new("/proc/self/exe"), "launch", pod).map_err(run)?;
     let mut child = command.process_group(0).spawn().map_err(run)?;
-    drop(command); // And with it the other end of the line.
-    if let Err(why) = hand_over(line, &order.launch) {
+    drop(command); // And with it the other end of the socket.
+    if let Err(reason) = send_order(socket, &order.launch) {
         // It ends by itself, unless it hangs.
         let _ = child.kill().and_then(|()| child.wait());
-        return Err(why);
+        return Err(reason);
     }
     let child = i32::try_from(child.id()).expect("the kernel's pids are below 2^22");
     let instance = Instance::new(Pid::from_raw(child), order.signal());
-    Ok((instance, FenceDeadline::new(ends, order.grace)))
+    Ok((instance, FenceDeadline::new(expiry, order.grace)))
 }
 
 /// The instance's deadline as time since boot; `None` if the lease file is unreadable.
-fn ends(order: &Order, boot: &str) -> Option<Duration> {
+fn lease_deadline(order: &FenceOrder, boot: &str) -> Option<Duration> {
     let Some(path) = &order.lease else {
         return Some(NO_DEADLINE);
     };
@@ -198,7 +200,7 @@ fn ends(order: &Order, boot: &str) -> Option<Duration> {
 }
 
 /// Every process of the namespace but the fence.
-fn others() -> Vec<i32> {
+fn other_processes() -> Vec<i32> {
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     all.filter(|pid| *pid != 1).collect()
@@ -212,10 +214,10 @@ struct Instance {
     /// The command's exit code.
     code: Option<u8>,
     signal: Signal,
-    is_told: bool,
+    is_terminating: bool,
     /// The reason for which the command got the stop signal.
     interruption: Option<&'static str>,
-    told: SignalledSet,
+    signalled: SignalledSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,41 +235,42 @@ impl Instance {
             child,
             code: None,
             signal,
-            is_told: false,
+            is_terminating: false,
             interruption: None,
-            told: SignalledSet::default(),
+            signalled: SignalledSet::default(),
         }
     }
 
     /// Sends the stop signal to the command's process group.
-    fn terminate(&mut self, why: &'static str) {
-        if std::mem::replace(&mut self.is_told, true) {
+    fn terminate(&mut self, reason: &'static str) {
+        if std::mem::replace(&mut self.is_terminating, true) {
             return;
         }
-        tracing::warn!(why, "ending the instance");
+        tracing::warn!(reason, "ending the instance");
         if self.code.is_none() {
-            self.interruption = Some(why);
-            self.told.group = Some(self.child.as_raw());
+            self.interruption = Some(reason);
+            self.signalled.group = Some(self.child.as_raw());
             // It may have ended just now.
             let _ = killpg(self.child, self.signal);
         }
     }
 
     /// Sends the stop signal to leftover processes.
-    fn tell_others(&mut self) {
-        self.told.tell(&others(), self.signal);
+    fn signal_orphans(&mut self) {
+        self.signalled
+            .signal_orphans(&other_processes(), self.signal);
     }
 
     /// Records a job's exit; returns the fence's exit code.
-    fn finish(&self, order: &Order) -> u8 {
+    fn finish(&self, order: &FenceOrder) -> u8 {
         let code = self.code.unwrap_or(KILLED);
         let Some(path) = &order.exit else {
             return code;
         };
         // Nothing may outlast its grace while the disk is slow.
-        kill_all(&others());
+        kill_all(&other_processes());
         let exit = match self.interruption {
-            Some(why) => Exit::interrupted(code.into(), self.signal, why),
+            Some(reason) => Exit::interrupted(code.into(), self.signal, reason),
             None => Exit::with(code.into()),
         };
         if let Err(error) = durable::write(path, &exit) {
@@ -302,14 +305,14 @@ impl Instance {
 /// An instance's deadline, on the boot clock.
 #[derive(Debug)]
 struct FenceDeadline {
-    ends: Duration,
-    is_over: bool,
+    expiry: Duration,
+    is_expired: bool,
     /// Time from the deadline to SIGKILL.
     grace: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum FenceAction {
     /// Let it run, and check again at `until`.
     Run { until: Duration },
     /// Send the stop signal.
@@ -319,56 +322,56 @@ enum Next {
 }
 
 impl FenceDeadline {
-    fn new(ends: Duration, grace: Duration) -> Self {
+    fn new(expiry: Duration, grace: Duration) -> Self {
         Self {
-            ends,
-            is_over: false,
+            expiry,
+            is_expired: false,
             grace,
         }
     }
 
     /// The command exited at `now` and left processes behind.
     fn end(&mut self, now: Duration) {
-        if !std::mem::replace(&mut self.is_over, true) {
-            self.ends = self.ends.min(now);
+        if !std::mem::replace(&mut self.is_expired, true) {
+            self.expiry = self.expiry.min(now);
         }
     }
 
     /// The next action, given the deadline read from the lease file. With `None` the previous deadline applies. Once
     /// termination has begun, a renewal does not cancel it.
-    fn next(&mut self, lease: Option<Duration>, now: Duration) -> Next {
-        if !self.is_over {
-            self.ends = lease.unwrap_or(self.ends);
-            self.is_over = now >= self.ends;
+    fn next(&mut self, lease: Option<Duration>, now: Duration) -> FenceAction {
+        if !self.is_expired {
+            self.expiry = lease.unwrap_or(self.expiry);
+            self.is_expired = now >= self.expiry;
         }
-        let by = self.ends + self.grace;
-        if !self.is_over {
-            Next::Run { until: self.ends }
+        let by = self.expiry + self.grace;
+        if !self.is_expired {
+            FenceAction::Run { until: self.expiry }
         } else if now < by {
-            Next::End { by }
+            FenceAction::End { by }
         } else {
-            Next::Kill
+            FenceAction::Kill
         }
     }
 }
 
 /// A timer on the boot clock. It fires on resume if it expired during suspension.
 #[derive(Debug)]
-struct Alarm {
+struct BootTimer {
     timer: Arc<TimerFd>,
-    rings: mpsc::Receiver<()>,
+    ticks: mpsc::Receiver<()>,
 }
 
-impl Alarm {
+impl BootTimer {
     fn new() -> io::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
         let timer = Arc::new(timer);
-        let (ring, rings) = mpsc::channel(1);
-        let waits = timer.clone();
+        let (tick, ticks) = mpsc::channel(1);
+        let waiter = timer.clone();
         std::thread::Builder::new().spawn(move || {
-            while waits.wait().is_ok() && ring.blocking_send(()).is_ok() {}
+            while waiter.wait().is_ok() && tick.blocking_send(()).is_ok() {}
         })?;
-        Ok(Self { timer, rings })
+        Ok(Self { timer, ticks })
     }
 
     fn set(&self, at: Duration) -> io::Result<()> {
@@ -391,43 +394,51 @@ mod tests {
 
     #[test]
     fn an_instance_runs_as_long_as_its_lease_is_renewed() {
-        let mut term = FenceDeadline::new(at(10), GRACE);
+        let mut deadline = FenceDeadline::new(at(10), GRACE);
         for (lease, now, until) in [
             (Some(10), 0, 10),
             (Some(17), 10, 17),
             (None, 16, 17), // The file cannot be read: the last word counts.
             (Some(12), 11, 12),
         ] {
-            let next = term.next(lease.map(at), at(now));
-            assert_eq!(next, Next::Run { until: at(until) }, "{lease:?} at {now}");
+            let next = deadline.next(lease.map(at), at(now));
+            assert_eq!(
+                next,
+                FenceAction::Run { until: at(until) },
+                "{lease:?} at {now}"
+            );
         }
     }
 
     #[test]
     fn an_instance_without_a_lease_ends_politely_and_then_by_force() {
-        let mut term = FenceDeadline::new(at(10), GRACE);
+        let mut deadline = FenceDeadline::new(at(10), GRACE);
         let by = at(10) + GRACE;
-        assert_eq!(term.next(Some(at(10)), at(10)), Next::End { by });
+        assert_eq!(deadline.next(Some(at(10)), at(10)), FenceAction::End { by });
         let late = Some(at(60));
-        assert_eq!(term.next(late, at(12)), Next::End { by }, "a late renewal");
-        assert_eq!(term.next(late, by), Next::Kill);
+        assert_eq!(
+            deadline.next(late, at(12)),
+            FenceAction::End { by },
+            "a late renewal"
+        );
+        assert_eq!(deadline.next(late, by), FenceAction::Kill);
     }
 
     #[test]
     fn what_a_command_left_has_the_grace_whatever_becomes_of_the_lease() {
-        let mut term = FenceDeadline::new(at(60), GRACE);
-        term.end(at(12));
+        let mut deadline = FenceDeadline::new(at(60), GRACE);
+        deadline.end(at(12));
         let by = at(12) + GRACE;
-        assert_eq!(term.next(Some(at(70)), at(12)), Next::End { by });
-        term.end(at(14));
-        assert_eq!(term.next(Some(at(70)), at(14)), Next::End { by });
-        assert_eq!(term.next(None, by), Next::Kill);
+        assert_eq!(deadline.next(Some(at(70)), at(12)), FenceAction::End { by });
+        deadline.end(at(14));
+        assert_eq!(deadline.next(Some(at(70)), at(14)), FenceAction::End { by });
+        assert_eq!(deadline.next(None, by), FenceAction::Kill);
     }
 
     #[test]
     fn a_machine_that_slept_through_the_grace_gives_none() {
-        let mut term = FenceDeadline::new(at(10), GRACE);
-        assert_eq!(term.next(None, at(3600)), Next::Kill);
+        let mut deadline = FenceDeadline::new(at(10), GRACE);
+        assert_eq!(deadline.next(None, at(3600)), FenceAction::Kill);
     }
 
     #[test]
@@ -452,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_the_first_process_is_no_fence() {
+    fn a_fence_must_be_the_first_process() {
         let error = fence().unwrap_err().to_string();
         assert!(error.contains("weft agent"), "{error}");
     }

@@ -41,19 +41,19 @@ impl Exit {
     }
 
     /// The end of a process that was told to stop. It has not finished its work, so it fails even if it exits with 0.
-    pub(super) fn interrupted(code: i32, signal: Signal, why: &str) -> Self {
+    pub(super) fn interrupted(code: i32, signal: Signal, cause: &str) -> Self {
         let code = if code == 0 { 128 + signal as i32 } else { code };
-        let reason = format!("interrupted with code {code}: {why}");
+        let reason = format!("interrupted with code {code}: {cause}");
         Self { code, reason }
     }
 
     /// The end of a process that left no exit code.
     fn lost() -> Self {
-        let why = "it was killed, or its machine went down";
-        Self::interrupted(0, Signal::SIGKILL, why)
+        let cause = "it was killed, or its machine went down";
+        Self::interrupted(0, Signal::SIGKILL, cause)
     }
 
-    /// Whether the job is not started again.
+    /// True if the job is not started again.
     pub(super) fn completes(&self, restart: Restart) -> bool {
         match restart {
             Restart::Always => false,
@@ -93,14 +93,14 @@ impl Job {
     }
 
     /// Records that its next process is about to start.
-    pub(super) fn begin(&self, kept: &PodRecord) -> io::Result<()> {
+    pub(super) fn begin(&self, record: &PodRecord) -> io::Result<()> {
         self.remove()?;
         fs::create_dir_all(&self.dir)?;
         let start = Start {
-            id: kept.id.clone(),
-            node: kept.node.clone(),
-            life: kept.life + 1,
-            restart: kept.run.runtime.restart,
+            id: record.id.clone(),
+            node: record.node.clone(),
+            life: record.starts + 1,
+            restart: record.run.runtime.restart,
         };
         durable::write(&self.start_path(), &start)
     }
@@ -113,10 +113,12 @@ impl Job {
         self.dir.join("exit.json")
     }
 
-    /// The exit of its process, which has ended. `seen` is the exit code of its fence, if this agent started that.
-    pub(super) fn exit(&self, seen: Option<i32>) -> Exit {
+    /// The exit of its process, which has ended. `child_code` is the exit code of its fence, if this agent started that.
+    pub(super) fn exit(&self, child_code: Option<i32>) -> Exit {
         let recorded = durable::read(&self.exit_path()).ok().flatten();
-        recorded.or(seen.map(Exit::with)).unwrap_or_else(Exit::lost)
+        recorded
+            .or(child_code.map(Exit::with))
+            .unwrap_or_else(Exit::lost)
     }
 
     /// The instance and its status if it has completed, given that no process of it runs.
@@ -145,8 +147,8 @@ impl Job {
     }
 
     /// Copies the pod's logs, which go with its folder.
-    pub(super) fn keep_logs(&self, pod: &Pod) -> io::Result<()> {
-        pod.take_output()?;
+    pub(super) fn archive_logs(&self, pod: &Pod) -> io::Result<()> {
+        pod.drain_output()?;
         let mut pairs = pod.logs().into_iter().zip(self.logs());
         pairs.try_for_each(|(from, to)| match fs::copy(from, to) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  agent (or fence) --Launch--> weft launch --exec--> the instance's command
-//!                  <--why not--'
+//!                  <---error---'
 //! ```
 
 use std::{
@@ -25,13 +25,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     account::Account,
-    private::WORKING_DIR,
-    process::{IDENTITY_FILE, SpawnError, refused},
-    surroundings::InstanceSandbox,
+    environment::IDENTITY_FILE,
+    error::{SpawnError, exec_error},
+    private_dirs::WORKING_DIR,
+    sandbox::Sandbox,
 };
 
 /// Timeout for starting the command.
-const PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The order for a launcher.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ pub(super) struct Launch {
     pub(super) env: BTreeMap<String, String>,
     /// Defaults to the instance's private working directory.
     pub(super) working_dir: Option<String>,
-    pub(super) surroundings: InstanceSandbox,
+    #[serde(rename = "surroundings")]
+    pub(super) sandbox: Sandbox,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -53,10 +55,10 @@ pub struct LaunchError(#[source] pub(super) io::Error);
 /// # Errors
 /// If no agent started it. All other errors go to the order's sender.
 pub fn launch() -> Result<(), LaunchError> {
-    let (mut line, order) = take::<Launch>().map_err(LaunchError)?;
-    let why = order.start();
+    let (mut socket, order) = read_order::<Launch>().map_err(LaunchError)?;
+    let reason = order.start();
     // The sender may be gone.
-    let _ = serde_json::to_writer(&mut line, &why);
+    let _ = serde_json::to_writer(&mut socket, &reason);
     Ok(())
 }
 
@@ -64,22 +66,22 @@ impl Launch {
     /// Executes the program; returns only on failure.
     fn start(&self) -> SpawnError {
         let Some((program, arguments)) = self.command.split_first() else {
-            return SpawnError::Never("it has no command".to_owned());
+            return SpawnError::Permanent("it has no command".to_owned());
         };
         let env = self.env.iter().filter(|(name, _)| *name != IDENTITY_FILE);
         let words = self.command.iter().chain(env.map(|(_, value)| value));
-        if let Err(error) = self.surroundings.enter(words.map(String::as_str)) {
-            return SpawnError::NotNow(format!("failed to prepare its surroundings: {error}"));
+        if let Err(error) = self.sandbox.enter(words.map(String::as_str)) {
+            return SpawnError::Transient(format!("failed to prepare its sandbox: {error}"));
         }
         let dir = self.working_dir.as_deref().unwrap_or(WORKING_DIR);
         if let Err(error) = env::set_current_dir(dir) {
-            return SpawnError::Never(format!(
+            return SpawnError::Permanent(format!(
                 "workingDir: {dir:?} cannot be used: {error}: make it on this machine, or mount a volume there"
             ));
         }
-        let account = self.surroundings.account.as_ref();
-        if let Some(Err(error)) = account.map(Account::take_on) {
-            return SpawnError::NotNow(format!("user: failed to become it: {error}"));
+        let account = self.sandbox.account.as_ref();
+        if let Some(Err(error)) = account.map(Account::switch_to) {
+            return SpawnError::Transient(format!("user: failed to become it: {error}"));
         }
         let error = Command::new(program)
             .args(arguments)
@@ -87,50 +89,54 @@ impl Launch {
             .envs(&self.env)
             .stdin(Stdio::null())
             .exec();
-        refused(program, &error)
+        exec_error(program, &error)
     }
 }
 
 /// Builds the command `weft VERB POD` and the socket on which it awaits its order. It runs this binary, even if the
 /// file has been replaced.
-pub(super) fn waiting(weft: &Path, verb: &str, pod: &str) -> io::Result<(Command, UnixStream)> {
-    let (own, its) = UnixStream::pair()?;
+pub(super) fn helper_command(
+    weft: &Path,
+    verb: &str,
+    pod: &str,
+) -> io::Result<(Command, UnixStream)> {
+    let (ours, theirs) = UnixStream::pair()?;
     let mut command = Command::new(weft);
     command
         .arg0("weft")
         .args([verb, pod])
         .env_clear()
         .current_dir("/")
-        .stdin(OwnedFd::from(its));
-    Ok((command, own))
+        .stdin(OwnedFd::from(theirs));
+    Ok((command, ours))
 }
 
 /// Sends the order and returns the outcome. A successful exec sends no reply.
-pub(super) fn hand_over(mut line: UnixStream, order: &impl Serialize) -> Result<(), SpawnError> {
-    let mut talk = || {
-        line.set_read_timeout(Some(PATIENCE))?;
-        line.write_all(&serde_json::to_vec(order)?)?;
-        line.shutdown(Shutdown::Write)?;
-        let mut answer = Vec::new();
-        line.read_to_end(&mut answer)?;
-        io::Result::Ok(answer)
+pub(super) fn send_order(mut socket: UnixStream, order: &impl Serialize) -> Result<(), SpawnError> {
+    let mut exchange = || {
+        socket.set_read_timeout(Some(START_TIMEOUT))?;
+        socket.write_all(&serde_json::to_vec(order)?)?;
+        socket.shutdown(Shutdown::Write)?;
+        let mut reply = Vec::new();
+        socket.read_to_end(&mut reply)?;
+        io::Result::Ok(reply)
     };
-    match talk() {
-        Ok(answer) if answer.is_empty() => Ok(()),
-        Ok(answer) => Err(serde_json::from_slice(&answer).unwrap_or_else(|error| {
-            SpawnError::NotNow(format!("its start was answered with nonsense: {error}"))
+    match exchange() {
+        Ok(reply) if reply.is_empty() => Ok(()),
+        Ok(reply) => Err(serde_json::from_slice(&reply).unwrap_or_else(|error| {
+            SpawnError::Transient(format!("its launcher sent an invalid reply: {error}"))
         })),
-        Err(error) => Err(SpawnError::NotNow(format!(
-            "its process did not say whether it runs: {error}"
+        Err(error) => Err(SpawnError::Transient(format!(
+            "its launcher did not reply: {error}"
         ))),
     }
 }
 
 /// Reads an order from standard input; returns it with the socket for the reply.
-pub(super) fn take<T: DeserializeOwned>() -> io::Result<(UnixStream, T)> {
-    let mut line = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    line.peer_addr()?;
+pub(super) fn read_order<T: DeserializeOwned>() -> io::Result<(UnixStream, T)> {
+    let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.peer_addr()?;
     let mut order = Vec::new();
-    line.read_to_end(&mut order)?;
-    Ok((line, serde_json::from_slice(&order)?))
+    socket.read_to_end(&mut order)?;
+    Ok((socket, serde_json::from_slice(&order)?))
 }

@@ -43,7 +43,7 @@ struct Listener {
 
 impl Listener {
     /// The families on which it accepts connections to one of `addresses`.
-    fn hears(&self, addresses: &[IpAddr]) -> Families {
+    fn families_for(&self, addresses: &[IpAddr]) -> Families {
         let is_any = self.address.is_unspecified();
         let has = |family: fn(&IpAddr) -> bool| {
             let mut own = addresses.iter().filter(|address| family(address));
@@ -65,50 +65,53 @@ impl Listener {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PortCheckError {
     /// The sock_diag query failed.
-    #[error("failed to ask the kernel who listens")]
+    #[error("failed to list the listening sockets")]
     Unknown(#[from] io::Error),
     /// One of its ports takes no connections.
-    #[error("it takes no connection on TCP port {port}: {why}")]
-    Port { port: u16, why: String },
+    #[error("it takes no connection on TCP port {port}: {reason}")]
+    Port { port: u16, reason: String },
 }
 
-/// Whether the TCP ports of `ports` take connections to `addresses` in the calling thread's network namespace, and by
+/// Checks that the TCP ports of `ports` take connections to `addresses` in the calling thread's network namespace, and by
 /// which families.
-pub(super) fn listens(ports: &[Port], addresses: &[IpAddr]) -> Result<Families, PortCheckError> {
+pub(super) fn listening_families(
+    ports: &[Port],
+    addresses: &[IpAddr],
+) -> Result<Families, PortCheckError> {
     let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let tcp: Vec<u16> = tcp.map(|port| port.target_port).collect();
     if tcp.is_empty() {
         return Ok(Families::BOTH);
     }
-    let families = judge(&tcp, addresses, &listeners()?)?;
+    let families = check_ports(&tcp, addresses, &listeners()?)?;
     if families.v4 {
         return Ok(families);
     }
     // IPv4 is listed first, so a server that starts between the two dumps looks IPv6-only.
-    judge(&tcp, addresses, &listeners()?)
+    check_ports(&tcp, addresses, &listeners()?)
 }
 
-fn judge(
+fn check_ports(
     ports: &[u16],
     addresses: &[IpAddr],
     all: &[Listener],
 ) -> Result<Families, PortCheckError> {
-    let mut heard = Families::NONE;
+    let mut accepted = Families::NONE;
     for &port in ports {
         let on_port = || all.iter().filter(move |listener| listener.port == port);
-        let deaf = |why: String| PortCheckError::Port { port, why };
+        let closed = |reason: String| PortCheckError::Port { port, reason };
         let mut families = Families::NONE;
         for listener in on_port().filter(|listener| !listener.is_full) {
-            families = families | listener.hears(addresses);
+            families = families | listener.families_for(addresses);
         }
         if families != Families::NONE {
-            heard = heard | families;
+            accepted = accepted | families;
             continue;
         }
         let Some(listener) = on_port().next() else {
-            return Err(deaf("nothing listens there".to_owned()));
+            return Err(closed("nothing listens there".to_owned()));
         };
-        return Err(deaf(match listener.hears(addresses) {
+        return Err(closed(match listener.families_for(addresses) {
             Families::NONE => format!(
                 "it listens on {} alone, which nobody else reaches",
                 listener.address
@@ -116,7 +119,7 @@ fn judge(
             _ => "it does not accept them, and its queue is full".to_owned(),
         }));
     }
-    Ok(heard)
+    Ok(accepted)
 }
 
 fn listeners() -> io::Result<Vec<Listener>> {
@@ -144,14 +147,14 @@ fn dump(family: u8, all: &mut Vec<Listener>) -> io::Result<()> {
     let mut datagram = vec![0; DATAGRAM];
     loop {
         let length = recv(netlink.as_raw_fd(), &mut datagram, MsgFlags::empty())?;
-        if !take(&datagram[..length], all)? {
+        if !parse_datagram(&datagram[..length], all)? {
             return Ok(());
         }
     }
 }
 
 /// Parses one datagram; returns whether more follow.
-fn take(mut datagram: &[u8], all: &mut Vec<Listener>) -> io::Result<bool> {
+fn parse_datagram(mut datagram: &[u8], all: &mut Vec<Listener>) -> io::Result<bool> {
     let short = || io::Error::other("a message of the kernel ends early");
     while !datagram.is_empty() {
         let length = u32_at(datagram, 0).ok_or_else(short)? as usize;
@@ -248,8 +251,8 @@ mod tests {
             (vec![on("fd00::22")], false, true),
             (vec![on("127.0.0.1"), on("fd00::22")], false, true),
         ] {
-            let heard = judge(&[80], &own(), &listeners).unwrap();
-            assert_eq!(heard, Families { v4, v6 }, "{listeners:?}");
+            let accepted = check_ports(&[80], &own(), &listeners).unwrap();
+            assert_eq!(accepted, Families { v4, v6 }, "{listeners:?}");
         }
     }
 
@@ -259,7 +262,7 @@ mod tests {
             is_full: true,
             ..on("::")
         };
-        for (ports, listeners, why) in [
+        for (ports, listeners, reason) in [
             (
                 [80, 81],
                 vec![on("::")],
@@ -268,8 +271,10 @@ mod tests {
             ([80, 80], vec![on("127.0.0.1")], "on 127.0.0.1 alone"),
             ([80, 80], vec![full], "its queue is full"),
         ] {
-            let said = judge(&ports, &own(), &listeners).unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+            let message = check_ports(&ports, &own(), &listeners)
+                .unwrap_err()
+                .to_string();
+            assert!(message.contains(reason), "{message}");
         }
     }
 

@@ -15,7 +15,7 @@ const CHUNK: usize = 32 << 10;
 
 /// A reader of an instance's output.
 #[derive(Debug)]
-pub(super) struct Output {
+pub(super) struct LogReader {
     /// The current log file.
     path: PathBuf,
     /// Files still to read, oldest first.
@@ -24,7 +24,7 @@ pub(super) struct Output {
     at: u64,
 }
 
-impl Output {
+impl LogReader {
     /// Opens a log and its rotated file, at the start or at the last `tail` lines.
     pub(super) fn open([path, older]: [PathBuf; 2], tail: Option<u64>) -> io::Result<Self> {
         // Open the newer file first: a concurrent rotation then yields it twice instead of skipping a file.
@@ -74,7 +74,7 @@ impl Output {
         loop {
             let is_last = self.files.len() < 2;
             // Check before reading: later output is read with the next file.
-            let is_over = is_last && self.is_over()?;
+            let is_rotated = is_last && self.is_rotated()?;
             if let Some(file) = self.files.front() {
                 let read = file.read_at(&mut text, self.at)?;
                 if read > 0 {
@@ -83,7 +83,7 @@ impl Output {
                     return Ok(Some(text));
                 }
             }
-            if is_last && !is_over {
+            if is_last && !is_rotated {
                 return Ok(None);
             }
             self.files.pop_front();
@@ -95,7 +95,7 @@ impl Output {
     }
 
     /// Whether the log was rotated or truncated.
-    fn is_over(&self) -> io::Result<bool> {
+    fn is_rotated(&self) -> io::Result<bool> {
         let written = match fs::metadata(&self.path) {
             Ok(written) => written,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
@@ -120,7 +120,7 @@ fn open(path: &Path) -> io::Result<Option<File>> {
 mod tests {
     use super::*;
 
-    fn all(output: &mut Output) -> String {
+    fn all(output: &mut LogReader) -> String {
         let mut text = Vec::new();
         while let Some(more) = output.read().unwrap() {
             text.extend(more);
@@ -143,20 +143,20 @@ mod tests {
             (Some(4), "a\nb\nc\nd\n"),
             (Some(9), "a\nb\nc\nd\n"),
         ] {
-            let mut output = Output::open(logs.clone(), tail).unwrap();
+            let mut output = LogReader::open(logs.clone(), tail).unwrap();
             assert_eq!(all(&mut output), want, "{tail:?}");
         }
         fs::write(&logs[0], "c\nd").unwrap();
-        let mut output = Output::open(logs, Some(1)).unwrap();
+        let mut output = LogReader::open(logs, Some(1)).unwrap();
         assert_eq!(all(&mut output), "d", "a line that is not ended counts");
     }
 
     #[test]
-    fn who_follows_misses_nothing_when_the_log_is_put_aside_and_when_it_goes() {
+    fn a_follower_misses_nothing_when_the_log_is_rotated_or_removed() {
         let dir = tempfile::tempdir().unwrap();
         let logs = ["log", "log.1"].map(|name| dir.path().join(name));
         let [log, older] = &logs;
-        let mut output = Output::open(logs.clone(), Some(0)).unwrap();
+        let mut output = LogReader::open(logs.clone(), Some(0)).unwrap();
         assert_eq!(all(&mut output), "", "nothing is written yet");
         fs::write(log, "one\n").unwrap();
         assert_eq!(all(&mut output), "one\n");

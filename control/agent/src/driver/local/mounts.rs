@@ -23,13 +23,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::Account,
-    private::{MountSource, at},
-    process::SpawnError,
+    error::{SpawnError, with_path},
+    private_dirs::MountSource,
     volumes::VolumeStore,
 };
 
 /// The staging directory for files, in the instance's private `/run`.
-const WRITTEN: &str = "/run/.weft-files";
+const STAGING_DIR: &str = "/run/.weft-files";
 
 /// A bind mount of a directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub(super) fn volumes(
         let from = match &volume.host_path {
             Some(path) if Path::new(path).is_dir() => PathBuf::from(path),
             Some(path) => {
-                return Err(SpawnError::Never(format!(
+                return Err(SpawnError::Permanent(format!(
                     "volumes[{}].hostPath: {path:?} is no directory of this machine: make it there, or leave hostPath out",
                     volume.name
                 )));
@@ -81,7 +81,7 @@ pub(super) fn volumes(
                     false => store.prepare((id, &volume.name), &to, account.map(Account::owner)),
                 };
                 dir.map_err(|error| {
-                    SpawnError::NotNow(format!("volumes[{}]: {error}", volume.name))
+                    SpawnError::Transient(format!("volumes[{}]: {error}", volume.name))
                 })?
             }
         };
@@ -99,7 +99,7 @@ pub(super) fn volumes(
 /// Creates an `emptyDir`, which any user may write to, as on Kubernetes.
 fn empty_dir(dir: PathBuf) -> io::Result<PathBuf> {
     if !dir.is_dir() {
-        fs::create_dir(&dir).map_err(at("make", &dir))?;
+        fs::create_dir(&dir).map_err(with_path("make", &dir))?;
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
     }
     Ok(dir)
@@ -110,17 +110,17 @@ fn empty_dir(dir: PathBuf) -> io::Result<PathBuf> {
 pub(super) struct Volumes<'a>(Vec<(MountSource, &'a Bind)>);
 
 impl<'a> Volumes<'a> {
-    pub(super) fn hold(binds: &'a [Bind]) -> io::Result<Self> {
-        let held = binds
+    pub(super) fn open(binds: &'a [Bind]) -> io::Result<Self> {
+        let sources = binds
             .iter()
             .map(|bind| Ok((MountSource::new(&bind.from)?, bind)));
-        held.collect::<io::Result<_>>().map(Self)
+        sources.collect::<io::Result<_>>().map(Self)
     }
 
     /// Mounts them in the caller's private mount namespace.
-    pub(super) fn show(&self) -> io::Result<()> {
-        for (held, bind) in &self.0 {
-            held.bind_new(&bind.to)?;
+    pub(super) fn mount(&self) -> io::Result<()> {
+        for (source, bind) in &self.0 {
+            source.create_and_bind(&bind.to)?;
             if bind.read_only {
                 read_only(&bind.to)?;
             }
@@ -133,7 +133,7 @@ impl<'a> Volumes<'a> {
 pub(super) fn read_only(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
     let done = mount(None::<&str>, path, None::<&str>, flags, None::<&str>);
-    done.map_err(|error| at("protect", path)(error.into()))
+    done.map_err(|error| with_path("protect", path)(error.into()))
 }
 
 /// Writes the files and bind-mounts each at its path.
@@ -141,18 +141,18 @@ pub(super) fn write(files: &[MountedFile], account: Option<&Account>) -> io::Res
     if files.is_empty() {
         return Ok(());
     }
-    let dir = Path::new(WRITTEN);
+    let dir = Path::new(STAGING_DIR);
     fs::create_dir(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
     for (number, file) in files.iter().enumerate() {
-        let written = dir.join(number.to_string());
-        let mut new = File::create(&written)?;
+        let staged = dir.join(number.to_string());
+        let mut new = File::create(&staged)?;
         new.write_all(&file.content)?;
         if let Some(account) = account {
-            account.own(&written)?;
+            account.chown(&staged)?;
         }
-        fs::set_permissions(&written, fs::Permissions::from_mode(file.mode))?;
-        MountSource::new(&written)?.bind_new(Path::new(&file.path))?;
+        fs::set_permissions(&staged, fs::Permissions::from_mode(file.mode))?;
+        MountSource::new(&staged)?.create_and_bind(Path::new(&file.path))?;
     }
     // The bind mounts keep the files alive.
     fs::remove_dir_all(dir)

@@ -46,21 +46,21 @@ use tokio::{
 
 use super::{
     cgroup::Cgroups,
-    pod::{Pod, Process},
-    process::{is_alive, this_process},
+    pod::Pod,
+    process::{Process, is_alive, this_process},
 };
 
 /// Rotation threshold, bytes. Two files are kept.
-pub(super) const LOG_MAX: u64 = 4 << 20;
+const MAX_LOG_BYTES: u64 = 4 << 20;
 /// Read at once, bytes: the size of a pipe by default.
 const CHUNK: usize = 64 << 10;
 /// Pipe capacity, bytes, which buffers output while no recorder runs: the kernel's limit
 /// (`/proc/sys/fs/pipe-max-size`).
-const PIPE: i32 = 1 << 20;
+const PIPE_BYTES: i32 = 1 << 20;
 /// Timeout for the recorder to open a pipe.
-const PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before restarting a recorder.
-const BACK_OFF: Duration = Duration::from_millis(250);
+const RESTART_DELAY: Duration = Duration::from_millis(250);
 /// Polling interval while the previous recorder exits.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -70,7 +70,7 @@ pub(super) struct Recorder {
     weft: PathBuf,
     run_dir: PathBuf,
     cgroups: Arc<Cgroups>,
-    line: Mutex<Option<BufReader<UnixStream>>>,
+    socket: Mutex<Option<BufReader<UnixStream>>>,
     closed: AtomicBool,
 }
 
@@ -85,21 +85,21 @@ impl Recorder {
             weft: weft.to_owned(),
             run_dir: run_dir.to_owned(),
             cgroups,
-            line: Mutex::default(),
+            socket: Mutex::default(),
             closed: AtomicBool::new(false),
         });
         let child = recorder.spawn()?;
-        let keeps = recorder.clone();
+        let supervisor = recorder.clone();
         std::thread::Builder::new()
             .name("recorder".to_owned())
-            .spawn(move || keeps.keep(child))?;
+            .spawn(move || supervisor.supervise(child))?;
         Ok(recorder)
     }
 
     /// Lets the recorder go on alone until the last instance has ended.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
-        self.line().take();
+        self.socket().take();
     }
 
     /// The pipe that an instance is to print into; the recorder reads it already, so that nothing gets lost.
@@ -115,42 +115,42 @@ impl Recorder {
         // Any user must be able to open /dev/stdout.
         fchmod(&pipe, Mode::from_bits_truncate(0o622))?;
         // If the kernel refuses, the default size stays.
-        let _ = fcntl(&pipe, FcntlArg::F_SETPIPE_SZ(PIPE));
-        let mut line = self.line();
-        let told = line.as_mut().map(|line| -> io::Result<()> {
-            writeln!(line.get_mut(), "{}", pod.name())?;
-            match line.read_line(&mut String::new())? {
+        let _ = fcntl(&pipe, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES));
+        let mut socket = self.socket();
+        let announced = socket.as_mut().map(|socket| -> io::Result<()> {
+            writeln!(socket.get_mut(), "{}", pod.name())?;
+            match socket.read_line(&mut String::new())? {
                 0 => Err(ErrorKind::UnexpectedEof.into()),
                 _ => Ok(()),
             }
         });
-        told.unwrap_or_else(|| Err(ErrorKind::NotConnected.into()))?;
+        announced.unwrap_or_else(|| Err(ErrorKind::NotConnected.into()))?;
         Ok(pipe)
     }
 
-    fn line(&self) -> std::sync::MutexGuard<'_, Option<BufReader<UnixStream>>> {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+    fn socket(&self) -> std::sync::MutexGuard<'_, Option<BufReader<UnixStream>>> {
+        self.socket.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn spawn(&self) -> io::Result<Child> {
-        let (own, its) = UnixStream::pair()?;
-        own.set_read_timeout(Some(PATIENCE))?;
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(OPEN_TIMEOUT))?;
         let child = Command::new(&self.weft)
             .arg0("weft")
             .arg("output")
             .arg(&self.run_dir)
             .current_dir("/")
-            .stdin(OwnedFd::from(its))
+            .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()?;
         self.cgroups.keep(child.id());
-        *self.line() = Some(BufReader::new(own));
+        *self.socket() = Some(BufReader::new(ours));
         Ok(child)
     }
 
-    fn keep(&self, child: Child) {
+    fn supervise(&self, child: Child) {
         let mut child = Some(child);
         loop {
             let ended = child.take().map(|mut child| child.wait());
@@ -158,7 +158,7 @@ impl Recorder {
                 return;
             }
             tracing::warn!(?ended, "the recorder of the instances' output ended");
-            std::thread::sleep(BACK_OFF);
+            std::thread::sleep(RESTART_DELAY);
             match self.spawn() {
                 Ok(next) => child = Some(next),
                 Err(error) => tracing::error!(%error, "failed to run a recorder"),
@@ -183,18 +183,18 @@ pub enum OutputError {
 /// # Errors
 /// If no agent started it, or it cannot do its work.
 pub fn record(run_dir: &Path) -> Result<(), OutputError> {
-    let line = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    line.peer_addr().map_err(|_| OutputError::NoAgent)?;
-    let _lock = take_over(&run_dir.join("output"))?;
-    line.set_nonblocking(true)?;
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.peer_addr().map_err(|_| OutputError::NoAgent)?;
+    let _lock = replace_recorder(&run_dir.join("output"))?;
+    socket.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    Ok(runtime.block_on(serve(&run_dir.join("pods"), line))?)
+    Ok(runtime.block_on(serve(&run_dir.join("pods"), socket))?)
 }
 
 /// Stops the recorder registered at `path`, if any, and registers this process.
-fn take_over(path: &Path) -> io::Result<Flock<File>> {
+fn replace_recorder(path: &Path) -> io::Result<Flock<File>> {
     loop {
         let file = File::options()
             .create(true)
@@ -223,9 +223,9 @@ fn take_over(path: &Path) -> io::Result<Flock<File>> {
     }
 }
 
-async fn serve(pods: &Path, line: UnixStream) -> io::Result<()> {
-    let mut told = signal(SignalKind::terminate())?;
-    let (names, mut answers) = tokio::net::UnixStream::from_std(line)?.into_split();
+async fn serve(pods: &Path, socket: UnixStream) -> io::Result<()> {
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let (names, mut acks) = tokio::net::UnixStream::from_std(socket)?.into_split();
     let mut names = tokio::io::BufReader::new(names).lines();
     let mut pipes = Pipes::default();
     for pod in Pod::list(pods)? {
@@ -234,11 +234,11 @@ async fn serve(pods: &Path, line: UnixStream) -> io::Result<()> {
     let mut has_agent = true;
     loop {
         tokio::select! {
-            _ = told.recv() => return Ok(()),
+            _ = sigterm.recv() => return Ok(()),
             name = names.next_line(), if has_agent => match name {
                 Ok(Some(name)) => {
                     pipes.follow(Pod::named(pods, name));
-                    has_agent = answers.write_all(b"\n").await.is_ok();
+                    has_agent = acks.write_all(b"\n").await.is_ok();
                 }
                 _ => has_agent = false,
             },
@@ -267,7 +267,7 @@ impl Pipes {
         let mut log = Log::new(pod.log());
         if let Some(pipe) = open(&pod, &mut log) {
             let name = pod.name().to_owned();
-            let task = self.tasks.spawn(carry(pipe, log));
+            let task = self.tasks.spawn(copy_to_log(pipe, log));
             self.by_pod.insert(name, task);
         }
     }
@@ -292,13 +292,13 @@ fn open(pod: &Pod, log: &mut Log) -> Option<pipe::Receiver> {
 }
 
 /// Reads the pipe until nobody has it open any more.
-async fn carry(pipe: pipe::Receiver, mut log: Log) {
+async fn copy_to_log(pipe: pipe::Receiver, mut log: Log) {
     let mut chunk = vec![0; CHUNK];
     // Lock the folder: the instance has the pipe open and could hold a lock on that.
     let folder = log.path.parent().and_then(|folder| File::open(folder).ok());
     let lock = |operation| folder.as_ref().map(|folder| flock(folder, operation));
     while pipe.readable().await.is_ok() {
-        // Read and write under the lock to keep output in order: see `Pod::take_output`.
+        // Read and write under the lock to keep output in order: see `Pod::drain_output`.
         let _ = lock(FlockOperation::LockExclusive);
         let read = pipe.try_read(&mut chunk);
         if let Ok(length @ 1..) = read {
@@ -313,6 +313,22 @@ async fn carry(pipe: pipe::Receiver, mut log: Log) {
         // The others' turn.
         tokio::task::yield_now().await;
     }
+}
+
+/// Rotates the log of an instance that writes it directly, because an earlier version started it. The instance appends,
+/// so it continues at the new end.
+pub(super) fn rotate(pod: &Pod) -> io::Result<()> {
+    let log = pod.log();
+    if pod.output().exists() || fs::metadata(&log)?.len() <= MAX_LOG_BYTES {
+        return Ok(());
+    }
+    let old = log.with_extension("1");
+    let copied = fs::copy(&log, &old);
+    if copied.is_err() {
+        fs::remove_file(&old)?;
+    }
+    File::options().write(true).open(&log)?.set_len(0)?;
+    copied.map(drop)
 }
 
 /// A log file and the one before it.
@@ -331,7 +347,7 @@ impl Log {
     fn write(&mut self, bytes: &[u8]) {
         let old = self.path.with_extension("1");
         let length = fs::metadata(&self.path).map_or(0, |metadata| metadata.len());
-        if length + bytes.len() as u64 > LOG_MAX {
+        if length + bytes.len() as u64 > MAX_LOG_BYTES {
             // Without its folder the instance is over.
             let _ = fs::rename(&self.path, &old);
         }
@@ -384,20 +400,36 @@ mod tests {
         }
         let [old, new] = [path.with_extension("1"), path].map(|path| fs::read(path).unwrap());
         for file in [&old, &new] {
-            assert!(file.len() as u64 <= LOG_MAX, "{}", file.len());
+            assert!(file.len() as u64 <= MAX_LOG_BYTES, "{}", file.len());
         }
-        let kept = [old, new].concat();
-        assert!(kept.len() as u64 > LOG_MAX);
+        let stored = [old, new].concat();
+        assert!(stored.len() as u64 > MAX_LOG_BYTES);
         assert!(
-            text.as_bytes().ends_with(&kept),
+            text.as_bytes().ends_with(&stored),
             "it is the end of the output"
         );
     }
 
     #[test]
-    fn who_was_not_started_by_an_agent_is_no_recorder() {
+    fn a_recorder_must_be_started_by_an_agent() {
         let dir = tempfile::tempdir().unwrap();
         let error = record(dir.path()).unwrap_err().to_string();
         assert!(error.contains("weft agent"), "{error}");
+    }
+
+    #[test]
+    fn a_long_log_that_the_instance_writes_itself_is_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let pod = Pod::named(dir.path(), "a".to_owned());
+        fs::create_dir(dir.path().join("a")).unwrap();
+        fs::write(pod.log(), "short").unwrap();
+        rotate(&pod).unwrap();
+        assert_eq!(fs::read(pod.log()).unwrap(), b"short");
+        let long = usize::try_from(MAX_LOG_BYTES).unwrap() + 1;
+        fs::write(pod.log(), vec![b'x'; long]).unwrap();
+        rotate(&pod).unwrap();
+        assert_eq!(fs::metadata(pod.log()).unwrap().len(), 0);
+        let old = fs::metadata(pod.log().with_extension("1")).unwrap();
+        assert_eq!(old.len(), MAX_LOG_BYTES + 1);
     }
 }

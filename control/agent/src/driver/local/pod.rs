@@ -22,29 +22,29 @@ use std::{
 use control_core::{assignment::Run, report::InstanceId};
 use nix::{
     fcntl::OFlag,
-    mount::{MntFlags, MsFlags, mount, umount2},
+    mount::{MntFlags, umount2},
     sched::{CloneFlags, setns, unshare},
-    sys::statfs::{NSFS_MAGIC, statfs},
 };
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    private,
-    process::{is_alive, is_fence},
+    netns::{bind, enter, is_netns, loopback_up, on_thread},
+    private_dirs,
+    process::{Process, is_alive, is_fence},
 };
 use crate::driver::Families;
 
 /// The folder for logs of ended instances.
 const ENDED: &str = ".ended";
 /// Limit of slots whose last logs are kept.
-const ENDED_KEPT: usize = 256;
+const MAX_ARCHIVED_SLOTS: usize = 256;
 /// Size limit of those logs, because the run directory may be small.
-const ENDED_BYTES: u64 = 32 << 20;
+const MAX_ARCHIVED_BYTES: u64 = 32 << 20;
 /// The folder below the data directory that holds private directories, by pod name.
 const PRIVATE: &str = "pods";
 /// No pipe holds more, bytes.
-const OUTPUT_MAX: u64 = 1 << 20;
+const MAX_PIPE_BYTES: u64 = 1 << 20;
 
 /// An instance's state that outlives the agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,9 +53,11 @@ pub(super) struct PodRecord {
     pub(super) node: String,
     pub(super) run: Run,
     /// Counts the starts.
-    pub(super) life: u64,
-    /// Whether it served at the last check.
-    pub(super) serves: bool,
+    #[serde(rename = "life")]
+    pub(super) starts: u64,
+    /// True if it served at the last check.
+    #[serde(rename = "serves")]
+    pub(super) is_serving: bool,
     /// Its process, while there is one.
     pub(super) process: Option<Process>,
     /// Its addresses, once attached.
@@ -64,16 +66,8 @@ pub(super) struct PodRecord {
     #[serde(default)]
     pub(super) families: Families,
     /// The SIGKILL deadline as time since boot; `None` unless it is terminating.
-    #[serde(default)]
-    pub(super) ends: Option<Duration>,
-}
-
-/// A process identity that is safe against PID reuse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Process {
-    pub(super) pid: i32,
-    /// Start time, clock ticks after boot (`starttime` of proc_pid_stat(5)).
-    pub(super) start: u64,
+    #[serde(default, rename = "ends")]
+    pub(super) kill_deadline: Option<Duration>,
 }
 
 /// The folder of one instance.
@@ -156,7 +150,7 @@ impl Pod {
     }
 
     /// Drains the pipe into the log, because the recorder may lag.
-    pub(super) fn take_output(&self) -> io::Result<()> {
+    pub(super) fn drain_output(&self) -> io::Result<()> {
         let mut options = File::options();
         options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
         // An instance of an earlier version has none.
@@ -168,7 +162,7 @@ impl Pod {
         let _ = flock(&folder, FlockOperation::LockExclusive);
         let mut last = Vec::new();
         // An error means that the pipe is empty; the bytes read so far are in `last`.
-        let _ = pipe.take(OUTPUT_MAX).read_to_end(&mut last);
+        let _ = pipe.take(MAX_PIPE_BYTES).read_to_end(&mut last);
         if last.is_empty() {
             return Ok(());
         }
@@ -177,7 +171,7 @@ impl Pod {
     }
 
     /// Archives the logs for [`Pod::previous_logs`], keeping only the most recent slots.
-    fn keep_logs(&self) -> io::Result<()> {
+    fn archive_logs(&self) -> io::Result<()> {
         if !self.log().exists() {
             return Ok(());
         }
@@ -189,17 +183,17 @@ impl Pod {
                 renamed => renamed?,
             }
         }
-        let mut kept = Vec::new();
+        let mut archived = Vec::new();
         for entry in fs::read_dir(&ended)? {
             let entry = entry?;
             let metadata = entry.metadata()?;
-            kept.push((metadata.modified()?, entry.path(), metadata.len()));
+            archived.push((metadata.modified()?, entry.path(), metadata.len()));
         }
-        kept.sort();
+        archived.sort();
         let mut bytes = 0;
-        for (number, (_, path, length)) in kept.iter().rev().enumerate() {
+        for (number, (_, path, length)) in archived.iter().rev().enumerate() {
             bytes += length;
-            if number >= ENDED_KEPT || bytes > ENDED_BYTES {
+            if number >= MAX_ARCHIVED_SLOTS || bytes > MAX_ARCHIVED_BYTES {
                 fs::remove_file(path)?;
             }
         }
@@ -211,16 +205,16 @@ impl Pod {
     }
 
     /// Loads the stored state; `None` if it is missing or unreadable.
-    pub(super) fn kept(&self) -> Option<PodRecord> {
+    pub(super) fn load_record(&self) -> Option<PodRecord> {
         serde_json::from_slice(&fs::read(self.dir.join("state.json")).ok()?).ok()
     }
 
     /// Stores the state atomically.
-    pub(super) fn keep(&self, kept: &PodRecord) -> io::Result<()> {
+    pub(super) fn save_record(&self, record: &PodRecord) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
         let new = self.dir.join(".state.json");
         let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(kept)?)?;
+        file.write_all(&serde_json::to_vec(record)?)?;
         fs::rename(new, self.dir.join("state.json"))
     }
 
@@ -232,7 +226,7 @@ impl Pod {
         }
         fs::create_dir_all(&self.dir)?;
         File::create(&path)?;
-        on_a_thread(|| {
+        on_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             loopback_up()?;
             bind(Path::new("/proc/thread-self/ns/net"), &path)
@@ -241,7 +235,7 @@ impl Pod {
 
     /// Mounts a running process's network namespace again if the file is no longer one, as seen from another mount
     /// namespace.
-    pub(super) fn mend_netns(&self, process: Process) -> io::Result<()> {
+    pub(super) fn remount_netns(&self, process: Process) -> io::Result<()> {
         let path = self.netns();
         if is_netns(&path) {
             return Ok(());
@@ -255,9 +249,9 @@ impl Pod {
         enter(&self.netns())
     }
 
-    /// Whether its network namespace can be entered.
-    pub(super) fn enterable(&self) -> io::Result<()> {
-        on_a_thread(|| self.enter())
+    /// Checks that its network namespace can be entered.
+    pub(super) fn check_netns(&self) -> io::Result<()> {
+        on_thread(|| self.enter())
     }
 
     /// Moves the calling thread into all namespaces of its process, and to its working directory: what it starts then is a
@@ -284,7 +278,7 @@ impl Pod {
         }
         let dir = run.runtime.working_dir.as_deref();
         // An earlier version started its instances in the root directory.
-        env::set_current_dir(dir.unwrap_or(private::WORKING_DIR))
+        env::set_current_dir(dir.unwrap_or(private_dirs::WORKING_DIR))
             .or_else(|_| env::set_current_dir("/"))
     }
 
@@ -294,7 +288,7 @@ impl Pod {
         if is_fence(process) {
             let own = mounts(process.pid)?;
             let others = self.processes()?.into_iter();
-            let mut others = others.filter(|pid| mounts(*pid).is_ok_and(|its| its != own));
+            let mut others = others.filter(|pid| mounts(*pid).is_ok_and(|theirs| theirs != own));
             return Ok(others.next().unwrap_or(process.pid));
         }
         Ok(process.pid)
@@ -327,9 +321,9 @@ impl Pod {
     /// Writes the host name and the hosts file. The latter is written in place, because it is mounted over a running
     /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
     /// truncation.
-    pub(super) fn write_hosts(&self, kept: &PodRecord) -> io::Result<()> {
-        fs::write(self.host_name(), host_name(&kept.id) + "\n")?;
-        let mut text = hosts(kept);
+    pub(super) fn write_hosts(&self, record: &PodRecord) -> io::Result<()> {
+        fs::write(self.host_name(), host_name(&record.id) + "\n")?;
+        let mut text = hosts(record);
         let length = text.len();
         let path = self.hosts();
         let mut file = File::options()
@@ -352,22 +346,22 @@ impl Pod {
         let dir = data.join(PRIVATE).join(&self.name);
         // The link comes first: what it names is removed with the pod.
         symlink(&dir, &link)?;
-        private::make(&dir)?;
+        private_dirs::make(&dir)?;
         Ok(dir)
     }
 
     /// Writes the identity file: service, instance and epoch.
-    pub(super) fn write_identity(&self, kept: &PodRecord) -> io::Result<()> {
-        let about = self.about();
-        let file = identity(&about);
-        fs::create_dir_all(&about)?;
-        fs::write(&file, serde_json::to_vec(&kept.id)?)?;
+    pub(super) fn write_identity(&self, record: &PodRecord) -> io::Result<()> {
+        let identity_dir = self.identity_dir();
+        let file = identity(&identity_dir);
+        fs::create_dir_all(&identity_dir)?;
+        fs::write(&file, serde_json::to_vec(&record.id)?)?;
         // For whatever user it runs as.
-        fs::set_permissions(&about, fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(&identity_dir, fs::Permissions::from_mode(0o755))?;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o444))
     }
 
-    pub(super) fn about(&self) -> PathBuf {
+    pub(super) fn identity_dir(&self) -> PathBuf {
         self.dir.join("about")
     }
 
@@ -377,8 +371,8 @@ impl Pod {
         if is_netns(&netns) {
             umount2(&netns, MntFlags::MNT_DETACH)?;
         }
-        if let Err(error) = self.take_output().and(self.keep_logs()) {
-            tracing::debug!(pod = self.name, %error, "what an instance wrote is not kept");
+        if let Err(error) = self.drain_output().and(self.archive_logs()) {
+            tracing::debug!(pod = self.name, %error, "failed to archive an instance's logs");
         }
         if let Ok(private) = fs::read_link(self.dir.join("private")) {
             remove_all(&private)?;
@@ -412,68 +406,31 @@ pub(super) fn identity(pods: &Path) -> PathBuf {
     pods.join("identity")
 }
 
-/// Runs `work` on a thread that ends with it, so that the caller's namespaces stay its own.
-pub(super) fn on_a_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        std::thread::Builder::new()
-            .spawn_scoped(scope, work)?
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
-}
-
-/// Moves the calling thread into the network namespace at `path`.
-pub(super) fn enter(path: &Path) -> io::Result<()> {
-    setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
-    Ok(())
-}
-
-fn bind(from: &Path, to: &Path) -> io::Result<()> {
-    mount(Some(from), to, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-    Ok(())
-}
-
-/// Whether there is a namespace at `path`.
-pub(super) fn is_netns(path: &Path) -> bool {
-    statfs(path).is_ok_and(|fs| fs.filesystem_type() == NSFS_MAGIC)
-}
-
-/// Sets the loopback of the calling thread's network namespace up.
-fn loopback_up() -> io::Result<()> {
-    /// The loopback is the first link of every network namespace.
-    const LOOPBACK: u32 = 1;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()?;
-    runtime.block_on(async {
-        let (connection, netlink, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
-        let up = rtnetlink::LinkUnspec::new_with_index(LOOPBACK).up().build();
-        let set = netlink.link().set(up).execute().await;
-        set.map_err(io::Error::other)
-    })
-}
-
 /// The name of an instance's host: its service and number, as far as the kernel takes them.
 pub(super) fn host_name(id: &InstanceId) -> String {
     /// `HOST_NAME_MAX` of limits.h, and what one label of a domain name may have.
-    const LONGEST: usize = 63;
+    const MAX_BYTES: usize = 63;
     let number = format!("-{}", id.instance);
     let service = id.service.rsplit('/').next().unwrap_or_default();
-    let end = service.len().min(LONGEST - number.len());
+    let end = service.len().min(MAX_BYTES - number.len());
     format!("{}{number}", service.get(..end).unwrap_or_default())
 }
 
-fn hosts(kept: &PodRecord) -> String {
+fn hosts(record: &PodRecord) -> String {
     let mut text = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
-    let own = host_name(&kept.id);
+    let own = host_name(&record.id);
     // A linked service may have this very name, and a resolver would return the addresses of both lines.
-    if !kept.run.hosts.iter().any(|line| line.names.contains(&own)) {
-        for address in &kept.addresses {
+    if !record
+        .run
+        .hosts
+        .iter()
+        .any(|line| line.names.contains(&own))
+    {
+        for address in &record.addresses {
             text += &format!("{address} {own}\n");
         }
     }
-    for line in &kept.run.hosts {
+    for line in &record.run.hosts {
         text += &format!("{} {}\n", line.address, line.names.join(" "));
     }
     text

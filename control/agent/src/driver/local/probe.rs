@@ -1,4 +1,4 @@
-//! The probes of a goal file: each runs on a thread of its own, so that none holds up its keeper.
+//! The probes of a goal file: each runs on a thread of its own, so that none holds up its supervisor.
 //!
 //! Probes connect to the instance's own addresses from its network namespace. A command runs like the instance, and is
 //! killed on timeout or cancellation.
@@ -23,28 +23,28 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{
-    KEEPER_STACK,
-    process::{ending, not_run},
-};
+use super::{error::describe_exec_error, process::describe_status};
 
-/// Bytes of an answer that are read, as many as Kubernetes reads.
-const ANSWER: usize = 10 << 10;
+/// Probes have shallow call stacks.
+const STACK_BYTES: usize = 256 << 10;
+/// Bytes of a response that are read, as many as Kubernetes reads.
+const MAX_RESPONSE_BYTES: usize = 10 << 10;
 /// Time to drain a response after its status, because a server logs an error when it is cut off.
-const REST: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of a command's output that are shown.
-const SHOWN: usize = 200;
+const MAX_OUTPUT_BYTES: usize = 200;
 /// Polling interval for the process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts a command with these standard streams as a part of the instance, in a process group of its own.
-pub(super) type Start = Box<dyn FnOnce(&[String], [OwnedFd; 3]) -> Result<Child, String> + Send>;
+pub(super) type CommandStarter =
+    Box<dyn FnOnce(&[String], [OwnedFd; 3]) -> Result<Child, String> + Send>;
 
 /// A probe that is under way.
 #[derive(Debug)]
 pub(super) struct RunningProbe {
     thread: JoinHandle<Result<(), String>>,
-    _wanted: ProbeGuard,
+    _guard: ProbeGuard,
 }
 
 /// Cancels a probe's command on drop.
@@ -59,16 +59,20 @@ impl Drop for ProbeGuard {
 
 impl RunningProbe {
     /// Begins `probe`, from the network namespace of the calling thread.
-    pub(super) fn begin(probe: &Probe, addresses: &[IpAddr], start: Start) -> io::Result<Self> {
+    pub(super) fn begin(
+        probe: &Probe,
+        addresses: &[IpAddr],
+        start: CommandStarter,
+    ) -> io::Result<Self> {
         let wanted = Arc::new(AtomicBool::new(true));
-        let patience = Duration::from_secs(probe.timeout_s.max(1).into());
+        let timeout = Duration::from_secs(probe.timeout_s.max(1).into());
         let (check, addresses) = (probe.check.clone(), addresses.to_vec());
         let is_wanted = wanted.clone();
         let thread = thread::Builder::new()
             .name("probe".to_owned())
-            .stack_size(KEEPER_STACK)
+            .stack_size(STACK_BYTES)
             .spawn(move || {
-                let deadline = Instant::now() + patience;
+                let deadline = Instant::now() + timeout;
                 match check {
                     ProbeCheck::Tcp { port } => connect(&addresses, port, deadline)
                         .map(drop)
@@ -77,11 +81,11 @@ impl RunningProbe {
                     ProbeCheck::Exec { command } => execute(&command, start, deadline, &is_wanted),
                 }
             })?;
-        let _wanted = ProbeGuard(wanted);
-        Ok(Self { thread, _wanted })
+        let _guard = ProbeGuard(wanted);
+        Ok(Self { thread, _guard })
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
@@ -96,7 +100,7 @@ impl RunningProbe {
 pub(super) fn connect(addresses: &[IpAddr], port: u16, deadline: Instant) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
-        match TcpStream::connect_timeout(&SocketAddr::new(*address, port), left(deadline)?) {
+        match TcpStream::connect_timeout(&SocketAddr::new(*address, port), remaining(deadline)?) {
             Ok(stream) => return Ok(stream),
             Err(error) => last = error,
         }
@@ -104,25 +108,30 @@ pub(super) fn connect(addresses: &[IpAddr], port: u16, deadline: Instant) -> io:
     Err(last)
 }
 
-fn left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    match left.is_zero() {
+fn remaining(deadline: Instant) -> io::Result<Duration> {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    match remaining.is_zero() {
         true => Err(io::ErrorKind::TimedOut.into()),
-        false => Ok(left),
+        false => Ok(remaining),
     }
 }
 
 /// Asks for `path` once. A redirect is a success and is not followed.
 fn get(addresses: &[IpAddr], port: u16, path: &str, deadline: Instant) -> Result<(), String> {
     let what = format!("GET {path} on port {port}");
-    match ask(addresses, port, path, deadline) {
+    match request_status(addresses, port, path, deadline) {
         Ok(200..=399) => Ok(()),
         Ok(status) => Err(format!("{what} was answered with {status}")),
         Err(error) => Err(format!("{what} was not answered: {error}")),
     }
 }
 
-fn ask(addresses: &[IpAddr], port: u16, path: &str, deadline: Instant) -> io::Result<u16> {
+fn request_status(
+    addresses: &[IpAddr],
+    port: u16,
+    path: &str,
+    deadline: Instant,
+) -> io::Result<u16> {
     let mut stream = connect(addresses, port, deadline)?;
     let host = stream.peer_addr()?;
     let request = format!(
@@ -130,27 +139,27 @@ fn ask(addresses: &[IpAddr], port: u16, path: &str, deadline: Instant) -> io::Re
         target(path),
         env!("CARGO_PKG_VERSION"),
     );
-    stream.set_write_timeout(Some(left(deadline)?))?;
+    stream.set_write_timeout(Some(remaining(deadline)?))?;
     stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut part = [0; 1 << 10];
     let mut found = None;
-    while answer.len() < ANSWER {
-        let patience = match found {
-            None => left(deadline)?,
-            Some(_) => REST,
+    while response.len() < MAX_RESPONSE_BYTES {
+        let timeout = match found {
+            None => remaining(deadline)?,
+            Some(_) => DRAIN_TIMEOUT,
         };
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         match stream.read(&mut part) {
             Ok(0) => break,
-            Ok(length) => answer.extend_from_slice(&part[..length]),
+            Ok(length) => response.extend_from_slice(&part[..length]),
             Err(_) if found.is_some() => break,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             Err(error) => return Err(error),
         }
-        found = found.or_else(|| status(&answer));
+        found = found.or_else(|| status(&response));
     }
     found.ok_or_else(|| io::Error::other("the answer is no HTTP/1.1"))
 }
@@ -171,10 +180,10 @@ fn target(path: &str) -> String {
 }
 
 /// The status of an answer; `None` before it is there. Interim answers are passed over (RFC 9110 section 15.2).
-fn status(mut answer: &[u8]) -> Option<u16> {
+fn status(mut response: &[u8]) -> Option<u16> {
     loop {
-        let line = answer.split(|byte| *byte == b'\n').next()?;
-        if line.len() == answer.len() {
+        let line = response.split(|byte| *byte == b'\n').next()?;
+        if line.len() == response.len() {
             return None;
         }
         let mut words = std::str::from_utf8(line).ok()?.split_whitespace();
@@ -185,38 +194,40 @@ fn status(mut answer: &[u8]) -> Option<u16> {
         if !(100..200).contains(&status) {
             return Some(status);
         }
-        let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-        answer = &answer[end + 4..];
+        let end = response
+            .windows(4)
+            .position(|window| window == b"\r\n\r\n")?;
+        response = &response[end + 4..];
     }
 }
 
 /// Runs a command; exit code 0 is success.
 fn execute(
     command: &[String],
-    start: Start,
+    start: CommandStarter,
     deadline: Instant,
     is_wanted: &AtomicBool,
 ) -> Result<(), String> {
     let Some(program) = command.first() else {
         return Err("the probe has no command".to_owned());
     };
-    let failed = |error: io::Error| not_run(program, &error);
-    let (mut output, its_output) = io::pipe().map_err(failed)?;
+    let failed = |error: io::Error| describe_exec_error(program, &error);
+    let (mut output, child_stdout) = io::pipe().map_err(failed)?;
     let flags = FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
     fcntl(&output, flags).map_err(|error| failed(error.into()))?;
     let (no_input, _) = io::pipe().map_err(failed)?;
-    let its_errors = its_output.try_clone().map_err(failed)?;
-    let streams = [no_input.into(), its_output.into(), its_errors.into()];
+    let child_stderr = child_stdout.try_clone().map_err(failed)?;
+    let streams = [no_input.into(), child_stdout.into(), child_stderr.into()];
     let mut child = start(command, streams)?;
-    let mut said = Vec::new();
+    let mut captured = Vec::new();
     loop {
         let ended = child.try_wait().map_err(failed)?;
-        drain(&mut output, &mut said);
+        drain(&mut output, &mut captured);
         if let Some(status) = ended {
-            let how = ending(status).replace("its process", &format!("{program:?}"));
+            let outcome = describe_status(status).replace("its process", &format!("{program:?}"));
             return match status.success() {
                 true => Ok(()),
-                false => Err(with(how, &said)),
+                false => Err(with_output(outcome, &captured)),
             };
         }
         if Instant::now() >= deadline || !is_wanted.load(Ordering::Relaxed) {
@@ -224,30 +235,33 @@ fn execute(
             // It is not reaped yet, so its PID cannot have been reused.
             let _ = killpg(group, Signal::SIGKILL);
             child.wait().map_err(failed)?;
-            return Err(with(format!("{program:?} did not end in time"), &said));
+            return Err(with_output(
+                format!("{program:?} did not end in time"),
+                &captured,
+            ));
         }
         thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Drains available output and keeps the beginning, so that a verbose command does not block for long.
-fn drain(output: &mut impl Read, said: &mut Vec<u8>) {
+fn drain(output: &mut impl Read, captured: &mut Vec<u8>) {
     let mut part = [0; 4 << 10];
     for _ in 0..16 {
         let Ok(length @ 1..) = output.read(&mut part) else {
             return;
         };
-        let room = SHOWN.saturating_sub(said.len());
-        said.extend_from_slice(&part[..length.min(room)]);
+        let room = MAX_OUTPUT_BYTES.saturating_sub(captured.len());
+        captured.extend_from_slice(&part[..length.min(room)]);
     }
 }
 
-fn with(how: String, said: &[u8]) -> String {
-    let said = String::from_utf8_lossy(said);
-    let said = said.replace(char::is_control, " ");
-    match said.trim() {
-        "" => how,
-        said => format!("{how}: {said}"),
+fn with_output(outcome: String, captured: &[u8]) -> String {
+    let captured = String::from_utf8_lossy(captured);
+    let captured = captured.replace(char::is_control, " ");
+    match captured.trim() {
+        "" => outcome,
+        captured => format!("{outcome}: {captured}"),
     }
 }
 
@@ -276,17 +290,17 @@ mod tests {
             failure_threshold: 1,
             success_threshold: 1,
         };
-        let start: Start = Box::new(|words, [input, output, errors]| {
+        let start: CommandStarter = Box::new(|words, [input, output, errors]| {
             let mut command = Command::new(&words[0]);
             command.args(&words[1..]).process_group(0);
             let child = command.stdin(input).stdout(output).stderr(errors).spawn();
-            child.map_err(|error| not_run(&words[0], &error))
+            child.map_err(|error| describe_exec_error(&words[0], &error))
         });
         RunningProbe::begin(&probe, &HERE, start).unwrap().result()
     }
 
     /// Answers one request; gives its first line.
-    fn server(answer: &'static [u8]) -> (u16, JoinHandle<String>) {
+    fn server(response: &'static [u8]) -> (u16, JoinHandle<String>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let thread = thread::spawn(move || {
@@ -294,7 +308,7 @@ mod tests {
             let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
             let first = lines.next().unwrap().unwrap();
             lines.find(|line| line.as_ref().unwrap().is_empty());
-            stream.write_all(answer).unwrap();
+            stream.write_all(response).unwrap();
             first
         });
         (port, thread)
@@ -302,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_status_from_200_to_399_is_a_success_and_no_other() {
-        for (answer, failure) in [
+        for (response, failure) in [
             (&b"HTTP/1.1 200 OK\r\n\r\nwell"[..], None),
             (
                 b"HTTP/1.0 302 Found\r\nLocation: http://192.0.2.1/\r\n\r\n",
@@ -319,13 +333,13 @@ mod tests {
             (b"SSH-2.0-OpenSSH_9.2\r\n", Some("no HTTP/1.1")),
             (b"", Some("no HTTP/1.1")),
         ] {
-            let (port, server) = server(answer);
+            let (port, server) = server(response);
             let path = "/ready?a b\r\nX: y".to_owned();
             let result = probe(ProbeCheck::Http { path, port }, 10);
             let request = server.join().unwrap();
             assert_eq!(request, "GET /ready?a%20b%0D%0AX:%20y HTTP/1.1");
             match (result, failure) {
-                (Err(why), Some(part)) => assert!(why.contains(part), "{why}"),
+                (Err(reason), Some(part)) => assert!(reason.contains(part), "{reason}"),
                 (result, failure) => assert_eq!((result, failure), (Ok(()), None)),
             }
         }
@@ -337,11 +351,11 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         probe(ProbeCheck::Tcp { port }, 10).unwrap();
         let path = "/".to_owned();
-        let why = probe(ProbeCheck::Http { path, port }, 1).unwrap_err();
-        assert!(why.contains("timed out"), "{why}");
+        let reason = probe(ProbeCheck::Http { path, port }, 1).unwrap_err();
+        assert!(reason.contains("timed out"), "{reason}");
         drop(listener);
-        let why = probe(ProbeCheck::Tcp { port }, 10).unwrap_err();
-        assert!(why.contains("refused"), "{why}");
+        let reason = probe(ProbeCheck::Tcp { port }, 10).unwrap_err();
+        assert!(reason.contains("refused"), "{reason}");
     }
 
     #[test]
@@ -351,7 +365,7 @@ mod tests {
             probe(ProbeCheck::Exec { command }, timeout_s)
         };
         assert_eq!(shell("head -c 9999999 /dev/zero", 30), Ok(()));
-        for (script, timeout_s, why) in [
+        for (script, timeout_s, reason) in [
             (
                 "echo not yet >&2; exit 3",
                 30,
@@ -363,10 +377,10 @@ mod tests {
                 "\"sh\" did not end in time: waiting",
             ),
         ] {
-            assert_eq!(shell(script, timeout_s), Err(why.to_owned()));
+            assert_eq!(shell(script, timeout_s), Err(reason.to_owned()));
         }
         let command = vec!["/no/such/program".to_owned()];
-        let why = probe(ProbeCheck::Exec { command }, 30).unwrap_err();
-        assert!(why.contains("/no/such/program"), "{why}");
+        let reason = probe(ProbeCheck::Exec { command }, 30).unwrap_err();
+        assert!(reason.contains("/no/such/program"), "{reason}");
     }
 }

@@ -78,14 +78,15 @@ mod tests {
             has_completed: false,
             spread: None,
             pinned_image: None,
+            volume_node: None,
         }
     }
 
     #[test]
     fn a_secret_is_a_variable_and_what_is_wrong_with_one_never_shows_it() {
-        let given = variables("shop", &run(Some("PASSWORD"), None, Some(b"swordfish")));
+        let found = variables("shop", &run(Some("PASSWORD"), None, Some(b"swordfish")));
         let want = BTreeMap::from([("PASSWORD".to_owned(), "swordfish".to_owned())]);
-        assert_eq!(given, Ok(want));
+        assert_eq!(found, Ok(want));
         for (run, part) in [
             (
                 run(Some("PASSWORD"), None, None),

@@ -1,6 +1,6 @@
 //! Instances begin with no signal ignored.
 //!
-//! An ignored signal stays ignored across exec, and `nohup` or a shell's `&` start the agent so: an instance would not hear its
+//! An ignored signal stays ignored across exec, and `nohup` or a shell's `&` start the agent so: an instance would not receive its
 //! `stopSignal`. A caught one is reset by exec. So the agent catches those that it ignores, and does nothing on them.
 
 use std::{fs, io, thread};
@@ -46,7 +46,7 @@ mod tests {
     use std::{env, os::unix::process::ExitStatusExt, process::Command};
 
     #[test]
-    fn a_child_hears_a_signal_that_the_agent_was_started_to_ignore() {
+    fn a_child_receives_a_signal_that_the_agent_was_started_to_ignore() {
         let child = || {
             Command::new("sh")
                 .args(["-c", "kill -HUP $$"])
@@ -61,7 +61,7 @@ mod tests {
         let mut again = Command::new("nohup");
         again
             .arg(env::current_exe().unwrap())
-            .arg("a_child_hears_a_signal");
+            .arg("a_child_receives_a_signal");
         let output = again.env("WEFT_TEST_NOHUP", "1").output().unwrap();
         assert!(
             String::from_utf8_lossy(&output.stdout).contains("1 passed"),

@@ -34,7 +34,7 @@ use control_core::{
 use tokio::sync::watch;
 
 pub(super) use self::owner::Owner;
-use super::{private::at, process::SpawnError};
+use super::error::{SpawnError, with_path};
 use crate::driver::{VolumeList, update};
 
 /// Interval for listing the volumes, which reads one entry of each.
@@ -118,13 +118,13 @@ impl VolumeStore {
             let volume = volume_id(id, name);
             let is_unwanted = usage.unwanted.contains(&volume) && !usage.claims.contains_key(id);
             if is_unwanted || usage.deleting.as_ref() == Some(&volume) {
-                return Err(SpawnError::NotNow(format!(
+                return Err(SpawnError::Transient(format!(
                     "volumes[{name}]: its previous data is being deleted"
                 )));
             }
             let dir = self.dir(&volume);
             if run.existing_volumes.contains(name) && !dir.is_dir() {
-                return Err(SpawnError::Never(format!(
+                return Err(SpawnError::Permanent(format!(
                     "volumes[{name}]: {} is missing: mount or restore it, or start without its data: weft migrate {}#{} --to \
                      CLUSTER --abandon-data",
                     dir.display(),
@@ -160,25 +160,25 @@ impl VolumeStore {
             disk::check(dir, &own).map_err(|error| {
                 let reason = format!("volumes[{}]: {error}", volume.name);
                 match error {
-                    disk::DiskError::NotMounted { .. } => SpawnError::Never(reason),
-                    disk::DiskError::Io(_) => SpawnError::NotNow(reason),
+                    disk::DiskError::NotMounted { .. } => SpawnError::Permanent(reason),
+                    disk::DiskError::Io(_) => SpawnError::Transient(reason),
                 }
             })
         })
     }
 
-    /// Creates a claimed volume unless it exists, and gives it to `user`. `place` is its mount path.
+    /// Creates a claimed volume unless it exists, and gives it to `user`. `mount_path` is its mount path.
     pub(super) fn prepare(
         &self,
         (id, name): (&InstanceId, &Name),
-        place: &Path,
+        mount_path: &Path,
         user: Option<Owner>,
     ) -> io::Result<PathBuf> {
         let dir = self.dir(&volume_id(id, name));
         if dir.is_dir() {
-            owner::follow(&dir, place, user)?;
+            owner::reassign(&dir, mount_path, user)?;
         } else {
-            owner::create(&dir, place, user)?;
+            owner::create(&dir, mount_path, user)?;
             self.publish();
         }
         Ok(dir)
@@ -210,7 +210,7 @@ impl VolumeStore {
                 // No volume was ever made, unless the data directory itself is gone.
                 return fs::metadata(self.root.with_file_name("")).map(|_| found);
             }
-            slots => slots.map_err(at("list", &self.root))?,
+            slots => slots.map_err(with_path("list", &self.root))?,
         };
         for entry in slots {
             let entry = entry?;
@@ -218,7 +218,7 @@ impl VolumeStore {
             let (Some(slot), false) = (slot, entry.file_type()?.is_file()) else {
                 continue;
             };
-            for entry in fs::read_dir(entry.path()).map_err(at("list", &entry.path()))? {
+            for entry in fs::read_dir(entry.path()).map_err(with_path("list", &entry.path()))? {
                 let entry = entry?;
                 let name = entry.file_name().to_str().and_then(|it| it.parse().ok());
                 if let (Some(name), false) = (name, entry.file_type()?.is_file()) {
@@ -255,7 +255,11 @@ impl VolumeStore {
                 }
                 None => 0,
             };
-            list.push(VolumeReport { id, bytes });
+            list.push(VolumeReport {
+                id,
+                bytes,
+                node: String::new(),
+            });
         }
         update(&self.list, Some(list.into()));
         unmeasured

@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, Gid, Uid, chownat, syncfs};
 use serde::{Deserialize, Serialize};
 
 use super::tree::walk;
-use crate::driver::local::{durable, private::at};
+use crate::driver::local::{durable, error::with_path};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in super::super) struct Owner {
@@ -54,23 +54,23 @@ pub(super) fn forget(dir: &Path) {
 }
 
 /// Creates a volume, owned by its user or else like the host directory that it covers.
-pub(super) fn create(dir: &Path, place: &Path, user: Option<Owner>) -> io::Result<()> {
+pub(super) fn create(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io::Result<()> {
     forget(dir);
-    fs::create_dir_all(dir).map_err(at("make", dir))?;
+    fs::create_dir_all(dir).map_err(with_path("make", dir))?;
     if let Some(Owner { uid, gid }) = user {
         chown(dir, Some(uid), Some(gid))?;
         let original = None;
         return durable::write(&record_path(dir), &Record { user, original });
     }
-    let Some(like) = covered(place) else {
+    let Some(template) = covered(mount_path) else {
         return Ok(());
     };
-    chown(dir, Some(like.uid()), Some(like.gid()))?;
-    fs::set_permissions(dir, like.permissions())
+    chown(dir, Some(template.uid()), Some(template.gid()))?;
+    fs::set_permissions(dir, template.permissions())
 }
 
 /// Gives an existing volume to `user`, unless it has been that user's since the last start.
-pub(super) fn follow(dir: &Path, place: &Path, user: Option<Owner>) -> io::Result<()> {
+pub(super) fn reassign(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io::Result<()> {
     let path = record_path(dir);
     let original = match durable::read::<Record>(&path)? {
         None if user.is_none() => return Ok(()),
@@ -84,18 +84,18 @@ pub(super) fn follow(dir: &Path, place: &Path, user: Option<Owner>) -> io::Resul
         Some(record) => record.original,
     };
     let owner = user.or(original);
-    let owner = owner.or_else(|| covered(place).as_ref().map(Owner::of));
+    let owner = owner.or_else(|| covered(mount_path).as_ref().map(Owner::of));
     let record = |user| durable::write(&path, &Record { user, original });
     record(None)?;
-    give(dir, owner.unwrap_or(Owner::ROOT)).map_err(at("change the owner of", dir))?;
+    chown_tree(dir, owner.unwrap_or(Owner::ROOT)).map_err(with_path("change the owner of", dir))?;
     match user {
         Some(_) => record(user),
         None => fs::remove_file(&path),
     }
 }
 
-fn covered(place: &Path) -> Option<Metadata> {
-    fs::metadata(place).ok().filter(Metadata::is_dir)
+fn covered(mount_path: &Path) -> Option<Metadata> {
+    fs::metadata(mount_path).ok().filter(Metadata::is_dir)
 }
 
 /// The user that a command started as root has switched to, judging by its files; else root.
@@ -113,7 +113,7 @@ fn original_owner(dir: &Path) -> io::Result<Owner> {
     Ok(owner)
 }
 
-fn give(dir: &Path, owner: Owner) -> io::Result<()> {
+fn chown_tree(dir: &Path, owner: Owner) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(owner.uid), Gid::from_raw(owner.gid));
     let mut has_changed = false;
     let mut own = |file: &File, metadata: &Metadata| {

@@ -116,7 +116,7 @@ fn a_volume_is_deleted_only_once_no_instance_mounts_it() {
         store.release(&holder);
     }
     let late = store.claim(&id(DB, 3), &mounting("data", None));
-    assert!(matches!(late, Err(SpawnError::NotNow(_))), "{late:?}");
+    assert!(matches!(late, Err(SpawnError::Transient(_))), "{late:?}");
     delete(&store, &[volume("data")]);
     assert_eq!(Vec::from_iter(sizes(&store).unwrap().keys()), ["other"]);
     delete(&store, &[volume("other")]);

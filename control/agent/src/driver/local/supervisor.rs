@@ -1,11 +1,11 @@
-//! The keeper: a thread that supervises one instance by running the actions of its [`Lifecycle`].
+//! The supervisor: a thread that supervises one instance by running the actions of its [`Lifecycle`].
 //!
 //! From its first probe on, the thread stays in the pod's network namespace, where it sees the listening sockets. It
 //! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
 //! driver to adopt.
 
-mod checks;
-mod end;
+mod probes;
+mod termination;
 
 use std::{
     io,
@@ -22,53 +22,55 @@ use std::{
 use control_core::assignment::Run;
 
 use super::{
-    Shared,
-    leftover::{SignalledSet, end_visits},
+    error::SpawnError,
+    orphans::{SignalledSet, kill_exec_sessions},
     pod::{Pod, PodRecord},
     probe::RunningProbe,
-    process::{self, SpawnError, ending, exit_code, is_alive},
+    process::{self, describe_status, exit_code, is_alive},
+    shared::Shared,
+    spawn,
 };
 use crate::driver::{
     State, Status,
     health::Check,
-    life::{Event, Lifecycle, LifecycleAction},
+    lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
 /// Polling interval for the process.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct Supervisor {
     pub(super) shared: Arc<Shared>,
     pub(super) pod: Pod,
-    pub(super) kept: PodRecord,
-    pub(super) life: Lifecycle,
+    pub(super) record: PodRecord,
+    pub(super) lifecycle: Lifecycle,
     /// Stops, each with its grace.
     pub(super) stops: Receiver<Duration>,
     /// Set as soon as a stop was ordered, before it is read.
     pub(super) stopping: Arc<AtomicBool>,
     /// An updated `Run` that is not applied yet.
-    pub(super) renewed: Arc<Mutex<Option<Run>>>,
+    pub(super) pending_run: Arc<Mutex<Option<Run>>>,
     /// Its process, when this agent started it.
     pub(super) child: Option<Child>,
-    /// Whether the thread is in the pod's network namespace.
-    pub(super) inside: bool,
+    /// True once the thread is in the pod's network namespace.
+    pub(super) is_in_netns: bool,
     /// The probes of its goal file that are under way.
-    pub(super) probing: Vec<(Check, RunningProbe)>,
+    pub(super) probes: Vec<(Check, RunningProbe)>,
     /// The processes that have received the stop signal.
-    pub(super) told: SignalledSet,
+    pub(super) signalled: SignalledSet,
 }
 
-impl Keeper {
+impl Supervisor {
     /// Supervises the instance until it is gone or the driver is dropped.
     pub(super) fn run(mut self) {
         loop {
-            self.look();
-            self.renew();
-            self.hear();
+            self.poll_processes();
+            self.apply_pending_run();
+            self.collect_probes();
             self.publish();
             let now = Instant::now();
-            let event = match self.life.todo(now) {
+            let event = match self.lifecycle.next_action(now) {
                 LifecycleAction::End => return,
                 LifecycleAction::Attach => Some(self.attach()),
                 LifecycleAction::Start => Some(self.start()),
@@ -83,7 +85,7 @@ impl Keeper {
                 }
                 LifecycleAction::Detach { by_force } => Some(self.detach(by_force)),
                 LifecycleAction::Wait(until) => {
-                    let until = if self.life.has_process() {
+                    let until = if self.lifecycle.has_process() {
                         until.min(now + POLL_INTERVAL)
                     } else {
                         until
@@ -96,121 +98,125 @@ impl Keeper {
                 }
             };
             if let Some(event) = event {
-                self.life.on(event, Instant::now());
+                self.lifecycle.on(event, Instant::now());
             }
             while let Ok(grace) = self.stops.try_recv() {
-                self.life.on(Event::Stop { grace }, Instant::now());
+                self.lifecycle.on(Event::Stop { grace }, Instant::now());
             }
-            self.keep_end();
+            self.save_kill_deadline();
         }
     }
 
     /// Checks whether its processes still exist.
-    fn look(&mut self) {
-        if !self.life.has_process() {
+    fn poll_processes(&mut self) {
+        if !self.lifecycle.has_process() {
             return;
         }
-        if let Some(process) = self.kept.process {
-            let (how, code) = match &mut self.child {
+        if let Some(process) = self.record.process {
+            let (reason, code) = match &mut self.child {
                 Some(child) => match child.try_wait() {
                     Ok(None) => return,
-                    Ok(Some(status)) => (ending(status), Some(exit_code(status))),
+                    Ok(Some(status)) => (describe_status(status), Some(exit_code(status))),
                     Err(error) => (format!("its process is lost: {error}"), None),
                 },
                 None if is_alive(process) => return,
                 None => ("its process ended".to_owned(), None),
             };
             let exit = self.job_exit(code);
-            let how = exit.as_ref().map_or(how, |exit| exit.reason.clone());
-            let how = self.shared.why_ended(&self.pod, &self.kept.run, how);
+            let reason = exit.as_ref().map_or(reason, |exit| exit.reason.clone());
+            let reason = self
+                .shared
+                .describe_exit(&self.pod, &self.record.run, reason);
             tracing::info!(
                 pod = self.pod.name(),
-                how,
+                reason,
                 "the process of an instance ended"
             );
             self.child = None;
-            self.kept.process = None;
-            self.kept.serves = false;
-            self.keep();
-            self.probing.clear();
-            match exit.filter(|exit| exit.completes(self.kept.run.runtime.restart)) {
-                Some(exit) => self.complete(exit.code, how),
-                None => self.life.on(Event::Ended(how), Instant::now()),
+            self.record.process = None;
+            self.record.is_serving = false;
+            self.save_record();
+            self.probes.clear();
+            match exit.filter(|exit| exit.completes(self.record.run.runtime.restart)) {
+                Some(exit) => self.complete(exit.code, reason),
+                None => self.lifecycle.on(Event::Ended(reason), Instant::now()),
             }
         }
         // A failed listing is repeated before anything is started or removed.
-        let left = self.pod.processes().unwrap_or_default();
-        if left.is_empty() {
-            self.told = SignalledSet::default();
-            self.kept.ends = None;
-            self.life.on(Event::Cleared, Instant::now());
+        let remaining = self.pod.processes().unwrap_or_default();
+        if remaining.is_empty() {
+            self.signalled = SignalledSet::default();
+            self.record.kill_deadline = None;
+            self.lifecycle.on(Event::Cleared, Instant::now());
         } else {
-            end_visits(&left);
-            self.told.tell(&left, process::stop_signal(&self.kept.run));
+            kill_exec_sessions(&remaining);
+            self.signalled
+                .signal_orphans(&remaining, process::stop_signal(&self.record.run));
         }
     }
 
     /// Applies new callee addresses: to the hosts file now, and to the environment at the next start.
-    fn renew(&mut self) {
-        let renewed = self
-            .renewed
+    fn apply_pending_run(&mut self) {
+        let pending_run = self
+            .pending_run
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         // A completed job has no folder left to write to.
-        let Some(run) = renewed.filter(|_| !matches!(self.life.state(), State::Completed(_)))
+        let Some(run) =
+            pending_run.filter(|_| !matches!(self.lifecycle.state(), State::Completed(_)))
         else {
             return;
         };
-        self.kept.run.existing_volumes = run.existing_volumes;
-        if (&run.env, &run.hosts) == (&self.kept.run.env, &self.kept.run.hosts) {
+        self.record.run.existing_volumes = run.existing_volumes;
+        if (&run.env, &run.hosts) == (&self.record.run.env, &self.record.run.hosts) {
             return;
         }
-        (self.kept.run.env, self.kept.run.hosts) = (run.env, run.hosts);
-        self.keep();
+        (self.record.run.env, self.record.run.hosts) = (run.env, run.hosts);
+        self.save_record();
         // Without a process, the next start writes the file.
-        if self.life.has_process()
-            && let Err(error) = self.pod.write_hosts(&self.kept)
+        if self.lifecycle.has_process()
+            && let Err(error) = self.pod.write_hosts(&self.record)
         {
             tracing::error!(pod = self.pod.name(), %error, "failed to renew an instance's hosts file");
         }
     }
 
     fn publish(&mut self) {
-        let state = match self.life.state() {
+        let state = match self.lifecycle.state() {
             State::Gone => State::Gone,
             State::Refused => State::Refused,
             // A stop is queued.
             _ if self.stopping.load(Ordering::Relaxed) => State::Stopping,
             state => state,
         };
-        let serves = state == State::Serving;
-        if serves != self.kept.serves && self.life.has_process() {
-            self.kept.serves = serves;
-            self.keep();
+        let is_serving = state == State::Serving;
+        if is_serving != self.record.is_serving && self.lifecycle.has_process() {
+            self.record.is_serving = is_serving;
+            self.save_record();
         }
         let status = Status {
-            node: self.kept.node.clone(),
+            node: self.record.node.clone(),
             state,
-            life: self.kept.life,
-            reason: self.life.reason().to_owned(),
-            families: self.kept.families,
+            life: self.record.starts,
+            reason: self.lifecycle.reason().to_owned(),
+            families: self.record.families,
             image: Default::default(),
         };
-        self.shared.publish(&self.kept.id, status);
+        self.shared.publish(&self.record.id, status);
     }
 
-    fn keep(&self) {
-        if let Err(error) = self.pod.keep(&self.kept) {
-            tracing::error!(pod = self.pod.name(), %error, "failed to keep the state of an instance");
+    fn save_record(&self) {
+        if let Err(error) = self.pod.save_record(&self.record) {
+            tracing::error!(pod = self.pod.name(), %error, "failed to save the record of an instance");
         }
     }
 
     fn attach(&mut self) -> Event {
         match self.try_attach() {
             Ok(addresses) => {
-                self.kept.addresses = addresses;
-                self.keep();
+                self.record.addresses = addresses;
+                self.save_record();
                 Event::Attached
             }
             Err(reason) => {
@@ -225,16 +231,18 @@ impl Keeper {
     }
 
     fn try_attach(&self) -> Result<Vec<IpAddr>, String> {
-        let plugin = self.shared.plugin(&self.kept.node);
-        let plugin = plugin.ok_or_else(|| format!("there is no node {:?}", self.kept.node))?;
+        let plugin = self.shared.plugin(&self.record.node);
+        let plugin = plugin.ok_or_else(|| format!("there is no node {:?}", self.record.node))?;
         let io = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
         // Persist first, so that the next driver finds everything created below.
-        self.pod.keep(&self.kept).map_err(io("keep its state"))?;
+        self.pod
+            .save_record(&self.record)
+            .map_err(io("save its record"))?;
         self.pod
             .make_netns()
             .map_err(io("make its network namespace"))?;
         plugin
-            .add(&self.pod, &self.kept.id, &self.stopping)
+            .add(&self.pod, &self.record.id, &self.stopping)
             .map_err(|error| {
                 // CNI spec 1.1, section 4: a DEL follows a failed ADD.
                 match plugin.del(&self.pod) {
@@ -246,20 +254,20 @@ impl Keeper {
 
     fn start(&mut self) -> Event {
         // Leftovers of an earlier process would hold its ports.
-        if let Err(reason) = self.kill_rest() {
+        if let Err(reason) = self.kill_remaining() {
             return Event::StartFailed(reason);
         }
-        match process::start(&self.shared, &self.pod, &self.kept) {
+        match spawn::start(&self.shared, &self.pod, &self.record) {
             Ok((child, process)) => {
                 self.child = Some(child);
-                self.kept.process = Some(process);
-                self.kept.life += 1;
-                self.kept.serves = false;
-                self.keep();
+                self.record.process = Some(process);
+                self.record.starts += 1;
+                self.record.is_serving = false;
+                self.save_record();
                 Event::Started
             }
-            Err(SpawnError::Never(reason)) => Event::StartRefused(reason),
-            Err(SpawnError::NotNow(reason)) => Event::StartFailed(reason),
+            Err(SpawnError::Permanent(reason)) => Event::StartRefused(reason),
+            Err(SpawnError::Transient(reason)) => Event::StartFailed(reason),
         }
     }
 }

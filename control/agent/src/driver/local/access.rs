@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use control_api::call::{CHUNK, ExecQuery, Frame, LogsQuery};
+use control_api::call::{CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery};
 use control_core::report::InstanceId;
 use nix::{
     sys::signal::{Signal, killpg},
@@ -31,17 +31,19 @@ use rustix::{
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
 use super::{
-    Shared, enter,
-    logs::Output,
+    enter,
+    logs::LogReader,
     pod::Pod,
+    port_forward::forward,
     process::{exit_code, is_alive},
+    shared::Shared,
 };
 use crate::driver::{CallChannels, CallFuture, InstanceAccess, State};
 
 /// Polling interval for new log output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a command's remaining output, which its background processes may hold open.
-const REST: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// End of file on a terminal (control-D).
 const END_OF_INPUT: u8 = 4;
 
@@ -50,22 +52,32 @@ const END_OF_INPUT: u8 = 4;
 pub(super) struct LocalAccess(pub(super) Arc<Shared>);
 
 impl InstanceAccess for LocalAccess {
-    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture {
+    fn logs(&self, id: &InstanceId, query: LogsQuery, channels: CallChannels) -> CallFuture {
         let (shared, id) = (self.0.clone(), id.clone());
-        Box::pin(async move { tell(&shared, &id, query, ends).await })
+        Box::pin(async move { stream_logs(&shared, &id, query, channels).await })
     }
 
-    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture {
+    fn exec(&self, id: &InstanceId, query: ExecQuery, channels: CallChannels) -> CallFuture {
         let (shared, id) = (self.0.clone(), id.clone());
-        Box::pin(async move { run(shared, &id, query, ends).await })
+        Box::pin(async move { exec_command(shared, &id, query, channels).await })
+    }
+
+    fn port_forward(
+        &self,
+        id: &InstanceId,
+        query: PortForwardQuery,
+        channels: CallChannels,
+    ) -> CallFuture {
+        let pod = Pod::of(&self.0.pods, id);
+        Box::pin(async move { forward(pod?, query.port, channels).await })
     }
 }
 
-async fn tell(
+async fn stream_logs(
     shared: &Shared,
     id: &InstanceId,
     query: LogsQuery,
-    ends: CallChannels,
+    channels: CallChannels,
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
     let logs = match query.previous {
@@ -80,8 +92,8 @@ async fn tell(
         });
     }
     let failed = |error: io::Error| format!("failed to read what it wrote: {error}");
-    let mut output = Output::open(logs, query.tail).map_err(failed)?;
-    if ends.to.send(Frame::Taken).await.is_err() {
+    let mut output = LogReader::open(logs, query.tail).map_err(failed)?;
+    if channels.to.send(Frame::Taken).await.is_err() {
         return Ok(0);
     }
     let mut was_over = false;
@@ -98,7 +110,7 @@ async fn tell(
             let Some(text) = read.map_err(failed)? else {
                 break;
             };
-            if ends.to.send(Frame::Output(text.into())).await.is_err() {
+            if channels.to.send(Frame::Output(text.into())).await.is_err() {
                 return Ok(0);
             }
         }
@@ -128,27 +140,28 @@ impl Drop for ExecGuard {
 /// Makes a frame of what was read.
 type FrameConstructor = fn(bytes::Bytes) -> Frame;
 
-async fn run(
+async fn exec_command(
     shared: Arc<Shared>,
     id: &InstanceId,
     query: ExecQuery,
-    ends: CallChannels,
+    channels: CallChannels,
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
-    let kept = pod.kept().ok_or("it has ended")?;
-    if !kept.process.is_some_and(is_alive) {
+    let record = pod.load_record().ok_or("it has ended")?;
+    if !record.process.is_some_and(is_alive) {
         let reason = shared.status(id).map(|status| status.reason);
         let reason = reason.unwrap_or_default();
         return Err(format!("no process of it runs: {reason}"));
     }
     let Streams {
-        its,
+        child_ends,
         input,
         outputs,
         terminal,
     } = Streams::new(query.terminal)
         .map_err(|error| format!("failed to open the command's streams: {error}"))?;
-    let started = spawn_blocking(move || enter::spawn(&shared, &kept, &query.command, its));
+    let started =
+        spawn_blocking(move || enter::spawn(&shared, &record, &query.command, child_ends));
     let mut child = started.await.map_err(|error| error.to_string())??;
     let pid = Pid::from_raw(child.id().cast_signed());
     let is_over = Arc::new(AtomicBool::new(false));
@@ -156,16 +169,16 @@ async fn run(
         pid,
         is_over: is_over.clone(),
     };
-    if ends.to.send(Frame::Taken).await.is_err() {
+    if channels.to.send(Frame::Taken).await.is_err() {
         return Ok(0);
     }
-    let CallChannels { from, to } = ends;
-    std::thread::spawn(move || listen(from, Some(input), terminal));
+    let CallChannels { from, to } = channels;
+    std::thread::spawn(move || forward_input(from, Some(input), terminal));
     let readers: Vec<_> = outputs
         .into_iter()
         .map(|(output, frame)| {
             let to = to.clone();
-            spawn_blocking(move || pass(output, frame, &to))
+            spawn_blocking(move || forward_output(output, frame, &to))
         })
         .collect();
     let ended = spawn_blocking(move || {
@@ -175,12 +188,12 @@ async fn run(
     });
     let status = ended.await.map_err(|error| error.to_string())?;
     let status = status.map_err(|error| format!("the command is lost: {error}"))?;
-    let _ = timeout(REST, futures::future::join_all(readers)).await;
+    let _ = timeout(DRAIN_TIMEOUT, futures::future::join_all(readers)).await;
     Ok(exit_code(status))
 }
 
 /// Forwards the caller's input.
-fn listen(
+fn forward_input(
     mut from: mpsc::Receiver<Frame>,
     mut input: Option<Box<dyn Write + Send>>,
     terminal: Option<File>,
@@ -211,7 +224,11 @@ fn listen(
 }
 
 /// Forwards an output until it ends or the caller disconnects.
-fn pass(mut output: Box<dyn Read + Send>, frame: FrameConstructor, to: &mpsc::Sender<Frame>) {
+fn forward_output(
+    mut output: Box<dyn Read + Send>,
+    frame: FrameConstructor,
+    to: &mpsc::Sender<Frame>,
+) {
     let mut text = vec![0; CHUNK];
     loop {
         match output.read(&mut text) {
@@ -239,7 +256,7 @@ fn size(rows: u16, columns: u16) -> Winsize {
 
 /// Standard input, output and error of a command: its ends, and ours.
 struct Streams {
-    its: [OwnedFd; 3],
+    child_ends: [OwnedFd; 3],
     input: Box<dyn Write + Send>,
     outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
     terminal: Option<File>,
@@ -249,19 +266,19 @@ impl Streams {
     /// Opens a terminal of (rows, columns), or else three pipes.
     fn new(terminal: Option<(u16, u16)>) -> io::Result<Self> {
         if let Some((rows, columns)) = terminal {
-            let (outer, inner) = open_terminal(rows, columns)?;
+            let (master, slave) = open_terminal(rows, columns)?;
             return Ok(Self {
-                its: [inner.try_clone()?, inner.try_clone()?, inner],
-                input: Box::new(outer.try_clone()?),
-                outputs: vec![(Box::new(outer.try_clone()?), Frame::Output)],
-                terminal: Some(outer),
+                child_ends: [slave.try_clone()?, slave.try_clone()?, slave],
+                input: Box::new(master.try_clone()?),
+                outputs: vec![(Box::new(master.try_clone()?), Frame::Output)],
+                terminal: Some(master),
             });
         }
-        let (its_input, input) = io::pipe()?;
-        let (output, its_output) = io::pipe()?;
-        let (errors, its_errors) = io::pipe()?;
+        let (child_stdin, input) = io::pipe()?;
+        let (output, child_stdout) = io::pipe()?;
+        let (errors, child_stderr) = io::pipe()?;
         Ok(Self {
-            its: [its_input.into(), its_output.into(), its_errors.into()],
+            child_ends: [child_stdin.into(), child_stdout.into(), child_stderr.into()],
             input: Box::new(input),
             outputs: vec![
                 (Box::new(output), Frame::Output),
@@ -274,12 +291,12 @@ impl Streams {
 
 /// Opens a pseudoterminal; returns master and slave.
 fn open_terminal(rows: u16, columns: u16) -> io::Result<(File, OwnedFd)> {
-    let outer = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
-    grantpt(&outer)?;
-    unlockpt(&outer)?;
-    tcsetwinsize(&outer, size(rows, columns))?;
-    let name = ptsname(&outer, Vec::new())?;
+    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+    grantpt(&master)?;
+    unlockpt(&master)?;
+    tcsetwinsize(&master, size(rows, columns))?;
+    let name = ptsname(&master, Vec::new())?;
     let name = name.to_string_lossy().into_owned();
-    let inner = File::options().read(true).write(true).open(name)?;
-    Ok((File::from(outer), inner.into()))
+    let slave = File::options().read(true).write(true).open(name)?;
+    Ok((File::from(master), slave.into()))
 }

@@ -28,11 +28,13 @@ use nix::{
     unistd::{Group, User},
 };
 
+use super::error::with_path;
+
 /// The directories on disk: where the instance sees each, and its name below the instance's private directory.
 const ON_DISK: [(&str, &str); 2] = [("/tmp", "tmp"), ("/var/tmp", "var-tmp")];
 pub(super) const RUN: &str = "/run";
 /// Writable by any user.
-const OPEN: u32 = 0o1777;
+const WORLD_WRITABLE: u32 = 0o1777;
 /// The default working directory.
 pub(super) const WORKING_DIR: &str = "/run/instance";
 const WORK: &str = "work";
@@ -42,13 +44,16 @@ pub(super) fn make(private: &Path) -> io::Result<()> {
     for name in ON_DISK.map(|(_, name)| name).into_iter().chain([WORK]) {
         let dir = private.join(name);
         fs::create_dir_all(&dir)?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(OPEN))?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(WORLD_WRITABLE))?;
     }
     Ok(())
 }
 
 /// Mounts the directories for the calling process, which has mounts of its own; `words` are its command and environment.
-pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
+pub(super) fn mount_all<'a>(
+    private: &Path,
+    words: impl Iterator<Item = &'a str>,
+) -> io::Result<()> {
     // Open these before other mounts hide them.
     let work = MountSource::new(&private.join(WORK))?;
     let mut own = Vec::new();
@@ -61,36 +66,36 @@ pub(super) fn show<'a>(private: &Path, words: impl Iterator<Item = &'a str>) -> 
     for word in words {
         for path in named_paths(word)
             .into_iter()
-            .filter(|path| is_given(word, path))
+            .filter(|path| is_shared(word, path))
         {
             named.insert(path.clone(), MountSource::new(&path)?);
         }
     }
-    let services = services()?;
-    for (path, held) in own {
-        held.bind(Path::new(path))?;
+    let host_run_entries = host_run_entries()?;
+    for (path, source) in own {
+        source.bind(Path::new(path))?;
     }
-    for (path, held) in named {
-        held.bind_new(&path)?;
+    for (path, source) in named {
+        source.create_and_bind(&path)?;
     }
     tmpfs(Path::new(RUN), 0o755)?;
-    for (name, entry) in services {
-        entry.put(&Path::new(RUN).join(name))?;
+    for (name, entry) in host_run_entries {
+        entry.create(&Path::new(RUN).join(name))?;
     }
-    for dir in expected() {
+    for dir in tmpfiles_dirs() {
         dir.make()?;
     }
     fs::create_dir_all(WORKING_DIR)?;
     work.bind(Path::new(WORKING_DIR))?;
     let memory = Path::new("/dev/shm");
     if memory.is_dir() {
-        tmpfs(memory, OPEN)?;
+        tmpfs(memory, WORLD_WRITABLE)?;
     }
     Ok(())
 }
 
-/// Whether the host's `path`, named in `word`, stays visible to the instance.
-fn is_given(word: &str, path: &Path) -> bool {
+/// True if the host's `path`, named in `word`, stays visible to the instance.
+fn is_shared(word: &str, path: &Path) -> bool {
     let is_leftover = path
         .extension()
         .is_some_and(|end| end == "pid" || end == "lock");
@@ -134,7 +139,7 @@ impl MountSource {
             .read(true)
             .custom_flags(flags.bits())
             .open(path);
-        file.map(Self).map_err(at("find", path))
+        file.map(Self).map_err(with_path("find", path))
     }
 
     /// Bind-mounts it recursively at `path`.
@@ -142,11 +147,11 @@ impl MountSource {
         let own = format!("/proc/self/fd/{}", self.0.as_raw_fd());
         let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
         let bound = mount(Some(&*own), path, None::<&str>, flags, None::<&str>);
-        bound.map_err(|error| at("mount", path)(error.into()))
+        bound.map_err(|error| with_path("mount", path)(error.into()))
     }
 
     /// As [`MountSource::bind`], at a path that may not be there yet.
-    pub(super) fn bind_new(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn create_and_bind(&self, path: &Path) -> io::Result<()> {
         let make = || {
             if self.0.metadata()?.is_dir() {
                 return fs::create_dir_all(path);
@@ -157,19 +162,9 @@ impl MountSource {
             File::create(path).map(drop)
         };
         if !path.exists() {
-            make().map_err(at("make", path))?;
+            make().map_err(with_path("make", path))?;
         }
         self.bind(path)
-    }
-}
-
-/// Adds the path to an error.
-pub(super) fn at(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| {
-        io::Error::new(
-            error.kind(),
-            format!("failed to {verb} {}: {error}", path.display()),
-        )
     }
 }
 
@@ -177,7 +172,7 @@ fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("mode={mode:o}");
     let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(&*options));
-    mounted.map_err(|error| at("mount", path)(error.into()))
+    mounted.map_err(|error| with_path("mount", path)(error.into()))
 }
 
 /// Something right below the host's `/run`.
@@ -191,9 +186,9 @@ enum Entry {
 }
 
 impl Entry {
-    fn put(self, path: &Path) -> io::Result<()> {
+    fn create(self, path: &Path) -> io::Result<()> {
         match self {
-            Self::Host(held) => held.bind_new(path),
+            Self::Host(source) => source.create_and_bind(path),
             Self::Link(target) => symlink(target, path),
             Self::Own(like) => {
                 fs::create_dir(path)?;
@@ -204,7 +199,7 @@ impl Entry {
     }
 }
 
-fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
+fn host_run_entries() -> io::Result<BTreeMap<PathBuf, Entry>> {
     let mut entries = BTreeMap::new();
     for entry in fs::read_dir(RUN)?.flatten() {
         let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
@@ -215,7 +210,7 @@ fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
         let kind = metadata.file_type();
         let entry = if kind.is_symlink() {
             fs::read_link(&path).ok().map(Entry::Link)
-        } else if kind.is_socket() || (kind.is_dir() && is_of_the_system(&path, &metadata)) {
+        } else if kind.is_socket() || (kind.is_dir() && is_system_dir(&path, &metadata)) {
             MountSource::new(&path).ok().map(Entry::Host)
         } else if kind.is_dir() {
             Some(Entry::Own(metadata))
@@ -227,9 +222,9 @@ fn services() -> io::Result<BTreeMap<PathBuf, Entry>> {
     Ok(entries)
 }
 
-/// Whether a directory in `/run` belongs to a system service (systemd, D-Bus, name resolution, a container engine)
+/// True if a directory in `/run` belongs to a system service (systemd, D-Bus, name resolution, a container engine)
 /// rather than to a program that may run in several instances.
-fn is_of_the_system(path: &Path, metadata: &Metadata) -> bool {
+fn is_system_dir(path: &Path, metadata: &Metadata) -> bool {
     let is_used = fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
     metadata.uid() == 0 && metadata.mode() & 0o022 == 0 && is_used
 }
@@ -243,7 +238,7 @@ struct TmpfilesDir {
     group: String,
 }
 
-fn expected() -> Vec<TmpfilesDir> {
+fn tmpfiles_dirs() -> Vec<TmpfilesDir> {
     let files = ["/usr/lib/tmpfiles.d", "/etc/tmpfiles.d"].into_iter();
     let files = files.flat_map(fs::read_dir).flatten().flatten();
     let mut dirs: Vec<_> = files
@@ -335,7 +330,7 @@ mod tests {
 
     #[test]
     fn what_packages_expect_below_run_is_read_from_their_lines() {
-        let expected = |path: &str, mode, user: &str, group: &str| {
+        let dir_at = |path: &str, mode, user: &str, group: &str| {
             Some(TmpfilesDir {
                 path: path.into(),
                 mode,
@@ -346,13 +341,13 @@ mod tests {
         for (line, dir) in [
             (
                 "d /run/postgresql 2775 postgres postgres - -",
-                expected("/run/postgresql", 0o2775, "postgres", "postgres"),
+                dir_at("/run/postgresql", 0o2775, "postgres", "postgres"),
             ),
             (
                 "D! /var/run/app - app -",
-                expected("/run/app", 0o755, "app", "root"),
+                dir_at("/run/app", 0o755, "app", "root"),
             ),
-            ("d /run/a", expected("/run/a", 0o755, "root", "root")),
+            ("d /run/a", dir_at("/run/a", 0o755, "root", "root")),
             ("d /run/user/%U 0700", None),
             ("d /var/lib/app 0755 root root", None),
             ("f /run/app/file 0644 root root", None),

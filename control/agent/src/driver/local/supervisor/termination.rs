@@ -1,14 +1,14 @@
-//! Termination and cleanup of a keeper's instance.
+//! Termination and cleanup of a supervisor's instance.
 
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::{Keeper, POLL_INTERVAL};
+use super::{POLL_INTERVAL, Supervisor};
 use crate::{
     driver::{
         State,
-        life::Event,
+        lifecycle::Event,
         local::{
             durable,
             job::Exit,
@@ -20,60 +20,62 @@ use crate::{
 
 /// Timeout for killed processes to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
-const DYING_LOOK: Duration = Duration::from_millis(5);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Keeper {
+impl Supervisor {
     /// Sends the stop signal to the main process group. Leftovers get it after the main process exits.
     pub(super) fn terminate(&mut self) {
-        self.probing.clear();
-        if let Some(process) = self.kept.process {
+        self.probes.clear();
+        if let Some(process) = self.record.process {
             // A fence sends the configured stop signal itself.
             let signal = match is_fence(process) {
                 true => Signal::SIGTERM,
-                false => process::stop_signal(&self.kept.run),
+                false => process::stop_signal(&self.record.run),
             };
             process::signal(process, signal);
-            self.told.group = Some(process.pid);
+            self.signalled.group = Some(process.pid);
         }
-        self.life.terminated();
+        self.lifecycle.terminated();
     }
 
     pub(super) fn kill(&mut self) {
-        if let Some(process) = self.kept.process {
+        if let Some(process) = self.record.process {
             process::signal(process, Signal::SIGKILL);
         }
         kill_all(&self.pod.processes().unwrap_or_default());
-        self.life.killed(Instant::now());
+        self.lifecycle.killed(Instant::now());
     }
 
     /// Persists the SIGKILL deadline, so that an agent restart does not extend it.
-    pub(super) fn keep_end(&mut self) {
-        let left = self.life.killed_at();
-        let left = left.map(|at| at.saturating_duration_since(Instant::now()));
-        let is_news = match (left, self.kept.ends) {
-            (Some(left), Some(ends)) => since_boot() + left + POLL_INTERVAL < ends,
-            (left, ends) => left.is_some() != ends.is_some(),
+    pub(super) fn save_kill_deadline(&mut self) {
+        let remaining = self.lifecycle.kill_deadline();
+        let remaining = remaining.map(|at| at.saturating_duration_since(Instant::now()));
+        let has_changed = match (remaining, self.record.kill_deadline) {
+            (Some(remaining), Some(deadline)) => {
+                since_boot() + remaining + POLL_INTERVAL < deadline
+            }
+            (remaining, deadline) => remaining.is_some() != deadline.is_some(),
         };
-        if is_news {
-            self.kept.ends = left.map(|left| since_boot() + left);
-            self.keep();
+        if has_changed {
+            self.record.kill_deadline = remaining.map(|remaining| since_boot() + remaining);
+            self.save_record();
         }
     }
 
-    /// The exit of a job's process; `None` for any other instance. `seen` is the exit code of the keeper's child.
-    pub(super) fn job_exit(&self, seen: Option<i32>) -> Option<Exit> {
-        let is_job = !self.kept.run.runtime.restart.is_always();
-        is_job.then(|| self.shared.job(&self.pod).exit(seen))
+    /// The exit of a job's process; `None` for any other instance. `child_code` is the exit code of the supervisor's child.
+    pub(super) fn job_exit(&self, child_code: Option<i32>) -> Option<Exit> {
+        let is_job = !self.record.run.runtime.restart.is_always();
+        is_job.then(|| self.shared.job(&self.pod).exit(child_code))
     }
 
-    /// Ends a job for good, and records what only the keeper knows: a failed probe, or a fence that was killed.
+    /// Ends a job for good, and records what only the supervisor knows: a failed probe, or a fence that was killed.
     pub(super) fn complete(&mut self, code: i32, reason: String) {
         let event = Event::Completed { code, reason };
-        self.life.on(event, Instant::now());
-        if self.life.state() != State::Completed(code) {
+        self.lifecycle.on(event, Instant::now());
+        if self.lifecycle.state() != State::Completed(code) {
             return;
         }
-        let reason = self.life.reason().to_owned();
+        let reason = self.lifecycle.reason().to_owned();
         let path = self.shared.job(&self.pod).exit_path();
         if let Err(error) = durable::write(&path, &Exit { code, reason }) {
             tracing::error!(pod = self.pod.name(), %error, "failed to record the exit code of a job");
@@ -95,21 +97,21 @@ impl Keeper {
     }
 
     fn try_detach(&self, by_force: bool) -> Result<(), String> {
-        self.kill_rest()?;
-        self.shared.volumes.release(&self.kept.id);
+        self.kill_remaining()?;
+        self.shared.volumes.release(&self.record.id);
         let name = self.pod.name();
-        if matches!(self.life.state(), State::Completed(_))
-            && let Err(error) = self.shared.job(&self.pod).keep_logs(&self.pod)
+        if matches!(self.lifecycle.state(), State::Completed(_))
+            && let Err(error) = self.shared.job(&self.pod).archive_logs(&self.pod)
         {
             tracing::warn!(pod = name, %error, "failed to keep the logs of a job");
         }
-        let detached = match self.shared.plugin(&self.kept.node) {
+        let detached = match self.shared.plugin(&self.record.node) {
             Some(plugin) => plugin.del(&self.pod).map_err(|error| error.to_string()),
             None => Ok(()),
         };
-        let unlimited = self.shared.cgroups.remove(name);
-        let unlimited = unlimited.map_err(|error| format!("failed to remove its cgroup: {error}"));
-        if let Err(reason) = detached.and(unlimited) {
+        let removed = self.shared.cgroups.remove(name);
+        let removed = removed.map_err(|error| format!("failed to remove its cgroup: {error}"));
+        if let Err(reason) = detached.and(removed) {
             if !by_force {
                 return Err(reason);
             }
@@ -121,20 +123,20 @@ impl Keeper {
     }
 
     /// Ends whatever still runs in the pod.
-    pub(super) fn kill_rest(&self) -> Result<(), String> {
+    pub(super) fn kill_remaining(&self) -> Result<(), String> {
         let deadline = Instant::now() + KILL_TIMEOUT;
         loop {
-            let left = self
+            let remaining = self
                 .pod
                 .processes()
                 .map_err(|error| format!("failed to list its processes: {error}"))?;
-            if !kill_all(&left) {
+            if !kill_all(&remaining) {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(format!("its processes {left:?} do not end"));
+                return Err(format!("its processes {remaining:?} do not end"));
             }
-            std::thread::sleep(DYING_LOOK);
+            std::thread::sleep(KILL_POLL_INTERVAL);
         }
     }
 }

@@ -16,7 +16,7 @@
 //! Termination is graceful: the stop signal first, then SIGKILL for processes that outlast the grace. The main process
 //! may exit before the others.
 //!
-//! A keeper gets the next action from [`Lifecycle::todo`], runs it, and reports the outcome to [`Lifecycle::on`].
+//! A supervisor gets the next action from [`Lifecycle::next_action`], runs it, and reports the outcome to [`Lifecycle::on`].
 
 use std::time::{Duration, Instant};
 
@@ -32,9 +32,9 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 const BACK_OFF_RESET: Duration = Duration::from_secs(30);
 /// Default time from the stop signal to SIGKILL, as in Kubernetes.
 pub const GRACE: Duration = Duration::from_secs(30);
-/// The wait while all probes are running; their results wake the keeper.
+/// The wait while all probes are running; their results wake the supervisor.
 const IDLE: Duration = Duration::from_secs(1);
-/// The wait of a completed job; only a stop concerns its keeper.
+/// The wait of a completed job; only a stop concerns its supervisor.
 const DORMANT: Duration = Duration::from_hours(1);
 /// Attempts to detach before the namespace is simply removed; the NetManager collects the rest.
 const DETACH_TRIES: u32 = 3;
@@ -114,7 +114,7 @@ pub struct Lifecycle {
 )]
 enum Phase {
     Attaching { at: Instant },
-    Starting { at: Instant, again: bool },
+    Starting { at: Instant, is_restart: bool },
     Running(Health),
     Ending(Ending),
     Detaching { at: Instant, tries: u32 },
@@ -125,9 +125,9 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ending {
     /// True if the stop signal was sent.
-    term: bool,
+    is_signalled: bool,
     kill_at: Instant,
-    /// Whether it is started again.
+    /// True if it is started again.
     restart: bool,
 }
 
@@ -136,11 +136,11 @@ impl Lifecycle {
         Self::at(Phase::Attaching { at: now })
     }
 
-    /// An instance whose process was found running; whether it `serves` is as it was.
-    pub fn adopted(serves: bool, now: Instant) -> Self {
+    /// An instance whose process was found running; it serves if it did before.
+    pub fn adopted(is_serving: bool, now: Instant) -> Self {
         Self::at(Phase::Running(Health::adopted(
             Plan::default(),
-            serves,
+            is_serving,
             now,
         )))
     }
@@ -148,14 +148,14 @@ impl Lifecycle {
     /// An instance that was found ending; it has until `kill_at`.
     pub fn ending(kill_at: Instant) -> Self {
         Self::at(Phase::Ending(Ending {
-            term: true,
+            is_signalled: true,
             kill_at,
             restart: false,
         }))
     }
 
     /// An instance of which only remains were found.
-    pub fn remains(now: Instant) -> Self {
+    pub fn dead(now: Instant) -> Self {
         Self::at(Phase::Detaching { at: now, tries: 0 })
     }
 
@@ -173,7 +173,7 @@ impl Lifecycle {
 
     /// Sets the probes, and the grace for terminations that were not ordered.
     #[must_use]
-    pub fn with(mut self, plan: Plan, grace: Duration) -> Self {
+    pub fn with_probes(mut self, plan: Plan, grace: Duration) -> Self {
         (self.plan, self.grace) = (plan, grace);
         if let Phase::Running(health) = &mut self.phase {
             *health = Health::adopted(plan, health.state == State::Serving, health.since);
@@ -187,8 +187,13 @@ impl Lifecycle {
             return State::Completed(code);
         }
         match self.phase {
-            Phase::Attaching { .. } | Phase::Starting { again: false, .. } => State::Starting,
-            Phase::Starting { again: true, .. } => State::Restarting,
+            Phase::Attaching { .. }
+            | Phase::Starting {
+                is_restart: false, ..
+            } => State::Starting,
+            Phase::Starting {
+                is_restart: true, ..
+            } => State::Restarting,
             Phase::Running(health) => health.state,
             Phase::Ending(Ending { restart: true, .. }) => State::Restarting,
             Phase::Ending(_) | Phase::Detaching { .. } | Phase::Completed => State::Stopping,
@@ -205,23 +210,23 @@ impl Lifecycle {
         }
     }
 
-    /// Whether a process should be there.
+    /// True if a process should be there.
     pub fn has_process(&self) -> bool {
         matches!(self.phase, Phase::Running(_) | Phase::Ending(_))
     }
 
     /// The SIGKILL deadline, once it is terminating.
-    pub fn killed_at(&self) -> Option<Instant> {
+    pub fn kill_deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Ending(ending) if ending.term => Some(ending.kill_at),
+            Phase::Ending(ending) if ending.is_signalled => Some(ending.kill_at),
             _ => None,
         }
     }
 
-    pub fn todo(&self, now: Instant) -> LifecycleAction {
-        let due = |at: Instant, todo| {
+    pub fn next_action(&self, now: Instant) -> LifecycleAction {
+        let due = |at: Instant, action| {
             if now >= at {
-                todo
+                action
             } else {
                 LifecycleAction::Wait(at)
             }
@@ -233,7 +238,10 @@ impl Lifecycle {
                 Some((at, check)) => due(at, LifecycleAction::Probe(check)),
                 None => LifecycleAction::Wait(now + IDLE),
             },
-            Phase::Ending(Ending { term: false, .. }) => LifecycleAction::Terminate,
+            Phase::Ending(Ending {
+                is_signalled: false,
+                ..
+            }) => LifecycleAction::Terminate,
             Phase::Ending(Ending { kill_at, .. }) => due(kill_at, LifecycleAction::Kill),
             Phase::Detaching { at, tries } => {
                 let by_force = tries >= DETACH_TRIES;
@@ -254,7 +262,7 @@ impl Lifecycle {
                 self.failures = 0;
                 self.phase = Phase::Starting {
                     at: now,
-                    again: false,
+                    is_restart: false,
                 };
             }
             (Phase::Attaching { .. }, Event::AttachFailed(reason)) => {
@@ -268,22 +276,24 @@ impl Lifecycle {
                 self.refused = true;
                 self.set(Phase::Detaching { at: now, tries: 0 }, reason);
             }
-            (Phase::Starting { again, .. }, Event::StartFailed(reason)) => {
+            (Phase::Starting { is_restart, .. }, Event::StartFailed(reason)) => {
                 let at = now + self.back_off();
-                self.set(Phase::Starting { at, again }, reason);
+                self.set(Phase::Starting { at, is_restart }, reason);
             }
             (Phase::Running(mut health), Event::Probed(check, result)) => {
                 let must_restart = health.probed(check, result.is_ok(), now);
                 if must_restart {
-                    let why = result.err().unwrap_or_default();
-                    self.restart(health.since, why, now);
-                } else if let (Check::Readiness, Err(why)) = (check, result) {
-                    self.set(Phase::Running(health), why);
+                    let reason = result.err().unwrap_or_default();
+                    self.restart(health.since, reason, now);
+                } else if let (Check::Readiness, Err(reason)) = (check, result) {
+                    self.set(Phase::Running(health), reason);
                 } else {
                     self.phase = Phase::Running(health);
                 }
             }
-            (Phase::Running(health), Event::Ended(how)) => self.restart(health.since, how, now),
+            (Phase::Running(health), Event::Ended(reason)) => {
+                self.restart(health.since, reason, now)
+            }
             (Phase::Running(_), Event::Completed { code, reason }) => {
                 self.complete(code, reason, now);
             }
@@ -293,7 +303,7 @@ impl Lifecycle {
             }
             (Phase::Running(_), Event::Stop { grace }) => {
                 self.phase = Phase::Ending(Ending {
-                    term: false,
+                    is_signalled: false,
                     kill_at: now + grace,
                     restart: false,
                 });
@@ -307,7 +317,10 @@ impl Lifecycle {
             }
             (Phase::Ending(Ending { restart: true, .. }), Event::Cleared) => {
                 let at = now + self.back_off();
-                self.phase = Phase::Starting { at, again: true };
+                self.phase = Phase::Starting {
+                    at,
+                    is_restart: true,
+                };
             }
             (Phase::Ending(_), Event::Cleared)
             | (Phase::Attaching { .. } | Phase::Starting { .. }, Event::Stop { .. }) => {
@@ -334,16 +347,16 @@ impl Lifecycle {
     }
 
     /// A probe is under way.
-    pub fn began(&mut self, check: Check) {
+    pub fn probe_started(&mut self, check: Check) {
         if let Phase::Running(health) = &mut self.phase {
-            health.began(check);
+            health.probe_started(check);
         }
     }
 
     /// The stop signal was sent.
     pub fn terminated(&mut self) {
         if let Phase::Ending(ending) = &mut self.phase {
-            ending.term = true;
+            ending.is_signalled = true;
         }
     }
 
@@ -355,23 +368,23 @@ impl Lifecycle {
     }
 
     /// Terminates the remains of a process started at `since`, then starts it again.
-    fn restart(&mut self, since: Instant, why: String, now: Instant) {
+    fn restart(&mut self, since: Instant, reason: String, now: Instant) {
         if now >= since + BACK_OFF_RESET {
             self.failures = 0;
         }
         let ending = Ending {
-            term: false,
+            is_signalled: false,
             kill_at: now + self.grace,
             restart: true,
         };
-        self.set(Phase::Ending(ending), why);
+        self.set(Phase::Ending(ending), reason);
     }
 
     /// Terminates the remains of a job's last process.
     fn complete(&mut self, code: i32, reason: String, now: Instant) {
         self.exit_code = Some(code);
         let ending = Ending {
-            term: false,
+            is_signalled: false,
             kill_at: now + self.grace,
             restart: false,
         };

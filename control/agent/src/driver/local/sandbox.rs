@@ -14,13 +14,15 @@ use serde::{Deserialize, Serialize};
 use super::{
     account::Account,
     cgroup::Group,
+    error::with_path,
     mounts::{self, Bind, MountedFile, Volumes},
-    pod::{Pod, is_netns},
-    private::{self, MountSource, at},
+    netns::is_netns,
+    pod::Pod,
+    private_dirs::{self, MountSource},
 };
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct InstanceSandbox {
+pub(super) struct Sandbox {
     /// The folder of all pods.
     pub(super) pods: PathBuf,
     pub(super) pod: String,
@@ -36,12 +38,12 @@ pub(super) struct InstanceSandbox {
     pub(super) account: Option<Account>,
 }
 
-impl InstanceSandbox {
+impl Sandbox {
     /// Moves the calling process, which must be single-threaded, into the sandbox. `words` are its command and
     /// environment.
     pub(super) fn enter<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
         reset_oom_score()?;
-        own_mounts(&self.pods)?;
+        unshare_mounts(&self.pods)?;
         unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
         nix::unistd::sethostname(&self.host)?;
         // The network namespace is private, so any user may bind any port.
@@ -60,7 +62,7 @@ impl InstanceSandbox {
     /// Mounts its hosts file, host name and private directories, and its identity over the folder of all pods.
     fn mount<'a>(&self, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let pod = Pod::named(&self.pods, self.pod.clone());
-        let about = MountSource::new(&pod.about())?;
+        let identity_dir = MountSource::new(&pod.identity_dir())?;
         let files = [
             (MountSource::new(&pod.hosts())?, Path::new("/etc/hosts")),
             (
@@ -68,11 +70,11 @@ impl InstanceSandbox {
                 Path::new("/etc/hostname"),
             ),
         ];
-        let volumes = Volumes::hold(&self.volumes)?;
-        private::show(&self.private, words)?;
-        volumes.show()?;
+        let volumes = Volumes::open(&self.volumes)?;
+        private_dirs::mount_all(&self.private, words)?;
+        volumes.mount()?;
         if let Some(account) = &self.account {
-            account.own(Path::new(private::RUN))?;
+            account.chown(Path::new(private_dirs::RUN))?;
         }
         for (file, path) in files {
             if path.exists() {
@@ -82,10 +84,10 @@ impl InstanceSandbox {
         mounts::write(&self.files, self.account.as_ref())?;
         // Hide other instances' data. Its own directories are already mounted.
         if self.data.exists() {
-            about.bind(&self.data)?;
+            identity_dir.bind(&self.data)?;
             mounts::read_only(&self.data)?;
         }
-        about.bind_new(&self.pods)?;
+        identity_dir.create_and_bind(&self.pods)?;
         mounts::read_only(&self.pods)
     }
 }
@@ -101,7 +103,7 @@ pub(super) fn reset_oom_score() -> io::Result<()> {
 
 /// Unshares the mount namespace and unmounts the pods' network namespaces, which this process would otherwise keep
 /// alive.
-pub(super) fn own_mounts(pods: &Path) -> io::Result<()> {
+pub(super) fn unshare_mounts(pods: &Path) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
@@ -115,11 +117,11 @@ pub(super) fn own_mounts(pods: &Path) -> io::Result<()> {
 }
 
 /// Mounts a new /proc for the first process of a PID namespace, which must have its own mount namespace.
-pub(super) fn own_processes() -> io::Result<()> {
+pub(super) fn mount_proc() -> io::Result<()> {
     let (path, flags) = (
         Path::new("/proc"),
         MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC,
     );
     let mounted = mount(Some("proc"), path, Some("proc"), flags, None::<&str>);
-    mounted.map_err(|error| at("mount", path)(error.into()))
+    mounted.map_err(|error| with_path("mount", path)(error.into()))
 }

@@ -6,7 +6,7 @@ use control_core::{
     secret::Value,
 };
 
-use super::{health::probe, surroundings::lease, *};
+use super::{health::probe, sandbox::lease, *};
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]

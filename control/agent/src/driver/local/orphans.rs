@@ -30,28 +30,28 @@ impl SignalledSet {
     }
 
     /// Signals each of `processes` that has no parent among them and was not signalled before.
-    pub(super) fn tell(&mut self, processes: &[i32], signal: Signal) {
+    pub(super) fn signal_orphans(&mut self, processes: &[i32], signal: Signal) {
         let all = processes.iter();
         let all: Vec<_> = all
             .filter_map(|pid| Some((*pid, process::stat(*pid)?)))
             .collect();
-        for pid in self.choose(&all) {
+        for pid in self.select_orphans(&all) {
             // It may have exited since the check.
             let _ = kill(Pid::from_raw(pid), signal);
         }
     }
 
-    fn choose(&mut self, all: &[(i32, Stat)]) -> Vec<i32> {
+    fn select_orphans(&mut self, all: &[(i32, Stat)]) -> Vec<i32> {
         let pids: BTreeSet<i32> = all.iter().map(|(pid, _)| *pid).collect();
         let orphans = all.iter().filter(|(_, stat)| !pids.contains(&stat.parent));
-        let untold = orphans
+        let unsignalled = orphans
             .filter(|(pid, stat)| self.group != Some(stat.group) && self.processes.insert(*pid));
-        untold.map(|(pid, _)| *pid).collect()
+        unsignalled.map(|(pid, _)| *pid).collect()
     }
 }
 
 /// Kills the process groups of commands that the agent ran inside the instance; they end with its main process.
-pub(super) fn end_visits(processes: &[i32]) {
+pub(super) fn kill_exec_sessions(processes: &[i32]) {
     let agent = getpid().as_raw();
     // Orphans are children of the machine's first process.
     if agent == 1 {
@@ -71,7 +71,7 @@ mod tests {
 
     fn stat(parent: i32, group: i32) -> Stat {
         Stat {
-            runs: true,
+            is_running: true,
             parent,
             group,
             start: 1,
@@ -79,19 +79,30 @@ mod tests {
     }
 
     #[test]
-    fn orphans_are_told_once_and_children_are_left_to_their_parents() {
-        let mut told = SignalledSet::default();
+    fn orphans_are_signalled_once_and_children_are_left_to_their_parents() {
+        let mut signalled = SignalledSet::default();
         let (server, worker, daemon) = ((20, stat(1, 10)), (21, stat(20, 21)), (30, stat(1, 30)));
-        assert_eq!(told.choose(&[server, worker, daemon]), [20, 30]);
-        assert!(told.choose(&[server, worker, daemon]).is_empty());
+        assert_eq!(
+            signalled.select_orphans(&[server, worker, daemon]),
+            [20, 30]
+        );
+        assert!(
+            signalled
+                .select_orphans(&[server, worker, daemon])
+                .is_empty()
+        );
         let worker = (21, stat(1, 21));
-        assert_eq!(told.choose(&[worker]), [21], "its server has ended");
+        assert_eq!(
+            signalled.select_orphans(&[worker]),
+            [21],
+            "its server has ended"
+        );
     }
 
     #[test]
-    fn the_group_that_was_told_is_not_told_again() {
-        let mut told = SignalledSet::of(Some(10));
+    fn a_signalled_group_is_not_signalled_again() {
+        let mut signalled = SignalledSet::of(Some(10));
         let all = [(20, stat(1, 10)), (30, stat(1, 30))];
-        assert_eq!(told.choose(&all), [30]);
+        assert_eq!(signalled.select_orphans(&all), [30]);
     }
 }

@@ -1,0 +1,130 @@
+//! The local driver's modules import each other in no cycle.
+//!
+//! A module counts together with its submodules. `local.rs` declares them all, so importing one of its items closes a
+//! cycle too.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
+
+const PARENT: [&str; 3] = ["crate", "driver", "local"];
+
+/// The modules that each module imports.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// The source files below `dir` by their module paths, without comments and unit tests.
+fn sources(dir: &Path, module: &[String], found: &mut BTreeMap<Vec<String>, String>) {
+    for entry in fs::read_dir(dir).expect("the driver's directory exists") {
+        let path = entry.expect("it can be listed").path();
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let module = [module, &[stem.to_string()]].concat();
+        if path.is_dir() {
+            sources(&path, &module, found);
+        } else if path.extension().is_some_and(|it| it == "rs") && stem != "tests" {
+            let text = fs::read_to_string(&path).expect("sources are text");
+            let code = text.lines().take_while(|line| *line != "mod tests {");
+            let code = code.map(|line| line.split("//").next().unwrap_or_default());
+            found.insert(module, code.collect::<Vec<_>>().join("\n"));
+        }
+    }
+}
+
+/// Every path in `code`, with the braces of `use` trees expanded.
+fn paths(code: &str) -> Vec<Vec<&str>> {
+    let is_name = |c: char| c.is_alphanumeric() || c == '_' || c == '*';
+    let (mut found, mut prefixes, mut path) = (Vec::new(), vec![Vec::new()], Vec::new());
+    let mut rest = code;
+    while let Some(first) = rest.chars().next() {
+        let (name, after) = rest.split_at(rest.find(|c| !is_name(c)).unwrap_or(rest.len()));
+        if name.is_empty() {
+            if first == '}' && prefixes.len() > 1 {
+                prefixes.pop();
+            }
+            path = prefixes.last().cloned().unwrap_or_default();
+            rest = &rest[first.len_utf8()..];
+            continue;
+        }
+        path.push(name);
+        rest = after.strip_prefix("::").unwrap_or(after);
+        if after.starts_with("::{") {
+            prefixes.push(path.clone());
+            rest = &rest[1..];
+        } else if !after.starts_with("::") {
+            found.push(path.clone());
+        }
+    }
+    found
+}
+
+fn graph(sources: &BTreeMap<Vec<String>, String>) -> Graph {
+    let modules: BTreeSet<_> = sources.keys().map(|module| module[0].clone()).collect();
+    let mut graph = Graph::from([("local".to_owned(), modules.clone())]);
+    for (module, code) in sources {
+        for path in paths(code) {
+            let mut absolute = PARENT.to_vec();
+            absolute.extend(module.iter().map(String::as_str));
+            let ups = path.iter().take_while(|name| **name == "super").count();
+            let kept = absolute.len().saturating_sub(ups);
+            absolute.truncate(if ups == 0 { 0 } else { kept });
+            absolute.extend(&path[ups..]);
+            let Some([target, ..]) = absolute.strip_prefix(&PARENT[..]) else {
+                continue;
+            };
+            let target = modules.get(*target).map_or("local", String::as_str);
+            if target != module[0] {
+                let imports = graph.entry(module[0].clone()).or_default();
+                imports.insert(target.to_owned());
+            }
+        }
+    }
+    graph
+}
+
+/// The imports that remain after removing all modules that are on no path from a cycle to a cycle.
+fn cycles(mut graph: Graph) -> Graph {
+    loop {
+        let before = graph.clone();
+        let is_imported = |module| before.values().any(|imports| imports.contains(module));
+        graph = before
+            .iter()
+            .filter(|(module, imports)| !imports.is_empty() && is_imported(*module))
+            .map(|(module, imports)| {
+                let imports = imports.iter().filter(|it| before.contains_key(*it));
+                (module.clone(), imports.cloned().collect())
+            })
+            .collect();
+        if graph == before {
+            return graph;
+        }
+    }
+}
+
+fn driver() -> BTreeMap<Vec<String>, String> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../control/agent/src/driver/local");
+    let mut found = BTreeMap::new();
+    sources(&dir, &[], &mut found);
+    found
+}
+
+#[test]
+fn the_local_drivers_modules_import_each_other_in_no_cycle() {
+    assert_eq!(cycles(graph(&driver())), Graph::new());
+}
+
+#[test]
+fn a_planted_cycle_is_found() {
+    for (module, import, through) in [
+        ("process", "use super::{error::{self}, pod::Pod};", "pod"),
+        ("pod", "use super::LocalDriver;", "local"),
+        ("volumes/tree", "super::super::mounts::write()", "mounts"),
+        ("error", "use crate::{driver::{local::job::Job}};", "job"),
+    ] {
+        let mut sources = driver();
+        let path: Vec<_> = module.split('/').map(str::to_owned).collect();
+        sources.get_mut(&path).unwrap().insert_str(0, import);
+        let cycles = cycles(graph(&sources));
+        assert!(cycles[&path[0]].contains(through), "{import}: {cycles:?}");
+    }
+}
