@@ -383,11 +383,9 @@ fn start(lab: &Lab, machines: &[String]) -> Result<(), LabError> {
             .filter(|program| program.machine == *machine)
             .peekable();
         if known.peek().is_none() {
-            let names: Vec<_> = manifest
-                .programs
-                .iter()
-                .map(|p| p.machine.as_str())
-                .collect();
+            let programs = manifest.programs.iter();
+            let mut names: Vec<_> = programs.map(|it| it.machine.as_str()).collect();
+            names.dedup();
             return Err(LabError::NoMachine {
                 id: lab.id.clone(),
                 name: machine.clone(),

@@ -157,12 +157,10 @@ fn mounts(dir: &Path) -> Vec<PathBuf> {
     mounts
 }
 
-/// The control groups of the lab's instances. The local driver names them by its run directory's FNV-1a hash,
-/// right below each hierarchy's root.
+/// The control groups of the lab's instances, children first. The local driver names their parent, right below each
+/// hierarchy's root, by its run directory's FNV-1a hash. systemd removes those in a scope by itself.
 fn cgroups(lab: &Lab) -> Vec<PathBuf> {
-    let runs = entries(&lab.path("agent"))
-        .into_iter()
-        .map(|site| site.join("run"));
+    let runs = lab.run_dirs().into_iter();
     let prefixes: Vec<String> = runs
         .map(|run| format!("weft-{:08x}-", fnv1a(run.as_os_str().as_encoded_bytes())))
         .collect();
@@ -177,6 +175,7 @@ fn cgroups(lab: &Lab) -> Vec<PathBuf> {
                 .iter()
                 .any(|prefix| name(group).starts_with(prefix))
         })
+        .flat_map(|parent| entries(&parent).into_iter().chain([parent]))
         .filter(|group| group.is_dir())
         .collect()
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!  /run/weft-lab/ID/manifest.json     written before anything else is made
 //!                  /log/NAME.log      what the processes say
-//!                  /ca  /credentials/NAME  /config  /lead/NAME  /agent/NAME  /node/NAME
+//!                  /ca  /credentials/NAME  /config  /lead/NAME  /agent/NAME  /node/NAME  /worker/NAME
 //!                  /bpf               a bpffs of the lab's own
 //! ```
 
@@ -163,6 +163,20 @@ impl Lab {
         let path = self.path(inside);
         fs::create_dir_all(&path).map_err(LabError::file(&path))?;
         Ok(path)
+    }
+
+    /// The run directories of the lab's agents and workers.
+    pub(crate) fn run_dirs(&self) -> Vec<PathBuf> {
+        let entries = |kind| {
+            fs::read_dir(self.path(kind))
+                .into_iter()
+                .flatten()
+                .flatten()
+        };
+        let owners = entries("agent").chain(entries("worker"));
+        let mut dirs: Vec<_> = owners.map(|it| it.path().join("run")).collect();
+        dirs.sort();
+        dirs
     }
 
     /// The namespace of a machine or of an attached pod.

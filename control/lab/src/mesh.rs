@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     error::LabError,
@@ -82,6 +82,12 @@ pub(crate) fn prepare(
                 machine: machine.name.clone(),
                 command,
             });
+            if kind == Kind::Node && machine.site.has_workers {
+                programs.push(Program {
+                    machine: machine.name.clone(),
+                    command: worker(lab, manifest, machine)?,
+                });
+            }
         }
     }
     Ok(programs)
@@ -206,28 +212,10 @@ fn lead_name<'spec>(machine: &Machine<'spec>) -> &'spec str {
 fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
     let (site, spec) = (machine.site, &manifest.spec);
     let config = lab.path(format!("config/{}.yaml", machine.name));
-    let run_dir = lab.folder(format!("agent/{}/run", site.name))?;
     let facts = &site.facts;
-    let cpu = site
-        .cpu
-        .map_or(facts.cpu.to_string(), |it| format!("{}m", it.as_milli()));
-    let memory = site.memory.map_or(format!("{}Gi", facts.memory_gib), |it| {
-        format!("{}B", it.get())
-    });
-    let nodes: Vec<_> = spec
-        .machines_at(site)
-        .iter()
-        .filter(|node| node.kind == Kind::Node)
-        .map(|node| {
-            json!({
-                "name": node.name,
-                "netns": format!("/run/netns/{}", lab.netns(&node.name)),
-                "cni_socket": socket(lab, &node.name),
-                "cpu": cpu,
-                "memory": memory,
-            })
-        })
-        .collect();
+    let mut nodes = spec.machines_at(site);
+    nodes.retain(|node| node.kind == Kind::Node && !site.has_workers);
+    let driver = driver(lab, manifest, &format!("agent/{}", site.name), &nodes)?;
     // JSON is YAML.
     let content = json!({
         "cluster": site.name,
@@ -242,11 +230,7 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
             "cpu_power_mw": facts.cpu_power_mw,
             "carbon_g_kwh": facts.carbon_g_kwh,
         },
-        "driver": { "local": {
-            "run_dir": run_dir,
-            "cni_plugin": manifest.binaries.join("weft-cni"),
-            "nodes": nodes,
-        } },
+        "driver": driver,
     });
     fs::write(&config, format!("{content:#}\n")).map_err(LabError::file(&config))?;
     let mut command = words(&["weft", "agent", "--config", &text(&config)]);
@@ -260,13 +244,60 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     Ok(command)
 }
 
+fn worker(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
+    let (name, spec) = (&machine.name, &manifest.spec);
+    let folder = format!("worker/{name}");
+    let driver = driver(lab, manifest, &folder, std::slice::from_ref(machine))?;
+    let config = lab.path(format!("config/{name}.yaml"));
+    let content = json!({ "driver": driver });
+    fs::write(&config, format!("{content:#}\n")).map_err(LabError::file(&config))?;
+    let state = lab.folder(format!("{folder}/state"))?;
+    let mut command = words(&["weft", "worker", "--config", &text(&config)]);
+    command.extend(words(&["--credentials", &credentials(lab, name)]));
+    command.extend(words(&["--agent", &agent_address(spec, machine)]));
+    for lead in spec.lead_addresses(&machine.site.families) {
+        command.extend(words(&["--lead", &lead.to_string()]));
+    }
+    command.extend(words(&["--state", &text(&state)]));
+    Ok(command)
+}
+
+/// The `driver` of an agent's or worker's file. `folder` is that program's own in the lab.
+fn driver(
+    lab: &Lab,
+    manifest: &Manifest,
+    folder: &str,
+    nodes: &[Machine<'_>],
+) -> Result<Value, LabError> {
+    let node = |node: &Machine<'_>| {
+        let (site, facts) = (node.site, &node.site.facts);
+        let cpu = site.cpu.map(|it| format!("{}m", it.as_milli()));
+        let memory = site.memory.map(|it| format!("{}B", it.get()));
+        json!({
+            "name": node.name,
+            "netns": format!("/run/netns/{}", lab.netns(&node.name)),
+            "cni_socket": socket(lab, &node.name),
+            "cpu": cpu.unwrap_or(facts.cpu.to_string()),
+            "memory": memory.unwrap_or(format!("{}Gi", facts.memory_gib)),
+        })
+    };
+    let mut local = Value::Object(manifest.spec.local.clone());
+    local["run_dir"] = json!(lab.folder(format!("{folder}/run"))?);
+    local["cni_plugin"] = json!(manifest.binaries.join("weft-cni"));
+    local["nodes"] = nodes.iter().map(node).collect();
+    Ok(json!({ "local": local }))
+}
+
+/// The address of the agent at a machine's site.
+fn agent_address(spec: &Spec, machine: &Machine<'_>) -> String {
+    let machines = spec.machines_at(machine.site);
+    let agent = machines.iter().find(|agent| agent.kind == Kind::Agent);
+    let agent = agent.expect("every site has an agent");
+    SocketAddr::new(agent.address(), AGENT_PORT).to_string()
+}
+
 fn node(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, LabError> {
-    let agent = spec
-        .machines_at(machine.site)
-        .iter()
-        .find(|agent| agent.kind == Kind::Agent)
-        .map(|agent| SocketAddr::new(agent.address(), AGENT_PORT).to_string())
-        .expect("every site has an agent");
+    let agent = agent_address(spec, machine);
     let state = lab.folder(format!("node/{}/state", machine.name))?;
     let bpffs = lab.folder(format!("bpf/{}", machine.name))?;
     // All userspace tunnels on the host share one socket directory, so the name includes the lab's ID.

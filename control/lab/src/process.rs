@@ -181,8 +181,8 @@ pub(crate) fn places(lab: &Lab) -> Vec<(String, PathBuf)> {
         let short = name.strip_prefix(&prefix)?.to_owned();
         Some((short, Path::new(NAMES).join(name)))
     });
-    let sites = list(&lab.path("agent"));
-    let pods = sites.iter().flat_map(|site| list(&site.join("run/pods")));
+    let runs = lab.run_dirs();
+    let pods = runs.iter().flat_map(|run| list(&run.join("pods")));
     let pods = pods.filter_map(|pod| {
         let name = pod.file_name()?.to_str()?.to_owned();
         Some((name, pod.join("netns")))

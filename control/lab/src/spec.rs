@@ -36,6 +36,9 @@ pub(crate) struct Spec {
     /// The leads run with `--no-relay`.
     #[serde(default)]
     pub(crate) no_relay: bool,
+    /// Further fields of `driver.local` for every agent and worker.
+    #[serde(default)]
+    pub(crate) local: serde_json::Map<String, serde_json::Value>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +76,9 @@ pub(crate) struct Site {
     /// The number of renumberings, modulo [`GENERATIONS`].
     #[serde(default)]
     pub(crate) generation: u8,
+    /// Each node runs a worker, as a host of its own does. Otherwise the agent starts all instances.
+    #[serde(default)]
+    pub(crate) has_workers: bool,
 }
 
 fn write_lead<S: Serializer>(lead: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -124,6 +130,7 @@ impl Default for Spec {
             network: Network::Public,
             families: ipv4_only(),
             generation: 0,
+            has_workers: false,
         };
         let delay = |a: &str, b: &str, millis: u64| Delay {
             between: [a.to_owned(), b.to_owned()],
@@ -143,6 +150,7 @@ impl Default for Spec {
             default_delay_us: 0,
             layout: Layout::Flat,
             no_relay: false,
+            local: serde_json::Map::new(),
         }
     }
 }

@@ -23,7 +23,7 @@ struct Row {
     machine: String,
     /// The node of the pod that it is in.
     node: Option<String>,
-    /// `lead`, `agent`, `netmanager`, `tunnel`, `paths`, `wan` or `instance`.
+    /// `lead`, `agent`, `worker`, `netmanager`, `tunnel`, `paths`, `wan` or `instance`.
     kind: &'static str,
     pid: i32,
     command: String,
@@ -179,6 +179,7 @@ pub(crate) fn kind(command: &[String]) -> &'static str {
     match (binary.as_deref(), words.as_slice()) {
         (Some("weft"), ["lead", ..]) => "lead",
         (Some("weft"), ["agent", ..]) => "agent",
+        (Some("weft"), ["worker", ..]) => "worker",
         (Some("weft"), ["lab", "wan"]) => "wan",
         (Some("weft-netmanager"), ["run", ..]) => "netmanager",
         (Some("weft-netmanager"), ["tunnel", ..]) => "tunnel",

@@ -63,6 +63,7 @@ pub(crate) fn parse(text: &str) -> Result<Spec, GoalErrors> {
         default_delay_us: 0,
         layout: Layout::Internet,
         no_relay: document.relay == Some(false),
+        local: document.local.clone().unwrap_or_default(),
     };
     if let Some(delay) = document.default_delay {
         spec.default_delay_us = check.delay_us("default_delay", delay.0);
@@ -127,6 +128,7 @@ impl<'text> Check<'text> {
             network: cluster.network.unwrap_or_default(),
             families: families.map_or(vec![Family::Ipv4], |it| it.0.clone()),
             generation: 0,
+            has_workers: cluster.workers == Some(true),
         };
         if site.name.len() > MAX_NAME_BYTES {
             let name = &site.name;

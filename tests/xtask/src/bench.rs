@@ -50,6 +50,9 @@ pub(crate) struct BenchArgs {
     /// Duration of `soak`, minutes; 60 by default.
     #[arg(long)]
     minutes: Option<u32>,
+    /// Programs for `containers` to measure, instead of a release build.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) binaries: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -72,6 +75,8 @@ enum Bench {
     Soak,
     /// A real Kubernetes cluster: a pod's ADD, the containers' memory, 50 Deployments against kubectl alone.
     Kubernetes,
+    /// The start and memory of a container against the same server as a process; the memory of an idle host.
+    Containers,
 }
 
 /// Builds the product and the benchmark, and runs it.
@@ -86,6 +91,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Loss => "loss",
         Bench::Soak => "soak",
         Bench::Kubernetes => return crate::kubernetes::bench(args),
+        Bench::Containers => return crate::software::footprint::bench(args),
     };
     host::check(match args.name {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,

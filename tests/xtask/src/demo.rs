@@ -37,7 +37,7 @@ use crate::{build, host};
 pub(crate) struct DemoArgs {
     /// One JSON object on standard output; progress goes to standard error.
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     /// Leaves the lab up and says how to look at it.
     #[arg(long)]
     keep: bool,

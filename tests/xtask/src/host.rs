@@ -50,6 +50,18 @@ impl Needs {
             ("/usr/share/tomcat10/bin/catalina.sh", "tomcat10"),
         ],
     };
+    /// Serving images and running them.
+    pub(crate) const REGISTRY: Self = Self {
+        programs: &[
+            ("docker-registry", "docker-registry"),
+            ("nft", "nftables"),
+            ("nginx", "nginx"),
+            ("openssl", "openssl"),
+            ("runc", "runc"),
+            ("zstd", "zstd"),
+            ("curl", "curl"),
+        ],
+    };
     /// Running a Kubernetes cluster.
     pub(crate) const KUBERNETES: Self = Self {
         programs: &[
@@ -63,9 +75,31 @@ impl Needs {
             ("nginx", "nginx"),
         ],
     };
-    /// Building a Debian package.
+    /// Building packages and images.
     pub(crate) const PACKAGING: Self = Self {
-        programs: &[("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")],
+        programs: &[("readelf", "binutils")],
+    };
+    /// Building and running programs for arm64 on another architecture.
+    pub(crate) const CROSS_ARM64: Self = Self {
+        programs: &[
+            ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
+            ("/usr/aarch64-linux-gnu/lib/libc.a", "libc6-dev-arm64-cross"),
+            ("qemu-aarch64", "qemu-user"),
+        ],
+    };
+    /// The same for amd64.
+    pub(crate) const CROSS_AMD64: Self = Self {
+        programs: &[
+            ("x86_64-linux-gnu-gcc", "gcc-x86-64-linux-gnu"),
+            ("/usr/x86_64-linux-gnu/lib/libc.a", "libc6-dev-amd64-cross"),
+            ("qemu-x86_64", "qemu-user"),
+        ],
+    };
+    pub(crate) const QEMU_AMD64: Self = Self {
+        programs: &[("qemu-system-x86_64", "qemu-system-x86")],
+    };
+    pub(crate) const QEMU_ARM64: Self = Self {
+        programs: &[("qemu-system-aarch64", "qemu-system-arm")],
     };
     /// Booting fresh hosts with `tests/hosts.sh`.
     pub(crate) const CONTAINERS: Self = Self {
@@ -86,7 +120,8 @@ impl Needs {
             ("ip", "iproute2"),
             ("nft", "nftables"),
             ("conntrack", "conntrack"),
-            ("qemu-system-x86_64", "qemu-system-x86"),
+            ("mkfs.ext4", "e2fsprogs"),
+            ("runc", "runc"),
             ("depmod", "kmod"),
             ("faketime", "faketime"),
             ("xz", "xz-utils"),

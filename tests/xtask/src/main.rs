@@ -1,14 +1,17 @@
 //! `cargo xtask`: every command of the project.
 #![forbid(unsafe_code)]
 
+mod arch;
 mod bench;
 mod build;
 mod check;
 mod checkout;
 mod command;
+mod cross;
 mod debian;
 mod demo;
 mod ebpf;
+mod elf;
 mod faults;
 mod fuzz;
 mod host;
@@ -17,6 +20,7 @@ mod manual;
 mod mixed;
 mod network;
 mod package;
+mod registry;
 mod room;
 mod sim;
 mod software;

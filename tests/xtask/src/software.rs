@@ -1,6 +1,7 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers` has a lab to itself. The others share one, and overlap wherever they do not fail the same cluster:
+//! `servers` has a lab to itself, and `images` and `hosts` follow each other in one with a registry. The others share a third,
+//! and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
 //!  all clusters up     postgres: crash loop, bad update     trust: all its cases at once
@@ -15,6 +16,9 @@ mod changes;
 mod client;
 mod ending;
 mod etcd;
+pub(crate) mod footprint;
+mod hosts;
+mod image_lab;
 mod journal;
 mod kills;
 mod ledger;
@@ -32,7 +36,11 @@ use std::{thread, time::Duration};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
-use self::{catalog::POSTGRES, postgres::Bank, stage::Stage};
+use self::{
+    catalog::{POSTGRES, Packaging},
+    postgres::Bank,
+    stage::Stage,
+};
 use crate::{
     build,
     demo::{self, DemoArgs, mesh::Mesh, report::Report},
@@ -60,6 +68,10 @@ pub(crate) struct SoftwareArgs {
 enum Story {
     /// nginx, Tomcat, redis and PostgreSQL are updated, moved, scaled and killed under load.
     Servers,
+    /// The same for nginx, redis and PostgreSQL as images, pulled with a password, on clusters of several hosts.
+    Images,
+    /// Published ports, egress, digests, a drained host, and a dead one while no lead answers.
+    Hosts,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
     Trust,
     /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
@@ -86,9 +98,22 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     };
     let mut result = Ok(());
     if args.has(Story::Servers) {
-        result = demo::in_a_lab(&args.lab, &binaries, &LAB, servers::show);
+        let steps = |mesh: &Mesh, report: &Report| servers::show(mesh, report, Packaging::Programs);
+        result = demo::in_a_lab(&args.lab, &binaries, &LAB, steps);
     }
-    if args.only.is_empty() || args.only.iter().any(|story| *story != Story::Servers) {
+    if args.has(Story::Images) || args.has(Story::Hosts) {
+        result = result.and(image_lab::run(&args.lab, &binaries, |stage, registry| {
+            if args.has(Story::Hosts) {
+                stage.unless_failed("hosts", hosts::show(stage, registry));
+            }
+            if args.has(Story::Images) {
+                servers::show(stage.mesh, stage.report, Packaging::Images)?;
+            }
+            Ok(())
+        }));
+    }
+    let sharing = [Story::Trust, Story::Postgres, Story::Etcd, Story::Outages];
+    if sharing.into_iter().any(|story| args.has(story)) {
         let steps = |mesh: &Mesh, report: &Report| share_a_lab(Stage { mesh, report }, args);
         result = result.and(demo::in_a_lab(&args.lab, &binaries, &LAB, steps));
     }

@@ -11,7 +11,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Adds what is too slow for CI: the demo, outages, the long network stories, upgrades from each release, ten
+    /// Adds what is too slow for CI: the demo, servers as host programs, outages, the long network stories, upgrades from each release, ten
     /// minutes of faults and 1,000 seeds of the simulation.
     #[arg(long)]
     all: bool,
@@ -50,6 +50,7 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
     host::check(host::Needs::NETFILTER)?;
     host::check(host::Needs::CLOCKS)?;
     host::check(host::Needs::SOFTWARE)?;
+    host::check(host::Needs::REGISTRY)?;
     room::make()?;
     let no_kubernetes = kubernetes::is_possible().err();
     let suites = suites(args, no_kubernetes.map(|why| format!("{why:#}")));
@@ -80,12 +81,12 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         }),
         special("netns", || check::netns(None)),
         plain("network", None),
-        plain("software --only servers", None),
+        plain("software --only images,hosts", None),
         plain("software --only trust,postgres,etcd", None),
         special("package --test", || package::test().map(|()| Tally::PASSED)),
         plain("kubernetes test", no_kubernetes),
         plain("demo", slow.clone().filter(|_| !args.demo)),
-        plain("software --only outages", slow.clone()),
+        plain("software --only servers,outages", slow.clone()),
         plain("network --long", slow.clone()),
         plain("sim --seeds 1000", slow.clone()),
         plain("faults --minutes 10 --debug", slow.clone()),

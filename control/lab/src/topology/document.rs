@@ -22,6 +22,7 @@ pub(super) struct Document {
     pub(super) delays: Option<Vec<WrittenDelay>>,
     pub(super) default_delay: Option<Parsed<Latency>>,
     pub(super) relay: Option<bool>,
+    pub(super) local: Option<serde_json::Map<String, serde_json::Value>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -32,6 +33,7 @@ pub(super) struct Cluster {
     pub(super) network: Option<Network>,
     pub(super) families: Option<Families>,
     pub(super) lead: Option<bool>,
+    pub(super) workers: Option<bool>,
     pub(super) cpu: Option<Parsed<Cpu>>,
     pub(super) memory: Option<Parsed<Bytes>>,
     facts: Option<WrittenFacts>,

@@ -53,9 +53,18 @@ impl<'a> App<'a> {
 
     /// `weft apply --wait`, which may fail.
     pub(crate) fn try_apply(&self) -> Result<Outcome> {
+        self.wait_for(&["apply", "-f", &self.write()?])
+    }
+
+    /// `weft apply`, without waiting.
+    pub(super) fn submit(&self) -> Result<()> {
+        self.mesh.cli(&["apply", "-f", &self.write()?]).map(drop)
+    }
+
+    fn write(&self) -> Result<String> {
         let file = self.mesh.dir().join(format!("{}.yaml", self.name));
         fs::write(&file, &self.goal).context("failed to write the goal file")?;
-        self.wait_for(&["apply", "-f", &file.display().to_string()])
+        Ok(file.display().to_string())
     }
 
     /// Runs a command with `--wait`. A timeout is an error, so that it never passes for a refusal.

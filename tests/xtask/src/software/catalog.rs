@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
+use super::image_lab::from_the_lab;
 use crate::{
     build,
     demo::{mesh::Mesh, moves},
@@ -68,7 +69,35 @@ pub(super) const POSTGRES: Software = Software {
     scaled: 0,
 };
 
-pub(super) const ALL: [&Software; 4] = [&NGINX, &TOMCAT, &REDIS, &POSTGRES];
+/// The form in which the servers come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Packaging {
+    /// Programs of the host, with the goal files of `examples/`.
+    Programs,
+    /// Images of the lab's registry, with those of `examples/images/`.
+    Images,
+}
+
+impl Packaging {
+    pub(super) fn all(self) -> &'static [&'static Software] {
+        match self {
+            Self::Programs => &[&NGINX, &TOMCAT, &REDIS, &POSTGRES],
+            Self::Images => &[&NGINX, &REDIS, &POSTGRES],
+        }
+    }
+
+    /// The servers that keep no data.
+    pub(super) fn stateless(self) -> impl Iterator<Item = &'static Software> {
+        self.all().iter().copied().filter(|of| of.owner.is_none())
+    }
+
+    fn goal(self, of: &Software) -> Result<String> {
+        match self {
+            Self::Programs => example(of.name),
+            Self::Images => from_the_lab(&example(&format!("images/{}", of.name))?),
+        }
+    }
+}
 
 impl Software {
     /// Its first slot, as the CLI takes it.
@@ -90,8 +119,8 @@ pub(super) struct Goal {
 
 impl Goal {
     /// The goal file as it is in `examples/`, with its volume on storage that every cluster sees: the lab's folder.
-    pub(super) fn read(of: &'static Software, mesh: &Mesh) -> Result<Self> {
-        let mut text = example(of.name)?;
+    pub(super) fn read(of: &'static Software, packaging: Packaging, mesh: &Mesh) -> Result<Self> {
+        let mut text = packaging.goal(of)?;
         if of.owner.is_some() {
             text = with_host_path(&text, &of.storage(mesh))?;
         }
@@ -165,8 +194,9 @@ mod tests {
 
     #[test]
     fn every_goal_file_says_once_what_is_changed() {
-        for of in ALL {
-            let text = example(of.name).unwrap();
+        let both = [Packaging::Programs, Packaging::Images].into_iter();
+        for (of, packaging) in both.flat_map(|it| it.all().iter().map(move |of| (*of, it))) {
+            let text = packaging.goal(of).unwrap();
             let mut goal = Goal { of, text };
             let [old, new] = of.update;
             goal.change(old, new).unwrap();

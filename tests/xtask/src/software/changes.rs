@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
-    catalog::{ALL, Goal, NGINX, Software, TOMCAT},
+    catalog::{Goal, Software},
     reaching,
     users::Users,
 };
@@ -38,7 +38,7 @@ pub(super) fn update(
         waited.map(|()| "")
     });
     done(mesh, report, "each runs in its new version", |bindings| {
-        for of in ALL {
+        for of in users.packaging.all() {
             let epoch = |bindings: &[Value]| {
                 let binding = find(bindings, "slot", &of.slot())?;
                 binding["epoch"].as_u64().context("no epoch")
@@ -66,7 +66,7 @@ pub(super) fn move_all(mesh: &Mesh, report: &Report, users: &Users) -> Result<()
     let moment = users.now(mesh)?;
     let before = mesh.get("bindings")?;
     let mut targets = Vec::new();
-    for of in ALL {
+    for of in users.packaging.all() {
         let slot = of.slot();
         let from = text(find(&before, "slot", &slot)?, "cluster").to_owned();
         let to = ["cloud", "fog"].into_iter().find(|to| *to != from);
@@ -91,7 +91,7 @@ pub(super) fn migrate(mesh: &Mesh, slot: &str, to: &str) -> Result<()> {
 
 /// Scales each and back again.
 pub(super) fn scale(mesh: &Mesh, report: &Report, users: &Users, goals: &mut [Goal]) -> Result<()> {
-    report.step("nginx and Tomcat scale to 3 and back to 1, the databases to 0 and back to 1");
+    report.step("the web servers scale to 3 and back to 1, the databases to 0 and back to 1");
     let moment = users.now(mesh)?;
     for goal in &mut *goals {
         goal.change("replicas: 1\n", &format!("replicas: {}\n", goal.of.scaled))?;
@@ -102,11 +102,14 @@ pub(super) fn scale(mesh: &Mesh, report: &Report, users: &Users, goals: &mut [Go
         report,
         "each has as many instances as asked for",
         |bindings| {
-            ALL.iter()
+            users
+                .packaging
+                .all()
+                .iter()
                 .try_for_each(|of| counted(bindings, of, of.scaled))
         },
     );
-    for of in [&NGINX, &TOMCAT] {
+    for of in users.packaging.stateless() {
         reaching::policies(mesh, report, of)?;
     }
     for goal in &mut *goals {
@@ -114,7 +117,11 @@ pub(super) fn scale(mesh: &Mesh, report: &Report, users: &Users, goals: &mut [Go
         goal.apply(mesh)?;
     }
     done(mesh, report, "each has one instance again", |bindings| {
-        ALL.iter().try_for_each(|of| counted(bindings, of, 1))
+        users
+            .packaging
+            .all()
+            .iter()
+            .try_for_each(|of| counted(bindings, of, 1))
     });
     users.judge(mesh, report, "scaling", &moment)
 }
@@ -152,6 +159,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::software::catalog::NGINX;
 
     #[test]
     fn only_instances_of_the_service_itself_are_counted() {

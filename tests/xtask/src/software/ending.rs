@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{
     START,
-    catalog::{Goal, NGINX},
+    catalog::{Goal, NGINX, Packaging},
     users::USER,
 };
 use crate::demo::{
@@ -29,7 +29,7 @@ send ''
 cat <&3
 "#;
 
-pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
+pub(super) fn show(mesh: &Mesh, report: &Report, packaging: Packaging) -> Result<()> {
     report.step("nginx is restarted during a slow request");
     let address = vip(&mesh.get("services")?, NGINX.service, "balanced", 4)?.to_string();
     let going = mesh.dir().join("request.going");
@@ -68,6 +68,6 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
             )),
         },
     );
-    Goal::read(&NGINX, mesh)?.rolled_out(mesh)?;
+    Goal::read(&NGINX, packaging, mesh)?.rolled_out(mesh)?;
     mesh.settled(START).map(drop)
 }

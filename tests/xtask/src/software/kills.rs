@@ -13,10 +13,7 @@ use nix::{
 };
 use serde_json::Value;
 
-use super::{
-    catalog::{ALL, Software},
-    users::Users,
-};
+use super::{catalog::Software, users::Users};
 use crate::demo::{
     mesh::{Mesh, find, text, wait},
     report::{Report, seconds},
@@ -30,24 +27,31 @@ const DEAD: Duration = Duration::from_secs(20);
 /// Kills the main process of each service.
 pub(super) fn processes(mesh: &Mesh, report: &Report, users: &Users) -> Result<()> {
     report.step("the main process of each is killed");
-    for pid in main_processes(mesh)? {
+    for pid in main_processes(mesh, users)? {
         kill(Pid::from_raw(pid), Signal::SIGKILL)
             .with_context(|| format!("failed to kill process {pid}"))?;
     }
     healed(mesh, report, users)
 }
 
-fn main_processes(mesh: &Mesh) -> Result<Vec<i32>> {
+fn main_processes(mesh: &Mesh, users: &Users) -> Result<Vec<i32>> {
     let all = mesh.processes()?;
-    ALL.iter().map(|of| main_process(&all, of)).collect()
+    users
+        .packaging
+        .all()
+        .iter()
+        .map(|of| main_process(&all, of))
+        .collect()
 }
 
-/// The root process of a service's instance, not counting a fence that supervises it.
+/// The root process of a service's instance, not counting a fence or runtime that supervises it.
 pub(super) fn main_process(all: &[Value], of: &Software) -> Result<i32> {
     let place = format!("{}.0.", of.service.replace('/', "."));
     let own = all.iter().filter(|process| {
+        let command = text(process, "command");
         text(process, "machine").starts_with(&place)
-            && !text(process, "command").starts_with("weft fence")
+            && !command.starts_with("weft fence")
+            && !command.contains("runc ")
     });
     let parents: BTreeMap<i32, i32> = own
         .filter_map(|process| {
@@ -73,7 +77,7 @@ fn parent(pid: i32) -> Option<i32> {
 pub(super) fn nodes(mesh: &Mesh, report: &Report, users: &Users) -> Result<()> {
     let bindings = mesh.get("bindings")?;
     let mut victims = BTreeSet::new();
-    for of in ALL {
+    for of in users.packaging.all() {
         victims.insert(text(find(&bindings, "slot", &of.slot())?, "node").to_owned());
     }
     let victims: Vec<&str> = victims.iter().map(String::as_str).collect();
@@ -81,7 +85,7 @@ pub(super) fn nodes(mesh: &Mesh, report: &Report, users: &Users) -> Result<()> {
         "all processes of {} are killed",
         victims.join(", ")
     ));
-    let mut left = main_processes(mesh)?;
+    let mut left = main_processes(mesh, users)?;
     report.say(mesh.lab("kill", &victims)?.trim());
     let died = wait("their processes end", DEAD, || {
         left.retain(|pid| parent(*pid).is_some());

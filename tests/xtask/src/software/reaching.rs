@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{
-    catalog::{ALL, NGINX, POSTGRES, REDIS, Software, TOMCAT},
+    catalog::{NGINX, POSTGRES, Packaging, REDIS, Software, TOMCAT},
     users::{USER, WITHIN},
 };
 use crate::demo::{
@@ -21,10 +21,10 @@ const COUNT: usize = 12;
 const MEASURED: Duration = Duration::from_secs(20);
 
 /// Asks each by all of its addresses.
-pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
+pub(super) fn show(mesh: &Mesh, report: &Report, packaging: Packaging) -> Result<()> {
     report.step("each is reached by balanced, closest and sticky, over IPv4 and IPv6");
     let services = mesh.get("services")?;
-    for of in ALL {
+    for of in packaging.all() {
         let mut wrong = Vec::new();
         for policy in POLICIES {
             for family in [4, 6] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{
-    catalog::{NGINX, POSTGRES, REDIS, Software, TOMCAT},
+    catalog::{POSTGRES, Packaging, REDIS, Software},
     journal::{self, LogOffset},
     writes::Writes,
 };
@@ -30,6 +30,7 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// Every service under load.
 #[derive(Debug)]
 pub(super) struct Users {
+    pub(super) packaging: Packaging,
     pages: Vec<(&'static Software, Load)>,
     writes: Vec<Writes>,
 }
@@ -56,10 +57,10 @@ pub(super) fn admit(mesh: &Mesh, services: &[&str]) -> Result<()> {
 
 impl Users {
     /// Starts to load everything: the stateless services by other policies and families.
-    pub(super) fn start(mesh: &Mesh) -> Result<Self> {
+    pub(super) fn start(mesh: &Mesh, packaging: Packaging) -> Result<Self> {
         let services = mesh.get("services")?;
         let mut pages = Vec::new();
-        for (of, policy, family) in [(&NGINX, "balanced", 4), (&TOMCAT, "closest", 6)] {
+        for (of, (policy, family)) in packaging.stateless().zip([("balanced", 4), ("closest", 6)]) {
             let address = vip(&services, of.service, policy, family)?;
             let url = format!("http://{}/", socket(address, of.port));
             let args = [&url, "--rate", RATE, "--answers", "text"];
@@ -67,7 +68,11 @@ impl Users {
         }
         let writes = [&REDIS, &POSTGRES].map(|of| Writes::start(of, mesh, &services));
         let writes = writes.into_iter().collect::<Result<_>>()?;
-        Ok(Self { pages, writes })
+        Ok(Self {
+            packaging,
+            pages,
+            writes,
+        })
     }
 
     pub(super) fn now(&self, mesh: &Mesh) -> Result<Moment> {

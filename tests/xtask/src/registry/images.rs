@@ -1,0 +1,134 @@
+//! nginx, redis and PostgreSQL as images, from Debian's packages.
+//!
+//! They behave as Docker's official images do: an entrypoint starts as root, prepares the data and changes to a user
+//! whose number the host does not share. The goal files of `examples/images/` run on either.
+
+use std::{fs, process::Command};
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+
+use super::layer::{Layer, LayerBuilder, MERGED};
+use crate::debian::output;
+
+const PATH: &str = "PATH=/usr/local/bin:/usr/sbin:/usr/bin";
+const ENTRYPOINT: &str = "usr/local/bin/docker-entrypoint.sh";
+/// The number of the databases' user and group.
+const OWNER: u64 = 999;
+
+const NGINX_CONF: &str = "user nginx;
+pid /run/nginx.pid;
+error_log /var/log/nginx/error.log notice;
+events {}
+http {
+  access_log /var/log/nginx/access.log;
+  include /etc/nginx/conf.d/*.conf;
+}
+";
+const NGINX_SITE: &str = "server { listen 80; listen [::]:80; root /usr/share/nginx/html; }\n";
+
+const REDIS_ENTRYPOINT: &str = r#"#!/bin/sh -e
+case "$1" in -*) set -- redis-server "$@" ;; esac
+if [ "$1" = redis-server ] && [ "$(id -u)" = 0 ]; then
+    chown -R redis .
+    exec setpriv --reuid redis --regid redis --clear-groups "$@"
+fi
+exec "$@"
+"#;
+
+const POSTGRES_ENTRYPOINT: &str = r#"#!/bin/sh -e
+case "$1" in -*) set -- postgres "$@" ;; esac
+if [ "$(id -u)" = 0 ]; then
+    mkdir -p "$PGDATA"
+    chown -R postgres "$PGDATA"
+    exec setpriv --reuid postgres --regid postgres --clear-groups "$0" "$@"
+fi
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    initdb --username=postgres --auth=trust
+    echo "listen_addresses = '*'" >>"$PGDATA/postgresql.conf"
+    echo "host all all all $POSTGRES_HOST_AUTH_METHOD" >>"$PGDATA/pg_hba.conf"
+fi
+exec "$@"
+"#;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Image {
+    pub(crate) architecture: String,
+    /// The `config` object of an OCI image configuration.
+    pub(crate) config: Value,
+    pub(super) layers: Vec<Layer>,
+}
+
+impl Image {
+    /// Puts `top` on the base that all images share.
+    fn new(top: Layer, mut config: Value) -> Result<Self> {
+        config["Entrypoint"] = json!(["docker-entrypoint.sh"]);
+        Ok(Self {
+            architecture: output(Command::new("dpkg").arg("--print-architecture"))?,
+            config,
+            layers: vec![base()?, top],
+        })
+    }
+}
+
+fn base() -> Result<Layer> {
+    let packages = ["coreutils", "dash", "grep", "libc-bin", "util-linux"];
+    let mut layer = LayerBuilder::default().packages(&packages)?;
+    for folder in MERGED {
+        layer = layer.link(folder, &format!("usr/{folder}"));
+    }
+    let layer = layer.directory("tmp", 0o1777, 0).directory("run", 0o755, 0);
+    let layer = layer.link("var/run", "/run").link("usr/bin/sh", "dash");
+    layer.pack("gzip")
+}
+
+/// A layer with a server's packages, its user and its entrypoint.
+fn server(packages: &[&str], user: &str, entrypoint: &str) -> Result<LayerBuilder> {
+    let users = format!("root:x:0:0::/root:/bin/sh\n{user}:x:{OWNER}:{OWNER}::/:/bin/sh\n");
+    let groups = format!("root:x:0:\n{user}:x:{OWNER}:\n");
+    let layer = LayerBuilder::default().packages(packages)?;
+    let layer = layer.file("etc/passwd", 0o644, &users);
+    let layer = layer.file("etc/group", 0o644, &groups);
+    Ok(layer.file(ENTRYPOINT, 0o755, entrypoint))
+}
+
+pub(crate) fn nginx() -> Result<Image> {
+    let layer = server(&["nginx"], "nginx", "#!/bin/sh\nexec \"$@\"\n")?
+        .file("etc/nginx/nginx.conf", 0o644, NGINX_CONF)
+        .file("etc/nginx/conf.d/default.conf", 0o644, NGINX_SITE)
+        .file(
+            "usr/share/nginx/html/index.html",
+            0o644,
+            "Welcome to nginx!\n",
+        )
+        .directory("var/lib/nginx", 0o755, 0)
+        .link("var/log/nginx/access.log", "/dev/stdout")
+        .link("var/log/nginx/error.log", "/dev/stderr");
+    let command = ["nginx", "-g", "daemon off;"];
+    let config = json!({ "Env": [PATH], "Cmd": command, "StopSignal": "SIGQUIT" });
+    Image::new(layer.pack("gzip")?, config)
+}
+
+pub(crate) fn redis() -> Result<Image> {
+    let layer = server(&["redis-server", "redis-tools"], "redis", REDIS_ENTRYPOINT)?;
+    let config = json!({ "Env": [PATH], "Cmd": ["redis-server"], "WorkingDir": "/data", "Volumes": { "/data": {} } });
+    Image::new(layer.directory("data", 0o755, OWNER).pack("gzip")?, config)
+}
+
+pub(crate) fn postgres() -> Result<Image> {
+    let newest = fs::read_dir("/usr/lib/postgresql")?.flatten();
+    let newest = newest.map(|entry| entry.file_name()).max();
+    let version = newest.context("PostgreSQL is not installed")?;
+    let version = version.display();
+    let packages = ["postgresql", "postgresql-client"].map(|name| format!("{name}-{version}"));
+    let packages = [&packages[0], &packages[1], "tzdata"];
+    let layer = server(&packages, "postgres", POSTGRES_ENTRYPOINT)?
+        .directory("var/lib/postgresql", 0o1777, OWNER)
+        .directory("run/postgresql", 0o3777, OWNER);
+    let env = [
+        format!("{PATH}:/usr/lib/postgresql/{version}/bin"),
+        "PGDATA=/var/lib/postgresql/data".to_owned(),
+    ];
+    let config = json!({ "Env": env, "Cmd": ["postgres"], "StopSignal": "SIGINT" });
+    Image::new(layer.pack("zstd")?, config)
+}

@@ -1,0 +1,85 @@
+//! A lab with clusters of several hosts, and a registry that asks for a password.
+
+use std::{
+    fs::{self, File},
+    path::Path,
+    process::Stdio,
+};
+
+use anyhow::{Context, Result, ensure};
+
+use super::{LAB, START, catalog::replace_once, stage::Stage};
+use crate::{
+    build,
+    demo::{
+        self, DemoArgs,
+        mesh::{Mesh, topology, wait},
+    },
+    host,
+    registry::{Access, LOGIN, Registry, images},
+};
+
+/// The registry shares the first lead's machine, which every site reaches.
+const MACHINE: &str = "lead-a";
+const ADDRESS: &str = "100.64.1.3";
+pub(super) const REGISTRY: &str = "100.64.1.3:5000";
+/// The secret with the registry's login.
+pub(super) const PULL_SECRET: &str = "registry";
+
+/// Goes through `steps` once the registry serves nginx, redis and PostgreSQL.
+pub(super) fn run(
+    args: &DemoArgs,
+    binaries: &Path,
+    steps: impl FnOnce(Stage<'_>, &Registry) -> Result<()>,
+) -> Result<()> {
+    host::check(host::Needs::REGISTRY)?;
+    let dir = build::target().join("registry");
+    let registry = Registry::create(&dir, &[ADDRESS])?;
+    registry.add("nginx", "1.27", &images::nginx()?)?;
+    registry.add("redis", "7", &images::redis()?)?;
+    registry.add("postgres", "15", &images::postgres()?)?;
+    let sites = fs::read_to_string(topology("several-hosts"))?;
+    let (file, ca) = (dir.join("topology.yaml"), registry.ca());
+    fs::write(
+        &file,
+        format!("{sites}local: {{ images: {{ ca_files: [{ca:?}] }} }}\n"),
+    )?;
+    let file = file.display().to_string();
+    let options = [&LAB[..], &["-f", &file]].concat();
+    demo::in_a_lab(args, binaries, &options, |mesh, report| {
+        serve(mesh, &registry)?;
+        set_secret(mesh, PULL_SECRET, LOGIN)?;
+        mesh.round_trips_measured(START)?;
+        steps(Stage { mesh, report }, &registry)
+    })
+}
+
+/// Starts the registry in the background. It ends with the lab.
+fn serve(mesh: &Mesh, registry: &Registry) -> Result<()> {
+    let command = registry.command(REGISTRY, Access::Password)?;
+    let words = ["setsid", "--fork"].into_iter();
+    let words: Vec<_> = words.chain(command.iter().map(String::as_str)).collect();
+    let log = File::create(mesh.dir().join("log/registry.out"))?;
+    let mut start = mesh.command(MACHINE, &words);
+    let start = start.stdin(Stdio::null()).stdout(log.try_clone()?);
+    let status = start.stderr(log).status();
+    let status = status.context("failed to start the registry")?;
+    ensure!(status.success(), "the registry's start: {status}");
+    let (ca, url) = (registry.ca(), format!("https://{REGISTRY}/v2/"));
+    let ca = ca.display().to_string();
+    let ask = ["curl", "-fsS", "--cacert", &ca, "-u", LOGIN, &url];
+    let answers = || mesh.say(MACHINE, &ask).map(drop);
+    wait("the registry answers", START, answers).map(drop)
+}
+
+pub(super) fn set_secret(mesh: &Mesh, name: &str, value: &str) -> Result<()> {
+    let script = r#"printf %s "$2" | weft secret set "$1""#;
+    let words = ["sh", "-c", script, "sh", name, value];
+    mesh.say(MACHINE, &words).map(drop)
+}
+
+/// Makes a goal file pull its one image from the lab's registry.
+pub(super) fn from_the_lab(goal: &str) -> Result<String> {
+    let private = format!("      imagePullSecrets: [{PULL_SECRET}]\n      image: {REGISTRY}/");
+    replace_once(goal, "      image: ", &private)
+}
