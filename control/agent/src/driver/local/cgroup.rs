@@ -1,18 +1,25 @@
 //! Control groups: an instance's CPU share, memory limit and usage, if the host permits them.
 //!
-//! A CPU request is a share, so idle CPU is available to all. A memory request is a ceiling, because overuse would harm
-//! other instances. Limits are ceilings for both. Each instance has one group directly below each hierarchy's root,
-//! under cgroup v2 or (if `cpu`, `cpuacct` and `memory` are mounted separately) v1. It joins them before its program
-//! starts and sees no others, because programs size themselves by their cgroups.
+//! ```text
+//!  system.slice/weft-HASH.scope/INSTANCE   cgroup v2 under systemd, which delegates the scope
+//!  weft-HASH-instances/INSTANCE            cgroup v2 without systemd, and each hierarchy of v1
+//!  weft-HASH-INSTANCE                      instances that earlier releases started
+//! ```
+//!
+//! A CPU request is a share among the instances, so idle CPU is available to all. A memory request is a ceiling, because
+//! overuse would harm other instances. Limits are ceilings for both. Each controller is used if the host has it. An
+//! instance joins its groups before its program starts and sees no others, because programs size themselves by them.
+
+mod scope;
+mod settings;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -23,16 +30,26 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The group for helper processes, which would otherwise be killed with the agent's service.
+use self::{
+    scope::Scope,
+    settings::{NO_MEMORY_CONTROLLER, settings},
+};
+
+/// The group for helper processes, which would otherwise be killed with the agent's service. It has the default weight.
 const KEEPERS: &str = "keepers";
 
 /// The hierarchies of this host.
 #[derive(Debug)]
 pub(super) struct Cgroups {
     hierarchies: Vec<Hierarchy>,
-    /// Tells the groups of one run directory from those of another.
+    /// `weft-HASH`, which tells the groups of one run directory from those of another.
     prefix: String,
-    complained: AtomicBool,
+    /// The scope's cgroup, if systemd manages a v2 hierarchy.
+    scope_dir: Option<PathBuf>,
+    /// Its lock also keeps a parent group from being removed while a child is made.
+    scope: Mutex<Option<Scope>>,
+    /// Warnings that were logged; each appears once, not per instance.
+    warnings: Mutex<BTreeSet<&'static str>>,
     /// Each instance's OOM kill count at the last query.
     ended: Mutex<BTreeMap<String, u64>>,
 }
@@ -63,40 +80,29 @@ enum Kind {
 impl Cgroups {
     /// Discovers the hierarchies below `root` (`/sys/fs/cgroup`).
     pub(super) fn find(root: &Path, run_dir: &Path) -> Self {
-        let v2 = fs::read_to_string(root.join("cgroup.controllers")).is_ok_and(|controllers| {
-            ["cpu", "memory"]
-                .iter()
-                .all(|wanted| controllers.split_whitespace().any(|c| c == *wanted))
-                && fs::write(root.join("cgroup.subtree_control"), "+cpu +memory").is_ok()
-        });
-        let hierarchy = |path: &Path, kind| Hierarchy {
-            root: path.to_owned(),
-            kind,
-        };
-        let hierarchies = if v2 {
-            vec![hierarchy(root, Kind::V2)]
-        } else {
-            [
-                ("cpu", "cpu.shares", Kind::V1Cpu),
-                ("memory", "memory.limit_in_bytes", Kind::V1Memory),
-                ("cpuacct", "cpuacct.usage", Kind::V1Usage),
-            ]
-            .into_iter()
-            .filter(|(name, file, _)| root.join(name).join(file).exists())
-            .map(|(name, _, kind)| hierarchy(&root.join(name), kind))
-            .collect()
-        };
+        let hierarchies: Vec<_> = [
+            (root.to_owned(), "cgroup.controllers", Kind::V2),
+            (root.join("cpu"), "cpu.shares", Kind::V1Cpu),
+            (root.join("memory"), "memory.limit_in_bytes", Kind::V1Memory),
+            (root.join("cpuacct"), "cpuacct.usage", Kind::V1Usage),
+        ]
+        .into_iter()
+        .filter(|(root, file, _)| root.join(file).exists())
+        .map(|(root, _, kind)| Hierarchy { root, kind })
+        .collect();
+        let prefix = format!("weft-{:08x}", fnv1a(run_dir.as_os_str().as_encoded_bytes()));
         let cgroups = Self {
             hierarchies,
-            prefix: format!(
-                "weft-{:08x}-",
-                fnv1a(run_dir.as_os_str().as_encoded_bytes())
-            ),
-            complained: AtomicBool::new(false),
+            scope_dir: Scope::dir(root, &format!("{prefix}.scope")),
+            prefix,
+            scope: Mutex::default(),
+            warnings: Mutex::default(),
             ended: Mutex::default(),
         };
         if cgroups.hierarchies.is_empty() {
-            cgroups.complain("there is no writable cpu or memory cgroup");
+            cgroups.warn_unlimited(root, &io::Error::other("no cgroups are mounted"));
+        } else if !cgroups.hierarchies.iter().any(Hierarchy::has_memory) {
+            cgroups.warn(NO_MEMORY_CONTROLLER, None);
         }
         cgroups
     }
@@ -104,18 +110,16 @@ impl Cgroups {
     /// Makes an instance's groups; where that does not work, it runs without.
     pub(super) fn make(&self, name: &str, requests: Requests, limits: Limits) -> Vec<Group> {
         let groups = self.hierarchies.iter().filter_map(|hierarchy| {
-            let group = Group {
-                root: hierarchy.root.clone(),
-                dir: self.dir(hierarchy, name),
-                kind: hierarchy.kind,
-            };
-            match group.make(requests, limits) {
-                Ok(()) => Some(group),
-                Err(error) => {
-                    self.complain(&format!("{}: {error}", hierarchy.root.display()));
-                    None
-                }
-            }
+            let made = self.make_group(hierarchy, name).and_then(|dir| {
+                self.configure(&dir, settings(hierarchy.kind, requests, limits))?;
+                Ok(Group {
+                    root: hierarchy.root.clone(),
+                    dir,
+                    kind: hierarchy.kind,
+                })
+            });
+            made.inspect_err(|error| self.warn_unlimited(&hierarchy.root, error))
+                .ok()
         });
         groups.collect()
     }
@@ -123,13 +127,12 @@ impl Cgroups {
     /// Takes a process that must outlive the agent out of the agent's group.
     pub(super) fn keep(&self, pid: u32) {
         // Under v1, services have a separate hierarchy, and the process stays in it.
-        let mut kinds = self.hierarchies.iter().map(|hierarchy| hierarchy.kind);
-        if kinds.all(|kind| kind != Kind::V2) {
-            return;
-        }
-        for group in self.make(KEEPERS, Requests::default(), Limits::default()) {
-            if let Err(error) = fs::write(group.dir.join("cgroup.procs"), pid.to_string()) {
-                self.complain(&format!("{}: {error}", group.dir.display()));
+        for hierarchy in self.hierarchies.iter().filter(|it| it.kind == Kind::V2) {
+            let moved = self
+                .make_group(hierarchy, KEEPERS)
+                .and_then(|dir| fs::write(dir.join("cgroup.procs"), pid.to_string()));
+            if let Err(error) = moved {
+                self.warn_unlimited(&hierarchy.root, &error);
             }
         }
     }
@@ -140,7 +143,7 @@ impl Cgroups {
             let procs = self.dir(hierarchy, name).join("cgroup.procs");
             let file = fs::File::options().write(true).open(procs);
             file.inspect_err(|error| {
-                self.complain(&format!("{}: {error}", hierarchy.root.display()));
+                self.warn_unlimited(&hierarchy.root, error);
             })
             .ok()
         });
@@ -162,8 +165,9 @@ impl Cgroups {
             count?.trim().parse::<u64>().ok()
         });
         let total = counts.sum();
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = ended.insert(name.to_owned(), total).unwrap_or(0);
+        let before = lock(&self.ended)
+            .insert(name.to_owned(), total)
+            .unwrap_or(0);
         total.saturating_sub(before)
     }
 
@@ -176,39 +180,118 @@ impl Cgroups {
 
     /// Removes an instance's groups; succeeds when there are none.
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        let ended = self.ended.lock();
-        ended.unwrap_or_else(PoisonError::into_inner).remove(name);
+        lock(&self.ended).remove(name);
+        let _scope = lock(&self.scope);
+        let mut result = Ok(());
         for hierarchy in &self.hierarchies {
-            match fs::remove_dir(self.dir(hierarchy, name)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
+            for dir in self.locations(hierarchy, name) {
+                match fs::remove_dir(dir) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => result = result.and(removed),
+                }
+            }
+            // The parent goes with its last child.
+            let _ = fs::remove_dir(self.unmanaged_parent(hierarchy));
+        }
+        result
+    }
+
+    fn make_group(&self, hierarchy: &Hierarchy, name: &str) -> io::Result<PathBuf> {
+        let mut scope = lock(&self.scope);
+        let dir = self.make_parent(hierarchy, &mut scope)?.join(name);
+        // An adopted instance moves here at its next start. Its former group stays in use while it has processes.
+        for former in self.locations(hierarchy, name).filter(|it| *it != dir) {
+            if fs::remove_dir(&former).is_ok() {
+                lock(&self.ended).remove(name);
+            } else if name != KEEPERS && former.exists() {
+                return Ok(former);
+            }
+        }
+        make_dir(&dir)?;
+        Ok(dir)
+    }
+
+    /// Makes the parent of all instances' groups, with the controllers enabled for them.
+    fn make_parent(&self, hierarchy: &Hierarchy, scope: &mut Option<Scope>) -> io::Result<PathBuf> {
+        if let Some(dir) = &self.scope_dir {
+            if !scope.as_mut().is_some_and(Scope::is_held) {
+                let warn = |error: &io::Error| {
+                    let warning = "failed to start a systemd scope: instances get cgroups outside of systemd's tree";
+                    self.warn(warning, Some(error.to_string()));
+                };
+                *scope = Scope::hold(dir).inspect_err(warn).ok();
+            }
+            if scope.is_some() {
+                enable_controllers(dir);
+                return Ok(dir.clone());
+            }
+        }
+        let parent = self.unmanaged_parent(hierarchy);
+        make_dir(&parent)?;
+        if hierarchy.kind == Kind::V2 {
+            enable_controllers(&hierarchy.root);
+            enable_controllers(&parent);
+        }
+        Ok(parent)
+    }
+
+    /// Writes the settings that this kernel has files for, and warns of the others.
+    fn configure(&self, dir: &Path, settings: Vec<(&str, String)>) -> io::Result<()> {
+        for (file, value) in settings {
+            let path = dir.join(file);
+            if path.exists() {
+                fs::write(path, value)?;
+                continue;
+            }
+            let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+            if let Some(warning) = settings::warning(file, &swaps) {
+                self.warn(warning, None);
             }
         }
         Ok(())
     }
 
-    fn dir(&self, hierarchy: &Hierarchy, name: &str) -> PathBuf {
-        hierarchy.root.join(format!("{}{name}", self.prefix))
+    fn unmanaged_parent(&self, hierarchy: &Hierarchy) -> PathBuf {
+        hierarchy.root.join(format!("{}-instances", self.prefix))
     }
 
-    /// Warns once, not per instance.
-    fn complain(&self, why: &str) {
-        if !self.complained.swap(true, Ordering::Relaxed) {
-            tracing::warn!(why, "instances run without limits");
+    /// Every path at which this or an earlier agent may have made the group.
+    fn locations(&self, hierarchy: &Hierarchy, name: &str) -> impl Iterator<Item = PathBuf> {
+        let scoped = self.scope_dir.as_ref().map(|dir| dir.join(name));
+        let flat = hierarchy.root.join(format!("{}-{name}", self.prefix));
+        let unmanaged = self.unmanaged_parent(hierarchy).join(name);
+        scoped.into_iter().chain([unmanaged, flat])
+    }
+
+    /// The path of an instance's group; it does not exist if there is none.
+    fn dir(&self, hierarchy: &Hierarchy, name: &str) -> PathBuf {
+        let found = self.locations(hierarchy, name).find(|dir| dir.exists());
+        found.unwrap_or_else(|| self.unmanaged_parent(hierarchy).join(name))
+    }
+
+    fn warn_unlimited(&self, path: &Path, error: &io::Error) {
+        let why = format!("{}: {error}", path.display());
+        self.warn("instances run without limits", Some(why));
+    }
+
+    fn warn(&self, warning: &'static str, why: Option<String>) {
+        if lock(&self.warnings).insert(warning) {
+            tracing::warn!(why, "{warning}");
         }
     }
 }
 
+impl Drop for Cgroups {
+    fn drop(&mut self) {
+        // Fails while helper processes run on; the next agent uses the group again.
+        let _ = self.remove(KEEPERS);
+    }
+}
+
 impl Group {
-    fn make(&self, requests: Requests, limits: Limits) -> io::Result<()> {
-        match fs::create_dir(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
-        for (file, value) in settings(self.kind, requests, limits) {
-            fs::write(self.dir.join(file), value)?;
-        }
-        Ok(())
+    /// The hierarchy's mount point, and the group's directory.
+    pub(super) fn paths(&self) -> (&Path, &Path) {
+        (&self.root, &self.dir)
     }
 
     /// Puts the calling process into the group.
@@ -238,6 +321,10 @@ impl Group {
 }
 
 impl Hierarchy {
+    fn has_memory(&self) -> bool {
+        self.kind == Kind::V1Memory || lists(&self.root.join("cgroup.controllers"), "memory")
+    }
+
     fn used(&self, dir: &Path) -> Option<Duration> {
         let read = |file| fs::read_to_string(dir.join(file)).ok();
         match self.kind {
@@ -257,192 +344,39 @@ impl Hierarchy {
     }
 }
 
-/// The cgroup files to write for the requests and limits that are set.
-fn settings(kind: Kind, requests: Requests, limits: Limits) -> Vec<(&'static str, String)> {
-    /// The kernel's default period, microseconds. The minimum quota is a hundredth of it.
-    const PERIOD: u64 = 100_000;
-    let cpu = requests.cpu.as_milli();
-    // Kubernetes' own conversion: 1024 shares per vCPU, at least 2; shares 2..=262144 map to weights 1..=10000.
-    let shares = (cpu * 1024 / 1000).clamp(2, 262_144);
-    let weight = 1 + (shares - 2) * 9999 / 262_142;
-    let ceiling = limits.cpu.as_milli();
-    let quota = (ceiling * PERIOD / 1000).max(PERIOD / 100);
-    let memory = match limits.memory.get() {
-        0 => requests.memory.get(),
-        limit => limit,
-    };
-    let all = match kind {
-        Kind::V2 => vec![
-            (cpu, "cpu.weight", weight.to_string()),
-            (ceiling, "cpu.max", format!("{quota} {PERIOD}")),
-            (memory, "memory.max", memory.to_string()),
-        ],
-        Kind::V1Cpu => vec![
-            (cpu, "cpu.shares", shares.to_string()),
-            (ceiling, "cpu.cfs_period_us", PERIOD.to_string()),
-            (ceiling, "cpu.cfs_quota_us", quota.to_string()),
-        ],
-        Kind::V1Memory => vec![(memory, "memory.limit_in_bytes", memory.to_string())],
-        Kind::V1Usage => Vec::new(),
-    };
-    let asked = all.into_iter().filter(|(amount, ..)| *amount > 0);
-    asked.map(|(_, file, value)| (file, value)).collect()
+/// Enables each controller that the v2 group `dir` has for its children. A failure shows as a missing file there.
+fn enable_controllers(dir: &Path) {
+    // Only the true root, which has no type, may have both processes and controllers. A container's root would accept
+    // `cpu` and turn into a threaded domain, whose children take no processes.
+    let has_processes = || fs::read(dir.join("cgroup.procs")).is_ok_and(|pids| !pids.is_empty());
+    if dir.join("cgroup.type").exists() && has_processes() {
+        return;
+    }
+    let control = dir.join("cgroup.subtree_control");
+    for controller in ["cpu", "memory"] {
+        if lists(&dir.join("cgroup.controllers"), controller) && !lists(&control, controller) {
+            let _ = fs::write(&control, format!("+{controller}"));
+        }
+    }
+}
+
+fn lists(file: &Path, controller: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|it| it == controller))
+}
+
+fn make_dir(dir: &Path) -> io::Result<()> {
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        made => made,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn fnv1a(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn requests(cpu: &str, memory: &str) -> Requests {
-        Requests {
-            cpu: cpu.parse().unwrap(),
-            memory: memory.parse().unwrap(),
-            gpus: 0,
-        }
-    }
-
-    #[test]
-    fn requests_become_a_share_and_a_limit_and_limits_are_ceilings() {
-        let limits = |cpu: &str, memory: &str| Limits {
-            cpu: cpu.parse().unwrap(),
-            memory: memory.parse().unwrap(),
-        };
-        let (one, none) = (requests("1", "64Mi"), Limits::default());
-        let both = limits("1500m", "128Mi");
-        for (kind, requests, limits, wanted) in [
-            (Kind::V1Cpu, one, none, "cpu.shares=1024"),
-            (Kind::V1Memory, one, none, "memory.limit_in_bytes=67108864"),
-            (Kind::V2, one, none, "cpu.weight=39 memory.max=67108864"),
-            (
-                Kind::V2,
-                requests("1m", "1Ki"),
-                none,
-                "cpu.weight=1 memory.max=1024",
-            ),
-            (Kind::V2, Requests::default(), none, ""),
-            (
-                Kind::V1Cpu,
-                one,
-                both,
-                "cpu.shares=1024 cpu.cfs_period_us=100000 cpu.cfs_quota_us=150000",
-            ),
-            (Kind::V1Memory, one, both, "memory.limit_in_bytes=134217728"),
-            (
-                Kind::V2,
-                Requests::default(),
-                both,
-                "cpu.max=150000 100000 memory.max=134217728",
-            ),
-            (
-                Kind::V2,
-                Requests::default(),
-                limits("1m", "1Ki"),
-                "cpu.max=1000 100000 memory.max=1024",
-            ),
-        ] {
-            let written = settings(kind, requests, limits).into_iter();
-            let written: Vec<_> = written
-                .map(|(file, value)| format!("{file}={value}"))
-                .collect();
-            assert_eq!(written.join(" "), wanted, "{kind:?}");
-        }
-    }
-
-    #[test]
-    fn what_an_instance_used_is_read_in_both_versions() {
-        let dir = tempfile::tempdir().unwrap();
-        let hierarchy = |kind| Hierarchy {
-            root: dir.path().to_owned(),
-            kind,
-        };
-        let used = |kind| hierarchy(kind).used(dir.path());
-        assert_eq!((used(Kind::V2), used(Kind::V1Usage)), (None, None));
-        let stat = "usage_usec 1500000\nuser_usec 1000000\nsystem_usec 500000\n";
-        fs::write(dir.path().join("cpu.stat"), stat).unwrap();
-        fs::write(dir.path().join("cpuacct.usage"), "2000000001\n").unwrap();
-        assert_eq!(used(Kind::V2), Some(Duration::from_millis(1_500)));
-        assert_eq!(
-            used(Kind::V1Usage),
-            Some(Duration::from_nanos(2_000_000_001))
-        );
-        assert_eq!(used(Kind::V1Memory), None);
-    }
-
-    #[test]
-    fn what_was_ended_for_memory_is_counted_in_both_versions() {
-        for (kind, file, text) in [
-            (
-                Kind::V2,
-                "memory.events",
-                "low 0\nmax 7\noom 2\noom_kill 2\noom_group_kill 0\n",
-            ),
-            (
-                Kind::V1Memory,
-                "memory.oom_control",
-                "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n",
-            ),
-        ] {
-            let dir = tempfile::tempdir().unwrap();
-            let cgroups = Cgroups {
-                hierarchies: vec![Hierarchy {
-                    root: dir.path().to_owned(),
-                    kind,
-                }],
-                prefix: "weft-".to_owned(),
-                complained: AtomicBool::new(false),
-                ended: Mutex::default(),
-            };
-            fs::create_dir(dir.path().join("weft-a")).unwrap();
-            fs::write(dir.path().join("weft-a").join(file), text).unwrap();
-            let counts = [cgroups.ended_for_memory("a"), cgroups.ended_for_memory("a")];
-            assert_eq!(counts, [2, 0], "{kind:?}");
-            assert_eq!(cgroups.ended_for_memory("b"), 0);
-        }
-    }
-
-    #[test]
-    fn a_host_without_control_groups_is_no_error() {
-        let dir = tempfile::tempdir().unwrap();
-        let cgroups = Cgroups::find(dir.path(), Path::new("/run/weft"));
-        assert!(cgroups.hierarchies.is_empty());
-        assert_eq!(
-            cgroups.make("a.b.c.0.1", requests("1", "64Mi"), Limits::default()),
-            []
-        );
-        assert_eq!(cgroups.ended_for_memory("a.b.c.0.1"), 0);
-        cgroups.remove("a.b.c.0.1").unwrap();
-    }
-
-    #[test]
-    fn a_host_with_both_versions_takes_the_one_that_has_the_controllers() {
-        let dir = tempfile::tempdir().unwrap();
-        for name in ["cpu", "memory"] {
-            fs::create_dir(dir.path().join(name)).unwrap();
-        }
-        fs::write(dir.path().join("cpu/cpu.shares"), "1024").unwrap();
-        fs::write(dir.path().join("memory/memory.limit_in_bytes"), "0").unwrap();
-        let found = |dir: &Path| {
-            let cgroups = Cgroups::find(dir, Path::new("/run/weft"));
-            cgroups
-                .hierarchies
-                .into_iter()
-                .map(|h| h.kind)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(found(dir.path()), [Kind::V1Cpu, Kind::V1Memory]);
-        fs::write(
-            dir.path().join("cgroup.controllers"),
-            "cpuset cpu io memory pids",
-        )
-        .unwrap();
-        assert_eq!(found(dir.path()), [Kind::V2]);
-        fs::write(dir.path().join("cgroup.controllers"), "cpuset io").unwrap();
-        assert_eq!(found(dir.path()), [Kind::V1Cpu, Kind::V1Memory]);
-    }
 }
