@@ -9,13 +9,24 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum;
 use serde_json::Value;
 
-/// Packages whose binaries are built together. The CNI plugin stands alone, so that the features which the others
-/// ask of their common crates do not make it larger.
-///
-/// Benchmarks and tests use the same groups as a release: a package built alone would be a different binary.
-const PRODUCT: &[&[&str]] = &[&["weft", "weft-netmanager", "bookinfo"], &["weft-cni"]];
+use crate::{arch::Arch, cross, elf::Elf};
+
+/// Packages whose binaries are built together. Benchmarks and tests use the same group as a release: a package built
+/// alone would be a different binary.
+const DAEMONS: [&str; 3] = ["weft", "weft-netmanager", "bookinfo"];
+/// The CNI plugin is built alone, so that the features which the others ask of their common crates do not make it larger.
+pub(crate) const PLUGIN: &str = "weft-cni";
+const JSON: &str = "--message-format=json-render-diagnostics";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Profile {
+    Release,
+    /// Quick to build: mostly unoptimised, and without the client of Kubernetes.
+    Demo,
+}
 
 /// A cargo command at the workspace's root.
 ///
@@ -65,11 +76,39 @@ pub(crate) fn run(args: &[&str]) -> Result<()> {
 
 /// Builds the product for release; returns the folder that holds all of it.
 pub(crate) fn release() -> Result<PathBuf> {
-    let mut folder = None;
-    for packages in PRODUCT {
-        folder = Some(folder_of(&executables(packages)?)?);
+    product(Arch::HOST, Profile::Release)
+}
+
+/// Builds the product as it is shipped for `arch`; returns the folder that holds all of it.
+pub(crate) fn product(arch: Arch, profile: Profile) -> Result<PathBuf> {
+    let mut options = match profile {
+        Profile::Release => vec![JSON, "--profile", "release"],
+        Profile::Demo => vec![JSON, "--profile", "demo", "--no-default-features"],
+    };
+    let target = arch.rust_target();
+    let mut environment = Vec::new();
+    if arch != Arch::HOST {
+        options.extend(["--target", &target]);
+        environment = cross::environment(arch)?;
     }
-    folder.context("cargo built no binary")
+    let build = |args: &[&str]| {
+        let mut command = cargo(args);
+        command.envs(environment.iter().cloned());
+        folder_of(
+            &messages(command, args)?
+                .lines()
+                .filter_map(executable)
+                .collect(),
+        )
+    };
+    let packages = DAEMONS.map(|package| ["--package", package]);
+    build(&[&["build", "--bins"], packages.as_flattened(), &options].concat())?;
+    // The plugin is copied to hosts that may have no glibc. Only its own crate needs the flag.
+    let plugin = ["rustc", "--package", PLUGIN, "--bin", PLUGIN];
+    let flag = ["--", "-Ctarget-feature=+crt-static"];
+    let folder = build(&[&plugin[..], &options, &flag].concat())?;
+    Elf::read(&folder.join(PLUGIN))?.check_static()?;
+    Ok(folder)
 }
 
 /// Builds the product for the demo, all at once: what its parts have in common is built once.
@@ -77,7 +116,7 @@ pub(crate) fn demo() -> Result<PathBuf> {
     // Without the client of Kubernetes, which takes long to build.
     folder_of(&built(
         "demo",
-        &PRODUCT.concat(),
+        &[&DAEMONS[..], &[PLUGIN]].concat(),
         &["--no-default-features"],
     )?)
 }
@@ -121,16 +160,49 @@ pub(crate) fn announced(args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
 
 /// The same of `cargo`, a command with `args` that may run elsewhere.
 pub(crate) fn announced_by(mut cargo: Command, args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
+    cargo.arg(JSON);
+    Ok(messages(cargo, args)?
+        .lines()
+        .filter_map(executable)
+        .collect())
+}
+
+#[derive(Debug)]
+pub(crate) struct TestProgram {
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+    /// The working directory that cargo would run it in.
+    pub(crate) package_dir: PathBuf,
+}
+
+/// Builds the test programs that `cargo test` would run with `args`.
+pub(crate) fn test_programs(args: &[&str]) -> Result<Vec<TestProgram>> {
+    let args = [&["test", "--no-run", JSON], args].concat();
+    let messages = messages(cargo(&args), &args)?;
+    Ok(messages.lines().filter_map(test_program).collect())
+}
+
+fn test_program(line: &str) -> Option<TestProgram> {
+    let (name, path) = executable(line)?;
+    let message: Value = serde_json::from_str(line).ok()?;
+    let package_dir = Path::new(message["manifest_path"].as_str()?).parent()?;
+    (message["profile"]["test"] == true).then(|| TestProgram {
+        name,
+        path,
+        package_dir: package_dir.to_owned(),
+    })
+}
+
+/// Runs cargo, which was given [`JSON`], and returns its messages.
+fn messages(mut cargo: Command, args: &[&str]) -> Result<String> {
     let line = args.join(" ");
     eprintln!("$ cargo {line}");
     let output = cargo
-        .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
         .output()
         .with_context(|| format!("failed to start cargo {line}"))?;
     ensure!(output.status.success(), "cargo {line}: {}", output.status);
-    let text = String::from_utf8(output.stdout).context("cargo's messages are not UTF-8")?;
-    Ok(text.lines().filter_map(executable).collect())
+    String::from_utf8(output.stdout).context("cargo's messages are not UTF-8")
 }
 
 /// The name and path in one of cargo's messages, if it announces a binary.

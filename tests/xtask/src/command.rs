@@ -30,7 +30,7 @@ enum Command {
     Fix,
     /// The tests that need root, each in network namespaces of its own.
     Netns(FilterArgs),
-    /// The same tests, and those of kernel WireGuard, under Debian's older kernels, emulated: slow.
+    /// The same tests, and those of kernel WireGuard, under Debian's older kernels; or the package under systemd. Emulated: slow.
     Vm(vm::VmArgs),
     /// Looks for inputs that break a decoder or the kernel programs' rules.
     Fuzz(fuzz::FuzzArgs),
@@ -46,10 +46,7 @@ enum Command {
     #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
     /// Writes the image that the Helm chart installs, as an OCI archive.
-    Image {
-        /// The archive.
-        path: std::path::PathBuf,
-    },
+    Image(kubernetes::ImageArgs),
     /// Writes a .deb and a tar.gz for hosts.
     Package(package::PackageArgs),
     /// Measures against peers in one run.
@@ -78,6 +75,7 @@ impl Xtask {
             Command::Netns(args) => {
                 host::check(host::Needs::NETFILTER)?;
                 host::check(host::Needs::CLOCKS)?;
+                host::check(host::Needs::RUNTIME)?;
                 return check::netns(args.filter.as_deref()).map(finish);
             }
             Command::Vm(args) => return vm::run(&args).map(finish),
@@ -89,7 +87,7 @@ impl Xtask {
             Command::Software(args) => software::run(&args),
             Command::Network(args) => network::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
-            Command::Image { path } => kubernetes::release_image(&path),
+            Command::Image(args) => kubernetes::release_image(&args),
             Command::Package(args) => package::run(&args),
             Command::Bench(args) => bench::run(&args),
             Command::Sim(args) => sim::run(&args),

@@ -8,6 +8,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
+use crate::arch::Arch;
+
 /// The signing keys of Debian's archive.
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
@@ -55,6 +57,17 @@ impl Apt {
     ///
     /// No keys of Debian's, or an archive that does not answer.
     pub(crate) fn suite(name: &str, folder: &Path) -> Result<Self> {
+        Self::archive(&[name], Arch::HOST, folder)
+    }
+
+    /// Debian 12 with its security updates, for `arch`.
+    pub(crate) fn stable(arch: Arch) -> Result<Self> {
+        let suites = ["bookworm", "bookworm-security"];
+        Self::archive(&suites, arch, &cache(&format!("apt/{arch}"))?)
+    }
+
+    /// As [`Self::suite`]. A package's name means the one for `arch`, unless `:` and this machine's architecture follow.
+    pub(crate) fn archive(suites: &[&str], arch: Arch, folder: &Path) -> Result<Self> {
         ensure!(
             Path::new(KEYRING).exists(),
             "{KEYRING} is missing: apt-get install -y --no-install-recommends debian-archive-keyring"
@@ -65,11 +78,17 @@ impl Apt {
                 .with_context(|| format!("failed to make {}", path.display()))?;
         }
         let sources = folder.join("sources.list");
-        fs::write(
-            &sources,
-            format!("deb [signed-by={KEYRING}] http://deb.debian.org/debian {name} main\n"),
-        )
-        .with_context(|| format!("failed to write {}", sources.display()))?;
+        let lines = suites.iter().map(|suite| {
+            let is_security = suite.ends_with("-security");
+            let archive = if is_security {
+                "debian-security"
+            } else {
+                "debian"
+            };
+            format!("deb [signed-by={KEYRING}] http://deb.debian.org/{archive} {suite} main\n")
+        });
+        fs::write(&sources, lines.collect::<String>())
+            .with_context(|| format!("failed to write {}", sources.display()))?;
         let option = |name: &str, path: &Path| format!("-o{name}={}", path.display());
         let apt = Self {
             options: vec![
@@ -79,9 +98,14 @@ impl Apt {
                 option("Dir::State::status", Path::new("/dev/null")),
                 option("Dir::Cache", &folder.join("cache")),
                 "-oAPT::Sandbox::User=root".to_owned(),
+                format!("-oAPT::Architecture={arch}"),
+                format!("-oAPT::Architectures={arch},{}", Arch::HOST),
             ],
         };
-        eprintln!("$ apt-get update (of Debian's {name} alone)");
+        eprintln!(
+            "$ apt-get update (of Debian's {} for {arch})",
+            suites.join(", ")
+        );
         output(apt.command("apt-get").args(["-qq", "update"]))?;
         Ok(apt)
     }
@@ -122,11 +146,39 @@ impl Apt {
         result
     }
 
+    /// Downloads into `folder` all that an empty system needs to satisfy `dependencies`, a `Depends` field.
+    pub(crate) fn download_with_dependencies(
+        &self,
+        dependencies: &str,
+        folder: &Path,
+    ) -> Result<()> {
+        fs::create_dir_all(folder.join("partial"))
+            .with_context(|| format!("failed to make {}", folder.display()))?;
+        eprintln!("$ apt-get satisfy --download-only '{dependencies}'");
+        output(
+            self.command("apt-get")
+                .arg(format!("-oDir::Cache::archives={}", folder.display()))
+                .args(["-qq", "--download-only", "--no-install-recommends"])
+                .args(["satisfy", dependencies]),
+        )
+        .map(drop)
+    }
+
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.args(&self.options);
         command
     }
+}
+
+/// Debian's static busybox for `arch`.
+pub(crate) fn busybox(arch: Arch) -> Result<PathBuf> {
+    const PROGRAM: &str = "bin/busybox";
+    let folder = cache("busybox")?.join(arch.to_string());
+    if !folder.exists() {
+        Apt::stable(arch)?.unpack(&["busybox-static"], &folder, PROGRAM)?;
+    }
+    Ok(folder.join(PROGRAM))
 }
 
 fn unpack_all(work: &Path) -> Result<()> {

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use self::toolchain::Toolchain;
+pub(crate) use self::toolchain::{DEBIAN_COMPILER, DebianCompiler};
 use crate::{build::root, debian::output};
 
 const OBJECT: &str = "weft.bpf.o";

@@ -50,6 +50,10 @@ impl Needs {
             ("/usr/share/tomcat10/bin/catalina.sh", "tomcat10"),
         ],
     };
+    /// The local driver's containers, and the program that its tests put into images.
+    pub(crate) const RUNTIME: Self = Self {
+        programs: &[("runc", "runc"), ("busybox", "busybox-static")],
+    };
     /// Serving images and running them.
     pub(crate) const REGISTRY: Self = Self {
         programs: &[
@@ -120,6 +124,7 @@ impl Needs {
             ("ip", "iproute2"),
             ("nft", "nftables"),
             ("conntrack", "conntrack"),
+            ("iptables", "iptables"),
             ("mkfs.ext4", "e2fsprogs"),
             ("runc", "runc"),
             ("depmod", "kmod"),

@@ -8,13 +8,15 @@ mod rendered;
 mod stories;
 mod testbed;
 
-use std::path::Path;
-
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 
 use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbed};
-pub(crate) use self::{figures::bench, programs::is_possible};
+pub(crate) use self::{
+    figures::bench,
+    image::{ImageArgs, release_image},
+    programs::is_possible,
+};
 use crate::{build, demo::report::Report};
 
 #[derive(Debug, Subcommand)]
@@ -75,12 +77,5 @@ fn verdict(report: &Report) -> Result<()> {
         failed.len(),
         failed.join("; ")
     );
-    Ok(())
-}
-
-/// Writes the image that the chart installs, of the release build.
-pub(crate) fn release_image(path: &Path) -> Result<()> {
-    image::write_built(image::WEFT, &build::release()?, path)?;
-    println!("{} holds {}", path.display(), image::WEFT.0);
     Ok(())
 }

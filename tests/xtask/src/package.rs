@@ -4,7 +4,6 @@ mod install;
 mod licences;
 
 use std::{
-    env::consts::ARCH,
     fs,
     path::{self, Path, PathBuf},
     process::Command,
@@ -13,14 +12,26 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::{build, debian::output, host};
+use crate::{
+    arch::Arch,
+    build::{self, Profile},
+    cross,
+    debian::output,
+    elf,
+};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PROGRAMS: [&str; 3] = ["weft", "weft-netmanager", "weft-cni"];
 
 #[derive(Debug, Args)]
 pub(crate) struct PackageArgs {
-    /// Packages the binaries in this folder, with fast compression, instead of a release build.
+    /// The hosts' architecture. The tools for a foreign one are installed as needed.
+    #[arg(long, default_value_t = Arch::HOST)]
+    arch: Arch,
+    /// The build to package.
+    #[arg(long, default_value = "release", conflicts_with = "binaries")]
+    profile: Profile,
+    /// Packages the binaries in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// Then runs docs/install.md with the packages on two fresh hosts; needs root.
@@ -29,28 +40,14 @@ pub(crate) struct PackageArgs {
 }
 
 pub(crate) fn run(args: &PackageArgs) -> Result<()> {
-    host::provide(host::Needs::PACKAGING)?;
-    let (binaries, gzip_level) = match &args.binaries {
-        Some(folder) => (folder.clone(), 1),
-        None => (build::release()?, 9),
-    };
-    for program in PROGRAMS.map(|name| binaries.join(name)) {
-        ensure!(program.is_file(), "{} is missing", program.display());
-    }
-    // Never where a release is: the tests package debug builds.
-    let name = match args.binaries {
-        Some(_) => "package-prebuilt",
-        None => "package",
-    };
-    let out = path::absolute(build::target().join(name))?;
-    if out.exists() {
-        fs::remove_dir_all(&out)?;
-    }
-    let packer = Packer {
-        binaries,
-        gzip_level,
-        copyright: licences::copyright(&PROGRAMS)?,
-        out,
+    let arch = args.arch;
+    ensure!(
+        !args.test || arch == Arch::HOST,
+        "--test cannot run {arch} on this machine: use cargo xtask vm --arch {arch}"
+    );
+    let packer = match &args.binaries {
+        Some(folder) => Packer::new(arch, folder.clone(), None)?,
+        None => Packer::built(arch, args.profile)?,
     };
     let packages = [packer.deb()?, packer.tarball()?];
     for package in &packages {
@@ -65,24 +62,61 @@ pub(crate) fn run(args: &PackageArgs) -> Result<()> {
 /// Packages the debug build and tests the packages.
 pub(crate) fn test() -> Result<()> {
     run(&PackageArgs {
+        arch: Arch::HOST,
+        profile: Profile::Release,
         binaries: Some(build::debug()?),
         test: true,
     })
 }
 
+/// Builds the product and writes only its .deb.
+pub(crate) fn deb(arch: Arch, profile: Profile) -> Result<PathBuf> {
+    Packer::built(arch, profile)?.deb()
+}
+
 struct Packer {
+    arch: Arch,
     binaries: PathBuf,
+    /// The packages of the binaries' libraries, for `Depends`.
+    libraries: String,
     gzip_level: u8,
     copyright: String,
     out: PathBuf,
 }
 
 impl Packer {
+    fn built(arch: Arch, profile: Profile) -> Result<Self> {
+        Self::new(arch, build::product(arch, profile)?, Some(profile))
+    }
+
+    fn new(arch: Arch, binaries: PathBuf, profile: Option<Profile>) -> Result<Self> {
+        cross::provide(arch)?;
+        let programs = elf::check_programs(&binaries, &PROGRAMS, arch)?;
+        // Other builds never land beside a release, and are compressed fast.
+        let (name, gzip_level) = match profile {
+            Some(Profile::Release) => ("package", 9),
+            _ => ("package-prebuilt", 1),
+        };
+        let name = match arch {
+            Arch::HOST => name.to_owned(),
+            foreign => format!("{name}-{foreign}"),
+        };
+        let out = path::absolute(build::target().join(name))?;
+        if out.exists() {
+            fs::remove_dir_all(&out)?;
+        }
+        Ok(Self {
+            arch,
+            binaries,
+            libraries: elf::debian_dependencies(&programs)?,
+            gzip_level,
+            copyright: licences::copyright(&PROGRAMS, arch)?,
+            out,
+        })
+    }
+
     fn deb(&self) -> Result<PathBuf> {
-        // dpkg-shlibdeps expects the layout of a source package.
-        let debian = self.out.join("debian");
-        write(&debian.join("control"), "")?;
-        let root = debian.join("weft");
+        let root = self.out.join("debian");
         let (usr, meta) = (root.join("usr"), root.join("DEBIAN"));
         self.stage(&usr, "/usr", "vendor-completions")?;
         let settings = relocate("etc", &root.join("etc/weft"), "/usr")?;
@@ -93,36 +127,28 @@ impl Packer {
         let sums = output(Command::new("find").args(sums).current_dir(&root))?;
         write(&meta.join("md5sums"), &(sums + "\n"))?;
 
-        let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
         let size = output(Command::new("du").arg("-sk").current_dir(&root))?;
-        let libraries = output(
-            Command::new("dpkg-shlibdeps")
-                .arg("-O")
-                .args(PROGRAMS.map(|name| usr.join("bin").join(name)))
-                .current_dir(&self.out),
-        )?;
-        let libraries = libraries.trim_start_matches("shlibs:Depends=");
         let control = read(&meta.join("control"))?
             .replace("@VERSION@", VERSION)
-            .replace("@ARCHITECTURE@", &architecture)
+            .replace("@ARCHITECTURE@", &self.arch.to_string())
             .replace("@SIZE@", size.trim_end_matches("\t."))
-            .replace("@LIBRARIES@", libraries);
+            .replace("@LIBRARIES@", &self.libraries);
         write(&meta.join("control"), &control)?;
 
         normalise_modes(&root)?;
-        let deb = self.out.join(format!("weft_{VERSION}_{architecture}.deb"));
+        let deb = self.out.join(format!("weft_{VERSION}_{}.deb", self.arch));
         output(
             Command::new("dpkg-deb")
                 .arg(format!("-z{}", self.gzip_level))
                 .args(["-Zgzip", "--root-owner-group", "--build"])
                 .args([&root, &deb]),
         )?;
-        fs::remove_dir_all(debian)?;
+        fs::remove_dir_all(root)?;
         Ok(deb)
     }
 
     fn tarball(&self) -> Result<PathBuf> {
-        let name = format!("weft-{VERSION}-linux-{ARCH}");
+        let name = format!("weft-{VERSION}-linux-{}", self.arch.machine());
         let root = self.out.join(&name);
         self.stage(&root, "/usr/local", "site-functions")?;
         // Not in etc, so that unpacking the next version overwrites no settings.
@@ -143,6 +169,7 @@ impl Packer {
     fn stage(&self, dir: &Path, prefix: &str, zsh: &str) -> Result<()> {
         output(
             Command::new("install")
+                .arg(format!("--strip-program={}", self.arch.tool("strip")))
                 .args(["--strip", "-D", "--target-directory"])
                 .arg(dir.join("bin"))
                 .args(PROGRAMS.map(|name| self.binaries.join(name))),
@@ -155,7 +182,9 @@ impl Packer {
             ("fish", "share/fish/vendor_completions.d/weft.fish"),
             ("zsh", &format!("share/zsh/{zsh}/_weft")),
         ] {
-            let script = output(Command::new(dir.join("bin/weft")).args(["completion", shell]))?;
+            let script = output(
+                cross::command(self.arch, &dir.join("bin/weft")).args(["completion", shell]),
+            )?;
             write(&dir.join(path), &(script + "\n"))?;
         }
         // Not in share/doc, which minimal systems leave out.

@@ -10,12 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::debian::{Apt, cache, output};
 
-/// Debian's packages: a compiler, its libraries for this machine and for BPF, and its LLVM.
-const DEBIAN_PACKAGES: [&str; 5] = [
+/// Debian's packages of a compiler, its libraries for this machine, and its LLVM.
+pub(crate) const DEBIAN_COMPILER: [&str; 4] = [
     "rustc-web",
     "libstd-rust-web-1.96",
     "libstd-rust-web-dev",
-    "libstd-rust-web-dev-bpf",
     "libllvm22",
 ];
 /// Dependencies of Debian's LLVM; installed if missing.
@@ -173,38 +172,48 @@ impl Toolchain {
     }
 }
 
-/// Debian's compiler, unpacked into the cache.
+/// Debian's compiler with its BPF `core`, unpacked into the cache.
 fn debian() -> Result<Toolchain> {
-    let folder = cache("ebpf")?.join(format!("debian-{}", DEBIAN_PACKAGES[1]));
-    let usr = folder.join("usr");
-    if !usr.join("bin/rustc").exists() {
-        Apt::own().unpack(&DEBIAN_PACKAGES, &folder, "usr/bin/rustc")?;
+    let folder = cache("ebpf")?.join(format!("debian-{}", DEBIAN_COMPILER[1]));
+    if !folder.join("usr/bin/rustc").exists() {
+        let packages = [&DEBIAN_COMPILER[..], &["libstd-rust-web-dev-bpf"]].concat();
+        Apt::own().unpack(&packages, &folder, "usr/bin/rustc")?;
     }
-    let libraries = fs::read_dir(usr.join("lib"))
-        .with_context(|| format!("failed to list {}", usr.join("lib").display()))?
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .find(|path| library(path, "librustc_driver-").is_ok())
-        .with_context(|| format!("{} holds no compiler", usr.display()))?;
-    let toolchain = Toolchain {
+    let DebianCompiler { rustc, libraries } = DebianCompiler::open(&folder)?;
+    Ok(Toolchain {
         source: Source::Debian,
-        rustc: usr.join("bin/rustc"),
+        rustc,
         libraries,
         folder,
-    };
-    if toolchain
-        .rustc()
-        .arg("--version")
-        .stderr(Stdio::null())
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
-        return Ok(toolchain);
+    })
+}
+
+/// The unpacked packages of [`DEBIAN_COMPILER`].
+#[derive(Debug)]
+pub(crate) struct DebianCompiler {
+    pub(crate) rustc: PathBuf,
+    /// The compiler needs this folder in `LD_LIBRARY_PATH`.
+    pub(crate) libraries: PathBuf,
+}
+
+impl DebianCompiler {
+    /// Finds the compiler in `folder`, and installs the libraries that it lacks.
+    pub(crate) fn open(folder: &Path) -> Result<Self> {
+        let usr = folder.join("usr");
+        let libraries = fs::read_dir(usr.join("lib"))
+            .with_context(|| format!("failed to list {}", usr.join("lib").display()))?
+            .filter_map(|entry| Some(entry.ok()?.path()))
+            .find(|path| library(path, "librustc_driver-").is_ok())
+            .with_context(|| format!("{} holds no compiler", usr.display()))?;
+        let rustc = usr.join("bin/rustc");
+        let mut version = Command::new(&rustc);
+        version.arg("--version").env("LD_LIBRARY_PATH", &libraries);
+        if !version.output().is_ok_and(|it| it.status.success()) {
+            install_libraries()?;
+            output(&mut version).context("the unpacked compiler does not start")?;
+        }
+        Ok(Self { rustc, libraries })
     }
-    install_libraries()?;
-    toolchain
-        .rustc_version()
-        .context("the unpacked compiler does not start")?;
-    Ok(toolchain)
 }
 
 fn install_libraries() -> Result<()> {

@@ -3,7 +3,7 @@
 //! An image has one layer: busybox with all its applets, the programs, and the libraries that they are linked with.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::Write,
     os::unix::fs::PermissionsExt,
@@ -11,46 +11,95 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use clap::Args;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
 use super::{cluster::said, programs::busybox};
-use crate::{build, debian::output};
+use crate::{
+    arch::Arch,
+    build, cross,
+    debian::{self, output},
+    elf::{self, Elf},
+};
 
 /// The chart's image, and its programs.
 pub(super) const WEFT: (&str, &[&str]) =
     ("localhost/weft:1", &["weft", "weft-netmanager", "weft-cni"]);
 
-/// Writes an image of programs in the folder `built`, without their symbols: a node holds each several times.
-pub(super) fn write_built(
+#[derive(Debug, Args)]
+pub(crate) struct ImageArgs {
+    /// The archive.
+    path: PathBuf,
+    /// The platforms, with commas: amd64,arm64.
+    #[arg(long, value_delimiter = ',', default_values_t = [Arch::HOST])]
+    arch: Vec<Arch>,
+    /// Takes the binaries in this folder instead of a release build; once per platform.
+    #[arg(long, value_name = "DIR", conflicts_with = "arch")]
+    binaries: Vec<PathBuf>,
+}
+
+/// Writes the image that the chart installs.
+pub(crate) fn release_image(args: &ImageArgs) -> Result<()> {
+    let mut folders = args.binaries.clone();
+    if folders.is_empty() {
+        for arch in BTreeSet::from_iter(&args.arch) {
+            folders.push(build::product(*arch, build::Profile::Release)?);
+        }
+    }
+    write_platforms(WEFT, &folders, &args.path)?;
+    println!("{} holds {}", args.path.display(), WEFT.0);
+    Ok(())
+}
+
+/// Writes an image of programs in the folder `built`.
+pub(super) fn write_built(image: (&str, &[&str]), built: &Path, path: &Path) -> Result<()> {
+    write_platforms(image, &[built.to_owned()], path)
+}
+
+/// Writes an image with one platform per folder. The programs lose their symbols: a node holds each several times.
+fn write_platforms(
     (name, programs): (&str, &[&str]),
-    built: &Path,
+    folders: &[PathBuf],
     path: &Path,
 ) -> Result<()> {
-    let lean = build::target().join("lean");
-    fs::create_dir_all(&lean)?;
-    for program in programs {
-        output(
-            Command::new("strip")
-                .arg("-o")
-                .args([lean.join(program), built.join(program)]),
-        )?;
+    let mut blobs = Blobs::default();
+    let mut manifests = BTreeMap::new();
+    for built in folders {
+        let first = programs.first().context("an image needs a program")?;
+        let arch = Elf::read(&built.join(first))?.arch;
+        cross::provide(arch)?;
+        elf::check_programs(built, programs, arch)?;
+        let lean = build::target().join(format!("lean/{arch}"));
+        fs::create_dir_all(&lean)?;
+        for program in programs {
+            output(
+                Command::new(arch.tool("strip"))
+                    .arg("-o")
+                    .args([lean.join(program), built.join(program)]),
+            )?;
+        }
+        let image = Image {
+            name,
+            busybox: &if arch == Arch::HOST {
+                busybox()?
+            } else {
+                debian::busybox(arch)?
+            },
+            programs: &Vec::from_iter(programs.iter().map(|it| lean.join(it))),
+        };
+        let earlier = manifests.insert(arch, image.manifest(&mut blobs)?);
+        ensure!(earlier.is_none(), "two folders hold binaries for {arch}");
     }
-    let programs: Vec<_> = programs.iter().map(|it| lean.join(it)).collect();
-    Image {
-        name,
-        busybox: &busybox()?,
-        programs: &programs,
-    }
-    .write(path)
+    blobs.write(name, manifests.into_values().collect(), path)
 }
 
 #[derive(Debug)]
 pub(crate) struct Image<'a> {
     /// With a host and a tag: a bare name would be looked for in a public registry.
     pub(crate) name: &'a str,
-    /// A static busybox.
+    /// A static busybox; its architecture is the image's.
     pub(crate) busybox: &'a Path,
     /// Programs; each goes to /bin.
     pub(crate) programs: &'a [PathBuf],
@@ -59,9 +108,16 @@ pub(crate) struct Image<'a> {
 impl Image<'_> {
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let mut blobs = Blobs::default();
-        let layer = blobs.add("layer.v1.tar", self.layer()?)?;
+        let manifest = self.manifest(&mut blobs)?;
+        blobs.write(self.name, vec![manifest], path)
+    }
+
+    /// Adds the image's blobs and returns the descriptor of its manifest.
+    fn manifest(&self, blobs: &mut Blobs) -> Result<Value> {
+        let arch = Elf::read(self.busybox)?.arch;
+        let layer = blobs.add("layer.v1.tar", self.layer(arch)?)?;
         let config = json!({
-            "architecture": architecture(), "os": "linux",
+            "architecture": arch.to_string(), "os": "linux",
             "config": { "Env": ["PATH=/bin:/usr/bin"], "Cmd": ["/bin/sleep", "2147483647"] },
             "rootfs": { "type": "layers", "diff_ids": [layer["digest"]] },
         });
@@ -71,37 +127,11 @@ impl Image<'_> {
             "config": config, "layers": [layer],
         });
         let mut manifest = blobs.add("manifest.v1+json", manifest.to_string().into_bytes())?;
-        manifest["annotations"] = json!({ "io.containerd.image.name": self.name });
-        manifest["platform"] = json!({ "architecture": architecture(), "os": "linux" });
-        let file =
-            File::create(path).with_context(|| format!("failed to write {}", path.display()))?;
-        let mut archive = Builder::new(file);
-        let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
-        put(
-            &mut archive,
-            "oci-layout",
-            br#"{"imageLayoutVersion":"1.0.0"}"#,
-            0o644,
-        )?;
-        put(
-            &mut archive,
-            "index.json",
-            index.to_string().as_bytes(),
-            0o644,
-        )?;
-        for (digest, content) in &blobs.0 {
-            put(
-                &mut archive,
-                &format!("blobs/sha256/{digest}"),
-                content,
-                0o644,
-            )?;
-        }
-        archive.into_inner()?.flush()?;
-        Ok(())
+        manifest["platform"] = json!({ "architecture": arch.to_string(), "os": "linux" });
+        Ok(manifest)
     }
 
-    fn layer(&self) -> Result<Vec<u8>> {
+    fn layer(&self, arch: Arch) -> Result<Vec<u8>> {
         let mut layer = Builder::new(Vec::new());
         for folder in [
             "bin", "etc", "proc", "root", "run", "sys", "usr", "usr/bin", "var",
@@ -129,11 +159,11 @@ impl Image<'_> {
                 0o755,
             )?;
             files.insert(format!("bin/{}", name.to_string_lossy()), program.clone());
-            for library in libraries(program) {
-                files.insert(library.trim_start_matches('/').to_owned(), library.into());
+            for (path, source) in libraries(program, arch)? {
+                files.insert(path.trim_start_matches('/').to_owned(), source);
             }
         }
-        for applet in output(Command::new(self.busybox).arg("--list"))?.lines() {
+        for applet in output(cross::command(arch, self.busybox).arg("--list"))?.lines() {
             let name = format!("bin/{applet}");
             if !files.contains_key(&name) {
                 special(
@@ -175,27 +205,57 @@ impl Blobs {
         self.0.insert(digest, content);
         Ok(descriptor)
     }
-}
 
-/// The `GOARCH` name.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
+    /// Writes the archive of one image. Several `manifests` get an index of their own, which then carries the name.
+    fn write(mut self, name: &str, mut manifests: Vec<Value>, path: &Path) -> Result<()> {
+        let index = |manifests: &[Value]| {
+            let kind = "application/vnd.oci.image.index.v1+json";
+            let index = json!({ "schemaVersion": 2, "mediaType": kind, "manifests": manifests });
+            index.to_string().into_bytes()
+        };
+        let mut image = match manifests.len() {
+            1 => manifests.remove(0),
+            _ => self.add("index.v1+json", index(&manifests))?,
+        };
+        image["annotations"] = json!({ "io.containerd.image.name": name });
+        let file =
+            File::create(path).with_context(|| format!("failed to write {}", path.display()))?;
+        let mut archive = Builder::new(file);
+        let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
+        put(&mut archive, "oci-layout", layout, 0o644)?;
+        put(&mut archive, "index.json", &index(&[image]), 0o644)?;
+        for (digest, content) in &self.0 {
+            let name = format!("blobs/sha256/{digest}");
+            put(&mut archive, &name, content, 0o644)?;
+        }
+        archive.into_inner()?.flush()?;
+        Ok(())
     }
 }
 
-/// The libraries that a program is linked with; a static one has none.
-fn libraries(program: &Path) -> Vec<String> {
+/// The libraries that a program is linked with, each by its path in the image and on this machine.
+fn libraries(program: &Path, arch: Arch) -> Result<Vec<(String, PathBuf)>> {
+    if arch != Arch::HOST {
+        // glibc and libgcc need nothing that the program does not name itself.
+        let elf = Elf::read(program)?;
+        let folder = format!("/lib/{}", arch.gnu_triplet());
+        let paths = elf.libraries.iter().map(|name| format!("{folder}/{name}"));
+        let sources = paths.chain(elf.interpreter).map(|path| {
+            let name = path.rsplit('/').next().unwrap_or_default();
+            let source = cross::sysroot(arch).join("lib").join(name);
+            (path, source)
+        });
+        return Ok(sources.collect());
+    }
+    // `ldd` fails on a static program.
     let listed = Command::new("ldd").arg(program).output();
     let text = listed.map(|listed| listed.stdout).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let paths = text.lines().filter_map(|line| {
         let path = line.split_whitespace().find(|word| word.starts_with('/'))?;
-        line.contains("(0x").then(|| path.to_owned())
+        line.contains("(0x").then(|| (path.to_owned(), path.into()))
     });
-    paths.collect()
+    Ok(paths.collect())
 }
 
 fn put(archive: &mut Builder<impl Write>, path: &str, content: &[u8], mode: u32) -> Result<()> {
@@ -222,4 +282,36 @@ fn special(
         None => archive.append_data(&mut header, path, &[][..])?,
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, io, process};
+
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_image_with_two_platforms_leads_to_an_index_of_both() {
+        let path = env::temp_dir().join(format!("weft-image-{}.tar", process::id()));
+        let manifests = vec![json!({ "digest": "a" }), json!({ "digest": "b" })];
+        let blobs = Blobs::default();
+        blobs.write("weft:1", manifests.clone(), &path).unwrap();
+        let mut archive = tar::Archive::new(File::open(&path).unwrap());
+        fs::remove_file(&path).unwrap();
+        let files = archive.entries().unwrap().map(|entry| {
+            let entry = entry.unwrap();
+            let name = entry.path().unwrap().display().to_string();
+            let text = io::read_to_string(entry).unwrap();
+            (name, serde_json::from_str(&text).unwrap())
+        });
+        let files: BTreeMap<String, Value> = files.collect();
+        let [image] = &files["index.json"]["manifests"].as_array().unwrap()[..] else {
+            panic!("not one image: {files:?}");
+        };
+        assert_eq!(image["annotations"]["io.containerd.image.name"], "weft:1");
+        let blob = image["digest"].as_str().unwrap().replace(':', "/");
+        let index = &files[&format!("blobs/{blob}")];
+        assert_eq!(index["mediaType"], image["mediaType"]);
+        assert_eq!(index["manifests"], json!(manifests));
+    }
 }

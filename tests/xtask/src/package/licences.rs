@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use serde::Deserialize;
 
 use super::read;
-use crate::{build, debian::output};
+use crate::{arch::Arch, build, debian::output};
 
 /// Taken from Debian's base-files: wireguard-control, gotatun and others are published without their licence's text.
 const STANDARD_TEXTS: [&str; 4] = ["Apache-2.0", "GPL-2", "LGPL-2.1", "MPL-2.0"];
@@ -33,7 +33,7 @@ struct Crate {
     manifest_path: PathBuf,
 }
 
-pub(super) fn copyright(programs: &[&str]) -> Result<String> {
+pub(super) fn copyright(programs: &[&str], arch: Arch) -> Result<String> {
     let mut page = read(&build::root().join("packaging/copyright"))?;
     let mut titles_by_text = BTreeMap::<String, BTreeSet<String>>::new();
     let mut add = |file: &Path, title: &str| {
@@ -43,7 +43,7 @@ pub(super) fn copyright(programs: &[&str]) -> Result<String> {
     for name in STANDARD_TEXTS {
         add(&Path::new("/usr/share/common-licenses").join(name), name)?;
     }
-    for linked in linked(programs)? {
+    for linked in linked(programs, &arch.rust_target())? {
         let title = format!("{} {}", linked.name, linked.version);
         let licence = linked.license;
         let licence = licence.with_context(|| format!("{title} names no licence"))?;
@@ -70,16 +70,16 @@ pub(super) fn copyright(programs: &[&str]) -> Result<String> {
 }
 
 /// The third-party crates in `programs`. `cargo metadata` alone would add those that only tests' features bring.
-fn linked(programs: &[&str]) -> Result<Vec<Crate>> {
+fn linked(programs: &[&str], target: &str) -> Result<Vec<Crate>> {
     let tree = output(
-        build::cargo(&["tree", "--locked", "--prefix=none"])
+        build::cargo(&["tree", "--locked", "--prefix=none", "--target", target])
             .arg("--edges=normal,no-proc-macro")
             .args(programs.iter().flat_map(|name| ["--package", name])),
     )?;
     let tree: BTreeSet<&str> = tree.lines().collect();
     let metadata = output(
         build::cargo(&["metadata", "--locked", "--format-version=1"])
-            .arg("--filter-platform=host-tuple"),
+            .args(["--filter-platform", target]),
     )?;
     let mut crates = serde_json::from_str::<Metadata>(&metadata)?.packages;
     crates.retain(|it| {

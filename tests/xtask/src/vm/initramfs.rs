@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 
-use super::kernel::{Kernel, busybox};
+use super::kernel::Kernel;
+use crate::debian;
 
 /// Modules that mount the host's root under a writable overlay. The kernel loads the rest on demand through `modprobe`.
 const NEEDED: [&str; 4] = ["virtio_pci", "9pnet_virtio", "9p", "overlay"];
@@ -21,7 +22,7 @@ pub(crate) fn build(kernel: &Kernel, run: &str) -> Result<Vec<u8>> {
     for name in ["bin", "modules", "proc", "dev", "host", "rw", "root"] {
         archive.entry(name, FOLDER, &[]);
     }
-    let busybox = busybox()?;
+    let busybox = debian::busybox(kernel.arch)?;
     archive.entry("bin/busybox", PROGRAM, &read(&busybox)?);
     archive.entry("init", PROGRAM, include_bytes!("init.sh"));
     archive.entry("run.sh", PROGRAM, run.as_bytes());

@@ -6,10 +6,13 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
-use crate::debian::{self, Apt};
+use crate::{
+    arch::Arch,
+    debian::{self, Apt},
+};
 
 /// Relative to the kernel's directory.
 const MODULES: &str = "lib/modules";
@@ -22,7 +25,7 @@ pub(crate) enum Series {
     /// Debian 12's own: the oldest that Weft serves, without TCX.
     #[value(name = "6.1")]
     V6_1,
-    /// Debian 12's backport, which is Debian 13's.
+    /// Debian 12's backport, which is Debian 13's. On arm64 it has pages of 16 KiB, as on a Raspberry Pi 5.
     #[value(name = "6.12")]
     V6_12,
 }
@@ -37,11 +40,19 @@ impl fmt::Display for Series {
 }
 
 impl Series {
-    /// The suite whose `linux-image-amd64` is of this series.
+    /// The suite whose metapackage is of this series.
     const fn suite(self) -> &'static str {
         match self {
             Self::V6_1 => "bookworm",
             Self::V6_12 => "bookworm-backports",
+        }
+    }
+
+    /// The end of its packages' names.
+    fn flavour(self, arch: Arch) -> String {
+        match (self, arch) {
+            (Self::V6_12, Arch::Arm64) => format!("{arch}-16k"),
+            _ => arch.to_string(),
         }
     }
 
@@ -57,6 +68,7 @@ pub(crate) struct Kernel {
     folder: PathBuf,
     /// As printed by `uname -r`.
     pub(crate) release: String,
+    pub(crate) arch: Arch,
 }
 
 impl Kernel {
@@ -65,11 +77,11 @@ impl Kernel {
     /// # Errors
     ///
     /// No such package, or an archive that cannot be reached.
-    pub(crate) fn provide(series: Series) -> Result<Self> {
+    pub(crate) fn provide(series: Series, arch: Arch) -> Result<Self> {
         let cache = debian::cache("vm")?;
-        let folder = match cached(&cache, &series.package())? {
+        let folder = match cached(&cache, &series.package(), &series.flavour(arch))? {
             Some(folder) => folder,
-            None => fetch(series, &cache)?,
+            None => fetch(series, arch, &cache)?,
         };
         let name = folder
             .file_name()
@@ -79,7 +91,11 @@ impl Kernel {
             .strip_prefix(PACKAGE)
             .context("not a kernel's folder")?
             .to_owned();
-        let kernel = Self { folder, release };
+        let kernel = Self {
+            folder,
+            release,
+            arch,
+        };
         if !kernel.modules().join("modules.dep").exists() {
             debian::output(
                 Command::new("depmod")
@@ -100,22 +116,26 @@ impl Kernel {
     }
 }
 
-fn cached(cache: &Path, prefix: &str) -> Result<Option<PathBuf>> {
+fn cached(cache: &Path, prefix: &str, suffix: &str) -> Result<Option<PathBuf>> {
     let mut found: Vec<PathBuf> = fs::read_dir(cache)
         .with_context(|| format!("failed to list {}", cache.display()))?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| {
-            path.file_name()
-                .is_some_and(|name| name.to_string_lossy().starts_with(prefix))
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.starts_with(prefix) && name.ends_with(suffix)
         })
         .collect();
     found.sort();
     Ok(found.pop())
 }
 
-fn fetch(series: Series, cache: &Path) -> Result<PathBuf> {
-    let apt = Apt::suite(series.suite(), &cache.join(series.suite()))?;
-    let package = apt.first_dependency("linux-image-amd64")?;
+fn fetch(series: Series, arch: Arch, cache: &Path) -> Result<PathBuf> {
+    let apt = Apt::archive(
+        &[series.suite()],
+        arch,
+        &cache.join(format!("{}-{arch}", series.suite())),
+    )?;
+    let package = apt.first_dependency(&format!("{PACKAGE}{}", series.flavour(arch)))?;
     ensure!(
         package.starts_with(&series.package()),
         "Debian's {} has {package}, which is not of {series}",
@@ -124,21 +144,4 @@ fn fetch(series: Series, cache: &Path) -> Result<PathBuf> {
     let folder = cache.join(&package);
     apt.unpack(&[&package], &folder, "boot")?;
     Ok(folder)
-}
-
-/// A static shell for the time before the host's root is mounted.
-pub(crate) fn busybox() -> Result<PathBuf> {
-    let folder = debian::cache("vm")?.join("busybox-static");
-    for program in ["bin/busybox", "usr/bin/busybox"] {
-        if folder.join(program).exists() {
-            return Ok(folder.join(program));
-        }
-    }
-    let apt = Apt::suite("bookworm", &debian::cache("vm/bookworm")?)?;
-    apt.unpack(&["busybox-static"], &folder, "bin/busybox")?;
-    let program = folder.join("bin/busybox");
-    if !program.exists() {
-        bail!("busybox-static holds no bin/busybox");
-    }
-    Ok(program)
 }

@@ -1,19 +1,24 @@
-# Runs the tests of the list below in a guest and switches it off. The second serial line is for what the tests
-# say; the last line there is how many of the test programs failed.
-exec > /dev/ttyS1 2>&1
-mkdir -p /dev/shm /run/netns /run/weft
+# Runs the test programs of $PROGRAMS, one "FOLDER<tab>PROGRAM" a line, and switches the guest off. The last line of the
+# output is the number of programs that failed.
+exec > "$OUTPUT" 2>&1
+mkdir -p /dev/shm /dev/pts /run/netns /run/weft "$TMPDIR"
 mount -t tmpfs tmpfs /dev/shm
+mount -t devpts -o ptmxmode=666 devpts /dev/pts
+ln -s /proc/self/fd /dev/fd
 mount -t bpf bpf /sys/fs/bpf
-[ -d /sys/fs/cgroup ] && mount -t cgroup2 cgroup /sys/fs/cgroup
+mount -t cgroup2 cgroup /sys/fs/cgroup
 mkdir -p "/lib/modules/$(uname -r)"
 mount --bind "$MODULES" "/lib/modules/$(uname -r)"
+# An overlay cannot hold the upper layer of a container's overlay.
+modprobe -a virtio_blk ext4
+mount /dev/vda "$TMPDIR" && chmod 1777 "$TMPDIR"
 ip link set lo up
-cd "$ROOT" || echo "no $ROOT"
 echo "weft-vm: Linux $(uname -r)"
 failed=0
-while read -r program; do
+printf '%s' "$PROGRAMS" > /run/weft/tests
+while IFS="$(printf '\t')" read -r folder program; do
     echo "weft-vm: $program"
-    "$program" --ignored --test-threads=1 --color=never $FILTER < /dev/null || failed=$((failed + 1))
+    (cd "$folder" && "$program" --ignored --test-threads=1 --color=never $FILTER) < /dev/null || failed=$((failed + 1))
 done < /run/weft/tests
 echo "weft-vm: $failed failed"
 sync

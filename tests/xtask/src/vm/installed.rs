@@ -1,0 +1,49 @@
+//! Installs the .deb in a minimal Debian 12 with systemd and cgroup v2, and checks what runs there (`installed.sh`).
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::{Path, PathBuf},
+    process::{self, Command},
+};
+
+use anyhow::{Context, Result};
+
+use super::{kernel::Kernel, machine::Machine};
+use crate::{
+    arch::Arch,
+    debian::{self, Apt, output},
+    tally::Tally,
+};
+
+/// Debian's essential packages that the guest uses, and systemd. The .deb's own dependencies are added.
+const BASE: &str = "base-files, base-passwd, bash, coreutils, dash, diffutils, dpkg, findutils, grep, \
+    init-system-helpers, kmod, libc-bin, mount, sed, systemd, util-linux";
+
+pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
+    let depends = output(Command::new("dpkg-deb").arg("-f").arg(deb).arg("Depends"))?;
+    let root = root(kernel.arch, &format!("{BASE}, {depends}"))?;
+    let variables = [
+        ("PATH", "/usr/sbin:/usr/bin".to_owned()),
+        ("PACKAGE", deb.display().to_string()),
+        ("CHECKS", include_str!("installed.sh").to_owned()),
+    ];
+    let root = root.as_path();
+    Machine { kernel, root }.run(&variables, include_str!("systemd.sh"))
+}
+
+/// A cached root file system with `packages` and their dependencies.
+fn root(arch: Arch, packages: &str) -> Result<PathBuf> {
+    const UNPACK: &str = include_str!("root.sh");
+    let mut hasher = DefaultHasher::new();
+    (packages, UNPACK).hash(&mut hasher);
+    let name = format!("root-{arch}-{:016x}", hasher.finish());
+    let root = debian::cache("vm")?.join(&name);
+    if !root.exists() {
+        let work = debian::cache(&format!("vm/{name}.{}", process::id()))?;
+        Apt::stable(arch)?.download_with_dependencies(packages, &work.join("debs"))?;
+        output(Command::new("sh").args(["-ec", UNPACK]).current_dir(&work))?;
+        fs::rename(&work, &root).with_context(|| format!("failed to make {}", root.display()))?;
+    }
+    Ok(root)
+}
