@@ -1,0 +1,388 @@
+//! One way to a repository: a mirror, or its own registry with one login or none.
+
+use std::{
+    env,
+    error::Error as StdError,
+    fs,
+    future::poll_fn,
+    io, iter,
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::{Mutex, PoisonError},
+    task::Poll,
+    time::Duration,
+};
+
+use oci_client::{
+    Client, RegistryOperation,
+    client::{BlobResponse, Certificate, CertificateEncoding, ClientConfig, ClientProtocol},
+    errors::{DigestError, OciDistributionError as OciError, OciErrorCode},
+    manifest::{
+        IMAGE_MANIFEST_LIST_MEDIA_TYPE, IMAGE_MANIFEST_MEDIA_TYPE, OCI_IMAGE_INDEX_MEDIA_TYPE,
+        OCI_IMAGE_MEDIA_TYPE,
+    },
+    secrets::RegistryAuth,
+};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+
+use crate::{
+    Error, ErrorKind, Settings,
+    digest::Digest,
+    manifest::{MAX_DOCUMENT_BYTES, oversized},
+    reference::{DOCKER_HUB, Reference, is_loopback},
+    request::Login,
+    settings::Mirror,
+};
+
+const MANIFEST_TYPES: [&str; 4] = [
+    OCI_IMAGE_INDEX_MEDIA_TYPE,
+    IMAGE_MANIFEST_LIST_MEDIA_TYPE,
+    OCI_IMAGE_MEDIA_TYPE,
+    IMAGE_MANIFEST_MEDIA_TYPE,
+];
+/// Docker's and Podman's directories of authorities, with a subdirectory per registry.
+const CERTS_DIRS: [&str; 2] = ["/etc/docker/certs.d", "/etc/containers/certs.d"];
+/// The growth of the process during one request at which the response counts as endless.
+const MAX_GROWTH_KIB: u64 = 64 << 10;
+
+pub(super) struct Endpoint<'a> {
+    settings: &'a Settings,
+    reference: &'a Reference,
+    mirror: Option<Mirror>,
+    pub(super) login: Option<Login>,
+    /// The client after its login. Each endpoint has its own, so no token reaches another.
+    session: Mutex<Option<Client>>,
+}
+
+impl<'a> Endpoint<'a> {
+    /// The mirrors, which get no login, then the registry with each login.
+    pub(super) fn all(
+        settings: &'a Settings,
+        reference: &'a Reference,
+        logins: &[Login],
+    ) -> Result<Vec<Self>, Error> {
+        let mirrors = settings.mirrors_of(&reference.registry);
+        let mirrors = mirrors.map_err(|message| Error::new(ErrorKind::Io, message))?;
+        let mirrors = mirrors.into_iter().map(|mirror| (Some(mirror), None));
+        let own = logins.iter().map(|login| (None, Some(login.clone())));
+        let anonymous = logins.is_empty().then_some((None, None));
+        let endpoint = |(mirror, login)| Self {
+            settings,
+            reference,
+            mirror,
+            login,
+            session: Mutex::new(None),
+        };
+        Ok(mirrors.chain(own).chain(anonymous).map(endpoint).collect())
+    }
+
+    fn host(&self) -> &str {
+        match (&self.mirror, self.reference.registry.as_str()) {
+            (Some(mirror), _) => &mirror.host,
+            (None, DOCKER_HUB) => "registry-1.docker.io",
+            (None, registry) => registry,
+        }
+    }
+
+    /// An error that begins with this endpoint's name.
+    pub(super) fn error(&self, kind: ErrorKind, problem: impl std::fmt::Display) -> Error {
+        let role = self.mirror.as_ref().map_or("registry", |_| "mirror");
+        Error::new(kind, format_args!("{role} {} {problem}", self.host()))
+    }
+
+    fn target(&self, digest: Option<&Digest>) -> oci_client::Reference {
+        let Reference {
+            registry,
+            path,
+            tag,
+            ..
+        } = self.reference.clone();
+        let mut target = match &self.mirror {
+            Some(mirror) => {
+                let path = format!("{}{path}", mirror.prefix);
+                let mut target = oci_client::Reference::with_tag(registry, path, tag);
+                target.set_mirror_registry(mirror.host.clone());
+                target
+            }
+            None => oci_client::Reference::with_tag(self.host().to_owned(), path, tag),
+        };
+        if let Some(digest) = digest {
+            target = target.clone_with_digest(digest.to_string());
+        }
+        target
+    }
+
+    fn auth(&self) -> RegistryAuth {
+        self.login.as_ref().map_or(RegistryAuth::Anonymous, |it| {
+            RegistryAuth::Basic(it.user.clone(), it.password.clone())
+        })
+    }
+
+    /// The manifest with this digest, or else that of the tag.
+    pub(super) async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, Error> {
+        let (client, target, auth) = (self.session().await?, self.target(digest), self.auth());
+        // The client verifies the digest.
+        let response = bounded(client.pull_manifest_raw(&target, &auth, &MANIFEST_TYPES)).await;
+        let (body, _) = response.map_err(|error| self.classify(&error))?;
+        if body.len() as u64 > MAX_DOCUMENT_BYTES {
+            return Err(oversized("the manifest"));
+        }
+        Ok(body.to_vec())
+    }
+
+    /// Asks for a blob from `offset` on. A registry may send all of it instead.
+    pub(super) async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobResponse, Error> {
+        let (client, target) = (self.session().await?, self.target(None));
+        let digest = digest.to_string();
+        let response = match offset {
+            0 => bounded(client.pull_blob_stream(&target, digest.as_str()))
+                .await
+                .map(BlobResponse::Full),
+            _ => {
+                let rest = client.pull_blob_stream_partial(&target, digest.as_str(), offset, None);
+                match bounded(rest).await {
+                    Err(OciError::ServerError { code: 416, .. }) => {
+                        let problem = format!("has less of blob {digest} than its manifest says");
+                        return Err(self.error(ErrorKind::Corrupt, problem));
+                    }
+                    response => response,
+                }
+            }
+        };
+        response.map_err(|error| self.classify(&error))
+    }
+
+    /// Classifies a failure in the middle of a blob.
+    pub(super) fn interrupted(&self, error: &io::Error) -> Error {
+        match error.get_ref().and_then(|it| it.downcast_ref()) {
+            Some(error) => self.wrong_digest(error),
+            None => {
+                let problem = format!("broke off the transfer: {}", root_cause(error));
+                self.error(ErrorKind::Unreachable, problem)
+            }
+        }
+    }
+
+    /// Makes the next request log in again, since a token may have expired.
+    pub(super) fn reset(&self) {
+        *self.session.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    async fn session(&self) -> Result<Client, Error> {
+        let slot = || self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = slot().clone() {
+            return Ok(client);
+        }
+        let client = self.connect().await?;
+        *slot() = Some(client.clone());
+        Ok(client)
+    }
+
+    /// Tries HTTPS, then plain HTTP where that is allowed. A bad certificate never leads to plain HTTP.
+    async fn connect(&self) -> Result<Client, Error> {
+        let (target, auth) = (self.target(None), self.auth());
+        let log_in = async |client: Client| {
+            let token = bounded(client.auth(&target, &auth, RegistryOperation::Pull)).await;
+            token.map(|_| client)
+        };
+        let allows_plain = is_loopback(self.host()) || self.settings.is_insecure(self.host());
+        if !self.mirror.as_ref().is_some_and(|mirror| mirror.is_plain) {
+            match Client::try_from(self.config(ClientProtocol::Https)?) {
+                Ok(client) => match log_in(client).await {
+                    Ok(client) => return Ok(client),
+                    Err(error) if allows_plain && self.has_no_tls(&error) => {}
+                    Err(error) => return Err(self.classify(&error)),
+                },
+                Err(_) if allows_plain => {}
+                Err(error) => return Err(no_client(&error)),
+            }
+        }
+        // The client insists on authorities even for plain HTTP, and a small host may have none.
+        let unverified = ClientConfig {
+            accept_invalid_certificates: true,
+            ..self.config(ClientProtocol::Http)?
+        };
+        let client = Client::try_from(self.config(ClientProtocol::Http)?)
+            .or_else(|_| Client::try_from(unverified))
+            .map_err(|error| no_client(&error))?;
+        log_in(client).await.map_err(|error| self.classify(&error))
+    }
+
+    /// True if the first request, not that for a token, found no TLS server.
+    fn has_no_tls(&self, error: &OciError) -> bool {
+        let OciError::RequestError(error) = error else {
+            return false;
+        };
+        error.url().is_some_and(|url| url.path() == "/v2/") && !is_bad_certificate(error)
+    }
+
+    fn config(&self, protocol: ClientProtocol) -> Result<ClientConfig, Error> {
+        let timeout = Some(Duration::from_secs(self.settings.timeout_seconds.into()));
+        let variable = |name: &str| {
+            let names = [name.to_owned(), name.to_ascii_lowercase()];
+            let mut values = names.into_iter().filter_map(|name| env::var(name).ok());
+            values.find(|value| !value.is_empty())
+        };
+        let exceptions = variable("NO_PROXY").unwrap_or_default();
+        Ok(ClientConfig {
+            protocol,
+            accept_invalid_certificates: self.settings.is_insecure(self.host()),
+            extra_root_certificates: self.authorities()?,
+            read_timeout: timeout,
+            connect_timeout: timeout,
+            user_agent: concat!("weft/", env!("CARGO_PKG_VERSION")),
+            https_proxy: variable("HTTPS_PROXY"),
+            http_proxy: variable("HTTP_PROXY"),
+            no_proxy: Some(format!("localhost,127.0.0.0/8,::1,{exceptions}")),
+            ..ClientConfig::default()
+        })
+    }
+
+    fn authorities(&self) -> Result<Vec<Certificate>, Error> {
+        let dirs = CERTS_DIRS.map(|dir| Path::new(dir).join(self.host()));
+        let installed = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
+        let installed = installed.map(|entry| entry.path());
+        let installed = installed.filter(|path| path.extension().is_some_and(|it| it == "crt"));
+        let files: Vec<PathBuf> = installed.chain(self.settings.ca_files.clone()).collect();
+        let mut authorities = Vec::new();
+        for path in files {
+            let unusable = |problem: &dyn std::fmt::Display| {
+                let message = format!("failed to read the CA file {}: {problem}", path.display());
+                Error::new(ErrorKind::Io, message)
+            };
+            let found: Vec<_> = CertificateDer::pem_file_iter(&path)
+                .and_then(Iterator::collect)
+                .map_err(|error| unusable(&error))?;
+            if found.is_empty() {
+                return Err(unusable(&"it has no certificate in PEM"));
+            }
+            authorities.extend(found.iter().map(|der| Certificate {
+                encoding: CertificateEncoding::Der,
+                data: der.to_vec(),
+            }));
+        }
+        Ok(authorities)
+    }
+
+    fn classify(&self, error: &OciError) -> Error {
+        match error {
+            OciError::RequestError(error) => {
+                let cause = root_cause(error);
+                let hint = if cause.contains("CaUsedAsEndEntity") {
+                    ": give it a certificate with CA:FALSE, or add it to images.insecure_registries"
+                } else if is_bad_certificate(error) {
+                    ": images.ca_files names further authorities"
+                } else if cause.contains("corrupt message") {
+                    ": if it speaks plain HTTP, add it to images.insecure_registries"
+                } else {
+                    ""
+                };
+                let problem = format!("is unreachable: {cause}{hint}");
+                self.error(ErrorKind::Unreachable, problem)
+            }
+            OciError::UnauthorizedError { .. } => self.status(401, ""),
+            OciError::ServerError { code, .. } => self.status(*code, ""),
+            OciError::RegistryError { envelope, .. } => {
+                let first = envelope.errors.first();
+                let status = match first.map(|it| &it.code) {
+                    Some(OciErrorCode::Toomanyrequests) => 429,
+                    Some(OciErrorCode::Unauthorized | OciErrorCode::Denied) => 403,
+                    _ => 404,
+                };
+                self.status(status, first.map_or("", |it| &it.message))
+            }
+            // The client keeps only the body of a token server's response.
+            OciError::AuthenticationFailure(body) => {
+                let body = body.to_ascii_lowercase().replace(' ', "");
+                let outages = ["unavailable", "gateway", "internalserver"];
+                if body.contains("toomanyrequests") {
+                    self.status(429, "")
+                } else if outages.iter().any(|word| body.contains(word)) {
+                    self.error(ErrorKind::Unreachable, "has no working token server")
+                } else {
+                    self.status(401, "")
+                }
+            }
+            OciError::DigestError(error) => self.wrong_digest(error),
+            // The parser's message could quote the token.
+            OciError::RegistryTokenDecodeError(_) => {
+                self.error(ErrorKind::Unreachable, "sent a malformed token")
+            }
+            OciError::IoError(error) => self.error(ErrorKind::Corrupt, error),
+            error => self.error(ErrorKind::Unreachable, format!("failed: {error}")),
+        }
+    }
+
+    fn status(&self, status: u16, detail: &str) -> Error {
+        let detail = match detail {
+            "" => String::new(),
+            detail => format!(" ({detail})"),
+        };
+        let (kind, problem) = match (status, &self.login) {
+            (401 | 403, Some(login)) => {
+                let name = &login.secret_name;
+                let problem = format!("refuses the login of pull secret {name}{detail}");
+                (ErrorKind::Denied, problem)
+            }
+            (401 | 403, None) if self.mirror.is_some() => {
+                let problem = format!("wants a login{detail}, and mirrors get none");
+                (ErrorKind::Denied, problem)
+            }
+            (401 | 403, None) => (
+                ErrorKind::Denied,
+                format!(
+                    "wants a login{detail}, or has no such repository: check the name, or add a secret for it to imagePullSecrets"
+                ),
+            ),
+            (404, _) => (ErrorKind::NotFound, format!("does not have it{detail}")),
+            (429, _) => (
+                ErrorKind::RateLimited,
+                format!("limits the rate of pulls{detail}"),
+            ),
+            _ => (ErrorKind::Unreachable, format!("answers HTTP {status}")),
+        };
+        self.error(kind, problem)
+    }
+
+    fn wrong_digest(&self, error: &DigestError) -> Error {
+        let problem = format!("sent content with a wrong digest: {error}");
+        self.error(ErrorKind::Corrupt, problem)
+    }
+}
+
+fn no_client(error: &OciError) -> Error {
+    let message = format!(
+        "failed to set up HTTPS: {}: check the package ca-certificates, images.ca_files and HTTPS_PROXY",
+        root_cause(error)
+    );
+    Error::new(ErrorKind::Io, message)
+}
+
+/// The outer errors only repeat the URL, which may have a signature in its query.
+fn root_cause(error: &(dyn StdError + 'static)) -> String {
+    let chain = iter::successors(Some(error), |error| (*error).source());
+    chain.last().unwrap_or(error).to_string()
+}
+
+fn is_bad_certificate(error: &(dyn StdError + 'static)) -> bool {
+    root_cause(error).contains("certificate")
+}
+
+/// Ends a request whose response fills the memory. The client reads manifests, tokens and errors without a limit.
+async fn bounded<T>(request: impl Future<Output = Result<T, OciError>>) -> Result<T, OciError> {
+    let resident_kib = || {
+        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let mut words = status.split_once("RssAnon:")?.1.split_whitespace();
+        words.next()?.parse::<u64>().ok()
+    };
+    let limit = resident_kib().unwrap_or(0) + MAX_GROWTH_KIB;
+    let mut request = pin!(request);
+    poll_fn(|context| match resident_kib() {
+        Some(resident) if resident > limit => {
+            let error = io::Error::other("sent a response that is too large");
+            Poll::Ready(Err(error.into()))
+        }
+        _ => request.as_mut().poll(context),
+    })
+    .await
+}

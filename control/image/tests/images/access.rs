@@ -1,0 +1,138 @@
+//! Logins, mirrors, authorities and proxies.
+
+use std::fs;
+
+use weft_image::{ErrorKind, login_config};
+
+use crate::{
+    Host, assert_fails,
+    fixture::Layer,
+    mock::{Auth, Fault, LOGIN, Mock},
+    pinned, request, with_secrets,
+};
+
+fn trust(host: &mut Host, authority: &str) {
+    let path = host.dir.path().join("ca.pem");
+    fs::write(&path, authority).unwrap();
+    host.settings.ca_files.push(path);
+}
+
+#[test]
+fn password_and_token_registries_want_the_right_login() {
+    for auth in [Auth::Basic, Auth::Token] {
+        let (host, registry) = (Host::new(), Mock::start());
+        registry.state().auth = auth;
+        let tag = registry.push("1", &[Layer::file("a", "")]);
+        assert_fails(host.pull(&tag), ErrorKind::Denied, "imagePullSecrets");
+        let wrong = host.pull(&with_secrets(&tag, &["ada:wrong"]));
+        assert_fails(wrong, ErrorKind::Denied, "refuses the login of pull secret");
+        host.assert_empty();
+
+        let (user, password) = LOGIN.split_once(':').unwrap();
+        let file = login_config(&registry.address, user, password).unwrap();
+        let second_is_right = with_secrets(&tag, &["ada:wrong", &file]);
+        host.pull(&second_is_right).unwrap();
+    }
+}
+
+#[test]
+fn a_stored_private_image_needs_a_login_that_was_accepted() {
+    let (host, registry) = (Host::new(), Mock::start());
+    registry.state().auth = Auth::Basic;
+    let tag = registry.push("1", &[Layer::file("a", "")]);
+    let image = host.pull(&with_secrets(&tag, &[LOGIN])).unwrap();
+    let pin = pinned(&tag, &image);
+    assert_fails(host.pull(&pin), ErrorKind::Denied, "wants a login");
+
+    registry.state().is_down = true;
+    for secrets in [&[][..], &["ada:wrong"]] {
+        let acquired = host.store.acquire("other", &with_secrets(&pin, secrets));
+        assert_eq!(acquired, Ok(None));
+        let fallback = host.pull(&with_secrets(&tag, secrets));
+        assert_fails(fallback, ErrorKind::Unreachable, "is unreachable");
+    }
+    let acquired = host.store.acquire("other", &with_secrets(&pin, &[LOGIN]));
+    assert_eq!(acquired, Ok(Some(image)));
+}
+
+#[test]
+fn a_mirror_comes_first_and_gets_no_login() {
+    let (mut host, registry) = (Host::new(), Mock::start());
+    let (dead, mirror, locked) = (Mock::start(), Mock::start(), Mock::start());
+    dead.state().is_down = true;
+    locked.state().auth = Auth::Token;
+    registry.state().auth = Auth::Basic;
+    let urls = [&dead, &locked, &mirror].map(|it| format!("http://{}/cache", it.address));
+    let mirrors = &mut host.settings.mirrors;
+    mirrors.insert(registry.address.clone(), urls.into());
+
+    mirror.push("1", &[]);
+    host.pull(&with_secrets(&registry.push("1", &[]), &[LOGIN]))
+        .unwrap();
+    assert_eq!(mirror.offsets("/v2/cache/shop/web/manifests/1").len(), 1);
+    assert!(registry.state().log.is_empty());
+
+    // The mirror has the manifest but not the layer, so the image stays private.
+    let layers = [Layer::file("a", "")];
+    mirror.push("2", &layers);
+    mirror.inject(&layers[0].digest(), Fault::Status(404));
+    let tag = registry.push("2", &layers);
+    let image = host.pull(&with_secrets(&tag, &[LOGIN])).unwrap();
+    assert_eq!(registry.offsets(&layers[0].digest()).len(), 1);
+    assert_eq!(host.store.acquire("pod", &pinned(&tag, &image)), Ok(None));
+
+    for log in [&mirror, &locked].map(|it| it.state().log.clone()) {
+        let mut sent = log.into_iter().flat_map(|it| it.authorization);
+        assert!(sent.all(|it| it == "Bearer anonymous"));
+    }
+}
+
+#[test]
+fn a_login_for_another_registry_is_not_sent() {
+    let (host, registry) = (Host::new(), Mock::start());
+    registry.state().auth = Auth::Basic;
+    let file = login_config("other.example", "ada", "pass:word").unwrap();
+    let tag = with_secrets(&registry.push("1", &[]), &[&file]);
+    assert_fails(host.pull(&tag), ErrorKind::Denied, "wants a login");
+    let log = &registry.state().log;
+    assert!(log.iter().all(|it| it.authorization.is_none()));
+}
+
+#[test]
+fn an_own_authority_is_trusted_once_it_is_named() {
+    let (mut host, registry) = (Host::new(), Mock::start());
+    let authority = registry.enable_tls("127.0.0.1");
+    registry.state().auth = Auth::Token;
+    let tag = with_secrets(&registry.push("1", &[Layer::file("a", "")]), &[LOGIN]);
+    trust(&mut host, "no certificate");
+    assert_fails(host.pull(&tag), ErrorKind::Io, "ca.pem");
+    let stranger = Mock::start().enable_tls("127.0.0.1");
+    trust(&mut host, &stranger);
+    assert_fails(host.pull(&tag), ErrorKind::Unreachable, "images.ca_files");
+    trust(&mut host, &(stranger + &authority));
+    host.pull(&tag).unwrap();
+}
+
+#[test]
+fn a_short_name_goes_to_docker_hub_through_the_proxy() {
+    let (mut host, proxy) = (Host::new(), Mock::start());
+    trust(&mut host, &proxy.enable_tls("registry-1.docker.io"));
+    let url = format!("http://{}", proxy.address);
+    host.environment = vec![("HTTPS_PROXY", url.clone()), ("HTTP_PROXY", url)];
+    proxy.push("latest", &[Layer::file("a", "")]);
+    host.pull(&request("nginx")).unwrap();
+    assert_eq!(proxy.state().log[0].target, "registry-1.docker.io:443");
+    assert_eq!(proxy.offsets("/v2/library/nginx/manifests/latest").len(), 1);
+
+    let local = Mock::start();
+    proxy.state().is_down = true;
+    host.pull(&local.push("1", &[])).unwrap();
+}
+
+#[test]
+fn a_host_without_authorities_still_pulls_on_loopback() {
+    let (mut host, registry) = (Host::new(), Mock::start());
+    let nothing = host.dir.path().join("empty").display().to_string();
+    host.environment = vec![("SSL_CERT_DIR", nothing)];
+    host.pull(&registry.push("1", &[])).unwrap();
+}
