@@ -44,11 +44,29 @@ fn main() {
         .output_type("crate::join::Joined")
         .codec_path("netmanager_api::codec::JsonCodec")
         .build();
+    let unary = |name: &str, route: &str, input: &str, output: &str| {
+        tonic_build::manual::Method::builder()
+            .name(name)
+            .route_name(route)
+            .input_type(format!("crate::join::{input}"))
+            .output_type(format!("crate::join::{output}"))
+            .codec_path("netmanager_api::codec::JsonCodec")
+            .build()
+    };
+    let membership = tonic_build::manual::Service::builder()
+        .name("Membership")
+        .package("weft.host.v1")
+        .comment("A lead's service for nodes on hosts.")
+        .method(unary("renew", "Renew", "RenewRequest", "Certificate"))
+        .method(unary("status", "Status", "StatusRequest", "NodeStatus"))
+        .build();
+    tonic_build::manual::Builder::new().compile(&[membership]);
     let joins = tonic_build::manual::Service::builder()
         .name("JoinDoor")
         .package("weft.join.v1")
-        .comment("A lead's service for clusters that join by a token.")
+        .comment("A lead's service for clusters and hosts that join by a token.")
         .method(join)
+        .method(unary("join_node", "JoinNode", "NodeJoinRequest", "Joined"))
         .build();
     let call = |name: &str, route: &str| {
         tonic_build::manual::Method::builder()
@@ -73,6 +91,22 @@ fn main() {
         .comment("A lead's service for the calls that other leads were asked for.")
         .method(call("relay", "Relay"))
         .build();
+    let work = tonic_build::manual::Method::builder()
+        .name("follow")
+        .route_name("Follow")
+        .input_type("crate::worker::FromWorker")
+        .output_type("crate::worker::ToWorker")
+        .codec_path("netmanager_api::codec::JsonCodec")
+        .client_streaming()
+        .server_streaming()
+        .build();
+    let workers = tonic_build::manual::Service::builder()
+        .name("Workers")
+        .package("weft.worker.v1")
+        .comment("An agent's service for the workers of its cluster.")
+        .method(work)
+        .build();
+    tonic_build::manual::Builder::new().compile(&[workers]);
     let announce = tonic_build::manual::Method::builder()
         .name("announce")
         .route_name("Announce")

@@ -17,6 +17,13 @@ pub(crate) struct Init {
     /// The mesh's name.
     #[arg(long, value_name = "NAME")]
     mesh: String,
+    #[command(flatten)]
+    prefixes: Prefixes,
+}
+
+/// The address space of a new mesh.
+#[derive(Debug, Args)]
+pub(crate) struct Prefixes {
     /// The mesh's IPv4 space, /12 to /16.
     #[arg(long, value_name = "PREFIX", default_value_t = DEFAULT_PREFIX4)]
     prefix4: Ipv4Net,
@@ -28,13 +35,19 @@ pub(crate) struct Init {
     prefix6: Option<Ipv6Net>,
 }
 
-impl Init {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        let wish = MeshOptions {
-            name: self.mesh,
+impl Prefixes {
+    pub(crate) fn of_mesh(&self, name: String) -> MeshOptions {
+        MeshOptions {
+            name,
             prefix4: (!self.no_ipv4).then_some(self.prefix4),
             prefix6: self.prefix6,
-        };
+        }
+    }
+}
+
+impl Init {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let wish = self.prefixes.of_mesh(self.mesh);
         let mesh = authority::init(&self.dir, &wish)?;
         let prefix4 = mesh.prefix4.map(|prefix| format!(" and {prefix}"));
         let dir = self.dir.display();

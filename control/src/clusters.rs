@@ -38,7 +38,7 @@ const NAMED: usize = 5;
 pub(crate) enum Clusters {
     /// Lists the clusters: their state, and how much runs there.
     List(ListClusters),
-    /// Prints a single-use string with which another machine joins as this cluster (weft agent join).
+    /// Prints a single-use string with which another machine joins as this cluster (weft join).
     JoinString(Invite),
     /// Drains a cluster: it gets no new instances, and its instances move to other clusters, except those with volumes there.
     Drain(Drain),
@@ -83,13 +83,13 @@ impl ListClusters {
 #[derive(Debug, Args)]
 pub(crate) struct Invite {
     /// The cluster.
-    name: Name,
+    pub(crate) name: Name,
     /// The string's lifetime.
     #[arg(long, value_name = "MINUTES", default_value_t = 15, value_parser = control_core::goal::time::minutes)]
     minutes: u64,
-    /// Invalidate the earlier join string instead of printing one.
+    /// Invalidate unused join strings instead of printing one.
     #[arg(long, conflicts_with_all = ["minutes", "out"])]
-    withdraw: bool,
+    pub(crate) withdraw: bool,
     /// The leads' addresses as the joining machine reaches them, such as a load balancer or node ports; defaults to the
     /// names or addresses that the leads advertise.
     #[arg(
@@ -103,23 +103,34 @@ pub(crate) struct Invite {
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    common: Common,
+    pub(crate) common: Common,
 }
 
 impl Invite {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}/invitation", self.name);
         if self.withdraw {
-            let ask = ApiRequest {
-                method: Method::DELETE,
-                ..ApiRequest::get(&path)
-            };
-            let text = |changed: &Changed| match changed.changed {
-                true => format!("what was printed for cluster {} counts no more", self.name),
-                false => format!("nothing was printed for cluster {}", self.name),
-            };
-            return self.common.answer(&ask, text);
+            return self.withdraw_at(&path);
         }
+        let string = self.new_string()?;
+        let usage = "on its machine: weft join STRING, or weft agent join --out DIR, which reads it from standard input";
+        self.hand_out(&path, string.hash(), &string.to_string(), usage)
+    }
+
+    pub(crate) fn withdraw_at(&self, path: &str) -> anyhow::Result<()> {
+        let ask = ApiRequest {
+            method: Method::DELETE,
+            ..ApiRequest::get(path)
+        };
+        let text = |changed: &Changed| match changed.changed {
+            true => format!("what was printed for cluster {} counts no more", self.name),
+            false => format!("nothing was printed for cluster {}", self.name),
+        };
+        self.common.answer(&ask, text)
+    }
+
+    /// A new secret, with the leads that sign and the trusted authorities.
+    pub(crate) fn new_string(&self) -> anyhow::Result<JoinString> {
         let authorities = self.common.leads.authorities()?;
         let leads: List<Lead> = self.common.leads.ask(&ApiRequest::get("/v1/leads"))?;
         let signing: Vec<_> = leads
@@ -134,7 +145,7 @@ impl Invite {
              --out its credentials folder)"
         );
         let secret = random_secret()?;
-        let string = JoinString {
+        Ok(JoinString {
             cluster: self.name.clone(),
             secret,
             leads: match self.at.as_slice() {
@@ -142,26 +153,33 @@ impl Invite {
                 outside => outside.to_vec(),
             },
             authorities,
-        };
+        })
+    }
+
+    /// Registers the secret's hash at `path`, and prints or stores the string.
+    pub(crate) fn hand_out(
+        &self,
+        path: &str,
+        hash: String,
+        string: &str,
+        usage: &str,
+    ) -> anyhow::Result<()> {
         let request = InvitationRequest {
-            hash: string.hash(),
+            hash,
             minutes: self.minutes,
         };
         let ask = ApiRequest {
             method: Method::POST,
             body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get(&path)
+            ..ApiRequest::get(path)
         };
         let content = format!("{string}\n");
         let invite = || self.common.leads.ask::<Changed>(&ask);
         match &self.out {
-            Some(out) => keep_secret(out, &content, "weft agent join says", invite)?,
+            Some(out) => keep_secret(out, &content, "the join says", invite)?,
             None => invite()?,
         };
-        eprintln!(
-            "good for one agent and {} minutes; on its machine: weft agent join --out DIR, which reads it from standard input",
-            self.minutes
-        );
+        eprintln!("good for one host and {} minutes; {usage}", self.minutes);
         if self.out.is_none() {
             print!("{content}");
         }
@@ -500,6 +518,9 @@ mod tests {
             addr6: None,
             addr4: None,
             since_ms: 0,
+            image: None,
+            digest: None,
+            is_pulling: false,
         };
         let bindings: Vec<_> = (0..9).map(binding).collect();
         let edge = "edge".parse().unwrap();

@@ -119,8 +119,28 @@ impl Contexts {
         self.current.as_ref().map(|name| self.get(name)).transpose()
     }
 
+    pub(crate) fn is_current(&self, name: &str) -> bool {
+        self.current.as_deref() == Some(name)
+    }
+
+    /// Adds a context, which becomes the current one if there is none. Refuses a name that has other credentials.
+    pub(crate) fn with_new(mut self, name: &str, context: Context) -> anyhow::Result<Self> {
+        let known = self.contexts.get(name);
+        ensure!(
+            known.is_none_or(|it| it.credentials == context.credentials),
+            "context {name} is another mesh's: choose another --mesh, or run weft context remove {name}"
+        );
+        let known = self.contexts.entry(name.to_owned());
+        let known = known.or_insert_with(|| context.clone());
+        if !context.leads.iter().all(|it| known.leads.contains(it)) {
+            known.leads = context.leads;
+        }
+        self.current.get_or_insert_with(|| name.to_owned());
+        Ok(self)
+    }
+
     /// Replaces the file atomically.
-    fn write(&self) -> anyhow::Result<()> {
+    pub(crate) fn write(&self) -> anyhow::Result<()> {
         let path = path().context("there is no home directory: set WEFT_CONFIG to a file")?;
         let failed = || format!("failed to write {}", path.display());
         let text = serde_saphyr::to_string(self).with_context(failed)?;

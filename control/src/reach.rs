@@ -213,6 +213,11 @@ pub(crate) struct RequestAuth {
 }
 
 impl Leads {
+    pub(crate) fn by_certificate(leads: Vec<HostPort>, dir: PathBuf) -> Self {
+        let asker = CredentialSource::Certificate(dir);
+        Self { leads, asker }
+    }
+
     /// The file with this client's certificate; `None` with a token.
     pub(crate) fn certificate_file(&self) -> Option<PathBuf> {
         match &self.asker {

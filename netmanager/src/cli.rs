@@ -43,6 +43,8 @@ enum Command {
     Paths(paths::Options),
     /// Starts userspace tunnels for a NetManager that runs in another container.
     Tunnels(tunnel::KeeperOptions),
+    /// Checks that the kernel and the caller's capabilities suffice for `run`; changes nothing.
+    Check,
     /// Blocks mesh traffic from leaving by a default route until `run` starts; use it early in boot.
     Guard(Guard),
     /// Removes what `run` left in the kernel; the node leaves the mesh.
@@ -259,6 +261,7 @@ impl Cli {
             Command::Tunnel(options) => Ok(tunnel::run(&options)?),
             Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
+            Command::Check => Ok(crate::datapath::preflight().map(drop)?),
             Command::Guard(options) => current_thread()?.block_on(options.execute()),
             Command::Downgrade(options) => options.execute(),
             Command::Remove(options) => current_thread()?.block_on(options.execute()),

@@ -1,4 +1,4 @@
-//! `weft agent join`: exchanges a join token for an agent certificate.
+//! Exchanges a join token for the certificate of an agent or of a node.
 //!
 //! ```text
 //!  key, request --> OUT/join.key join.csr (0600)     kept until it has worked: asked again, it is the same request
@@ -17,6 +17,7 @@ use std::{
 
 use control_api::join::{
     ALPN, JoinDoorClient, JoinRequest, JoinString, Joined, MESSAGE_LIMIT, NoJoinString,
+    NodeJoinRequest,
 };
 use netmanager_api::{
     dial::HostPort,
@@ -32,7 +33,10 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+pub use self::member::{certify_node, node_status};
 use crate::lead::{TlsLeadConnector, chain, connect};
+
+mod member;
 
 /// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(15);
@@ -82,8 +86,10 @@ pub enum JoinError {
     #[error("lead {lead}: {why}")]
     Refused { lead: HostPort, why: String },
     /// No lead served.
-    #[error("no lead let this cluster join:{0}")]
+    #[error("no lead let this host join:{0}")]
     Nobody(String),
+    #[error("no lead answered:{0}")]
+    Unanswered(String),
 }
 
 enum Attempt {
@@ -103,27 +109,54 @@ pub async fn join(string: &str, out: &Path) -> Result<Member, JoinError> {
     if let Some(path) = existing(out) {
         return Err(JoinError::Exists(path));
     }
-    let pending = Pending::open(out, &string)?;
-    let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
-    let tls = client_by_fingerprints(string.authorities.clone(), &[ALPN], is_lead)?;
-    let joined = ask_all(&string, &pending.made.request, &tls).await?;
-    let files = Files {
-        chain: joined.chain.into(),
-        key: pending.made.key.clone().into(),
-        authorities: known(&joined.authorities, &string).into(),
-    };
-    let identity = files.check()?.identity;
-    let is_own =
-        matches!(&identity.role, Role::Agent { cluster } if *cluster == string.cluster.as_str());
-    if !is_own {
-        return Err(JoinError::Other(identity));
-    }
-    files.create(out)?;
-    pending.forget();
+    let identity = redeem(&string, None, out).await?;
     Ok(Member {
         identity,
         leads: string.leads,
     })
+}
+
+/// Uses the token for the certificate of `node`, or of the agent. Replaces the credentials in `out`.
+pub async fn redeem(
+    string: &JoinString,
+    node: Option<&str>,
+    out: &Path,
+) -> Result<Identity, JoinError> {
+    let pending = Pending::open(out, string)?;
+    let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
+    let tls = client_by_fingerprints(string.authorities.clone(), &[ALPN], is_lead)?;
+    let request = JoinRequest {
+        cluster: string.cluster.to_string(),
+        secret: string.secret.clone(),
+        request: pending.made.request.clone(),
+    };
+    let joined = ask_all(&string.leads, &request, node, &tls).await?;
+    let files = Files {
+        chain: joined.chain.into(),
+        key: pending.made.key.clone().into(),
+        authorities: known(&joined.authorities, string).into(),
+    };
+    let identity = files.check()?.identity;
+    let cluster = request.cluster;
+    let role = match node.map(str::to_owned) {
+        Some(node) => Role::Node { cluster, node },
+        None => Role::Agent { cluster },
+    };
+    if identity.role != role {
+        return Err(JoinError::Other(identity));
+    }
+    files.replace(out)?;
+    pending.forget();
+    Ok(identity)
+}
+
+fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JoinError + use<> {
+    let path = path.to_owned();
+    move |source| JoinError::File {
+        action,
+        path,
+        source,
+    }
 }
 
 /// Filters PEM authorities down to those that the join string pins.
@@ -139,16 +172,17 @@ fn known(authorities: &str, string: &JoinString) -> String {
 }
 
 async fn ask_all(
-    string: &JoinString,
-    request: &str,
+    leads: &[HostPort],
+    request: &JoinRequest,
+    node: Option<&str>,
     tls: &Arc<ClientConfig>,
 ) -> Result<Joined, JoinError> {
     let give_up = Instant::now() + PATIENCE;
     loop {
         let mut failures = String::new();
         let mut may_pass = false;
-        for lead in &string.leads {
-            match ask(lead, string, request, tls.clone()).await {
+        for lead in leads {
+            match ask(lead, request, node, tls.clone()).await {
                 Attempt::Done(joined) => return Ok(joined),
                 Attempt::Refused(why) => {
                     return Err(JoinError::Refused {
@@ -171,8 +205,8 @@ async fn ask_all(
 
 async fn ask(
     lead: &HostPort,
-    string: &JoinString,
-    request: &str,
+    request: &JoinRequest,
+    node: Option<&str>,
     tls: Arc<ClientConfig>,
 ) -> Attempt {
     let lines = TlsLeadConnector {
@@ -189,11 +223,13 @@ async fn ask(
         }
     };
     let mut door = JoinDoorClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT);
-    let asked = door.join(JoinRequest {
-        cluster: string.cluster.to_string(),
-        secret: string.secret.clone(),
-        request: request.to_owned(),
-    });
+    let join = request.clone();
+    let asked = async {
+        match node.map(str::to_owned) {
+            Some(node) => door.join_node(NodeJoinRequest { node, join }).await,
+            None => door.join(join).await,
+        }
+    };
     match timeout(ANSWER, asked).await {
         Ok(Ok(joined)) => Attempt::Done(joined.into_inner()),
         Ok(Err(status)) => refused(&status),
@@ -227,33 +263,25 @@ impl Pending {
     /// Loads the earlier request from `out`, or creates one and stores it before any lead is contacted.
     fn open(out: &Path, string: &JoinString) -> Result<Self, JoinError> {
         let (key, request) = (out.join("join.key"), out.join("join.csr"));
-        let failed = |action, path: &Path| {
-            let path = path.to_owned();
-            move |source| JoinError::File {
-                action,
-                path,
-                source,
-            }
-        };
         let made = if request.exists() {
             check_secret_mode(&key)?;
             KeyRequest {
-                key: fs::read_to_string(&key).map_err(failed("read", &key))?,
-                request: fs::read_to_string(&request).map_err(failed("read", &request))?,
+                key: fs::read_to_string(&key).map_err(file_error("read", &key))?,
+                request: fs::read_to_string(&request).map_err(file_error("read", &request))?,
             }
         } else {
             let made = KeyRequest::new(string.cluster.as_str()).map_err(JoinError::Key)?;
-            fs::create_dir_all(out).map_err(failed("make", out))?;
+            fs::create_dir_all(out).map_err(file_error("make", out))?;
             // A key without a request file was never used.
             match fs::remove_file(&key) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("remove", &key)(error));
+                    return Err(file_error("remove", &key)(error));
                 }
                 _ => {}
             }
-            write_new(&key, made.key.as_bytes(), 0o600).map_err(failed("write", &key))?;
+            write_new(&key, made.key.as_bytes(), 0o600).map_err(file_error("write", &key))?;
             write_new(&request, made.request.as_bytes(), 0o600)
-                .map_err(failed("write", &request))?;
+                .map_err(file_error("write", &request))?;
             made
         };
         Ok(Self { made, key, request })

@@ -1,4 +1,4 @@
-//! The agent's own certificate, renewed while the agent runs.
+//! The certificate of an agent or a node, renewed while it runs.
 //!
 //! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when a third of its lifetime
 //! remains, or as soon as the signing authority changes. The operator renews certificates that the authority signed
@@ -9,10 +9,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use control_api::join::{RenewDoorClient, RenewRequest};
+use control_api::join::{MembershipClient, RenewDoorClient, RenewRequest};
 use netmanager_api::{
     dial::HostPort,
-    identity::{CertificateInfo, Credentials, IdentityError, KeyRequest},
+    identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role},
 };
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -64,6 +64,7 @@ fn is_due(shown: &CertificateInfo, is_of_who_signs: bool, now_ms: u64) -> bool {
 impl Renewal {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
+        let holder = &self.credentials.identity;
         let mut silent_for = Duration::ZERO;
         loop {
             let is_of_who_signs = self.credentials.is_of_who_signs();
@@ -75,7 +76,7 @@ impl Renewal {
                     }
                     Err(failures) if silent_for.is_zero() => {
                         silent_for = WARN_INTERVAL;
-                        tracing::warn!(failures, "no lead renews the own certificate");
+                        tracing::warn!(%holder, failures, "no lead renews the own certificate");
                     }
                     Err(_) => silent_for = silent_for.saturating_sub(POLL_INTERVAL),
                 }
@@ -90,7 +91,8 @@ impl Renewal {
         for lead in &self.leads {
             match self.ask(lead).await {
                 Ok(()) => {
-                    tracing::info!(%lead, "the own certificate is renewed");
+                    let holder = &self.credentials.identity;
+                    tracing::info!(%holder, %lead, "the own certificate is renewed");
                     return Ok(());
                 }
                 Err(error) => failures.push(format!("{lead}: {}", crate::lead::chain(&error))),
@@ -102,11 +104,16 @@ impl Renewal {
     async fn ask(&self, lead: &HostPort) -> Result<(), RenewalError> {
         let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
         let channel = connect(lead, self.lines.clone()).await?;
-        let mut door = RenewDoorClient::new(channel);
         let request = RenewRequest {
             request: wish.request,
         };
-        let answer = timeout(ANSWER, door.renew(request)).await;
+        let asked = async {
+            match self.credentials.identity.role {
+                Role::Node { .. } => MembershipClient::new(channel).renew(request).await,
+                _ => RenewDoorClient::new(channel).renew(request).await,
+            }
+        };
+        let answer = timeout(ANSWER, asked).await;
         let answer = answer.map_err(|_| RenewalError::Late)?;
         let answer = answer.map_err(|status| RenewalError::Refused(Box::new(status)))?;
         let chain = answer.into_inner().chain;

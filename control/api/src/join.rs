@@ -1,20 +1,23 @@
-//! Messages for joining a cluster by token and for renewing its agent's certificate.
+//! Messages for joining by token, as a cluster or as a node, and for renewing the certificates.
 //!
 //! ```text
 //!  agent -> lead   JoinRequest    without a certificate (ALPN), once
 //!                  RenewRequest   with its current certificate
 //!                  NodeRequest    likewise, for a node of its cluster
-//!  lead -> agent   Joined, Certificate    the agent's certificate, then its issuer
+//!  host -> lead    NodeJoinRequest               without a certificate (ALPN), once
+//!                  RenewRequest, StatusRequest   with the node's current certificate
+//!  lead -> both    Joined, Certificate           the certificate, then its issuer
 //! ```
 //!
 //! The private key stays with the agent. A CSR (RFC 2986) proves possession; its other fields are ignored. The admin
-//! hands over a [`JoinString`].
+//! hands over a [`JoinString`] or a [`NodeJoinString`].
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
 
 use control_core::name::Name;
 use netmanager_api::{dial::HostPort, identity::fingerprint};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The ALPN protocol by which a client without a certificate reaches the join service.
 pub const ALPN: &[u8] = b"weft-join/1";
@@ -39,6 +42,38 @@ impl fmt::Debug for JoinRequest {
     }
 }
 
+/// A host that joins a cluster under a name of its choice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeJoinRequest {
+    pub node: String,
+    pub join: JoinRequest,
+}
+
+/// A node asks for its own [`NodeStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatusRequest {}
+
+/// A node as the leads see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    /// The reason why it takes no instances; `None` if it is ready.
+    pub not_ready: Option<String>,
+    /// Its container runtime; empty without one.
+    pub runtime: String,
+}
+
+/// A cluster's agent, as a further host would reach it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AgentListener {
+    /// False if the agent runs on Kubernetes, or is of a release that admits no further hosts.
+    pub takes_hosts: bool,
+    /// The addresses of its host, with its port for nodes; empty if it listens only on loopback or has no node of its own.
+    #[schema(value_type = Vec<String>)]
+    pub addresses: Vec<SocketAddr>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRequest {
     /// A certificate signing request, PEM.
@@ -51,6 +86,9 @@ pub struct NodeRequest {
     pub node: String,
     /// A certificate signing request, PEM.
     pub request: String,
+    /// Lets the node renew the certificate at the leads. A Kubernetes node must prove itself to its agent instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_renewable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,10 +133,33 @@ impl fmt::Debug for JoinString {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no join string ({0}): copy the whole line that weft cluster join-string prints")]
-pub struct NoJoinString(&'static str);
+pub enum NoJoinString {
+    #[error(
+        "this is no join string ({0}): copy the whole line that weft cluster join-string prints"
+    )]
+    Cluster(&'static str),
+    #[error("this is no join string ({0}): copy the whole line that weft node join-string prints")]
+    Node(&'static str),
+    #[error("this string is for a further host of a cluster: use weft node join")]
+    ForNode,
+    #[error("this string is for the first host of a new cluster: use weft join")]
+    ForCluster,
+}
+
+/// Everything that a further host needs to join a cluster.
+///
+/// ```text
+///  weft-node-join://edge:SECRET@LEAD:7000[,...]/AGENT:7001[,...]/SHA256[+SHA256]
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeJoinString {
+    pub join: JoinString,
+    /// The addresses at which the cluster's agent may be reachable, best first.
+    pub agents: Vec<HostPort>,
+}
 
 const SCHEME: &str = "weft-join://";
+const NODE_SCHEME: &str = "weft-node-join://";
 /// The digits of a secret and of a fingerprint.
 const DIGITS: usize = 64;
 
@@ -110,13 +171,55 @@ impl JoinString {
     }
 }
 
+/// Addresses with commas between them, as options and join strings have them.
+#[must_use]
+pub fn address_list(addresses: &[HostPort]) -> String {
+    let texts: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    texts.join(",")
+}
+
+fn parse_addresses(text: &str) -> Result<Vec<HostPort>, &'static str> {
+    let addresses: Result<_, _> = text.split(',').map(str::parse).collect();
+    addresses.map_err(|_| "an address is not HOST:PORT")
+}
+
+impl JoinString {
+    fn token_and_leads(&self) -> String {
+        let leads = address_list(&self.leads);
+        format!("{}:{}@{leads}", self.cluster, self.secret)
+    }
+
+    fn pins(&self) -> String {
+        let authorities: Vec<_> = self.authorities.iter().map(String::as_str).collect();
+        authorities.join("+")
+    }
+
+    fn from_parts(token_and_leads: &str, pins: &str) -> Result<Self, &'static str> {
+        let is_hash = |text: &str| {
+            let digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+            text.len() == DIGITS && text.bytes().all(digit)
+        };
+        let (token, leads) = token_and_leads.split_once('@').ok_or("no @")?;
+        let (cluster, secret) = token.split_once(':').ok_or("no token")?;
+        let authorities: BTreeSet<_> = pins.split('+').map(str::to_owned).collect();
+        if !is_hash(secret) {
+            return Err("its secret is not whole");
+        }
+        if !authorities.iter().all(|it| is_hash(it)) {
+            return Err("its authority is not whole");
+        }
+        Ok(Self {
+            cluster: cluster.parse().map_err(|_| "no cluster's name")?,
+            secret: secret.to_owned(),
+            leads: parse_addresses(leads)?,
+            authorities,
+        })
+    }
+}
+
 impl fmt::Display for JoinString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let leads: Vec<_> = self.leads.iter().map(ToString::to_string).collect();
-        let authorities: Vec<_> = self.authorities.iter().map(String::as_str).collect();
-        let (cluster, secret) = (&self.cluster, &self.secret);
-        let (leads, authorities) = (leads.join(","), authorities.join("+"));
-        write!(f, "{SCHEME}{cluster}:{secret}@{leads}/{authorities}")
+        write!(f, "{SCHEME}{}/{}", self.token_and_leads(), self.pins())
     }
 }
 
@@ -124,31 +227,46 @@ impl FromStr for JoinString {
     type Err = NoJoinString;
 
     fn from_str(text: &str) -> Result<Self, NoJoinString> {
-        let is_hash = |text: &str| {
-            let digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-            text.len() == DIGITS && text.bytes().all(digit)
+        let text = text.trim();
+        if text.starts_with(NODE_SCHEME) {
+            return Err(NoJoinString::ForNode);
+        }
+        let parse = || {
+            let rest = text.strip_prefix(SCHEME);
+            let rest = rest.ok_or("it does not begin with weft-join://")?;
+            let (first, pins) = rest.split_once('/').ok_or("no authority")?;
+            Self::from_parts(first, pins)
         };
-        let rest = text.trim().strip_prefix(SCHEME);
-        let rest = rest.ok_or(NoJoinString("it does not begin with weft-join://"))?;
-        let (token, rest) = rest.split_once('@').ok_or(NoJoinString("no @"))?;
-        let (cluster, secret) = token.split_once(':').ok_or(NoJoinString("no token"))?;
-        let (leads, authorities) = rest.split_once('/').ok_or(NoJoinString("no authority"))?;
-        let leads: Result<Vec<HostPort>, _> = leads.split(',').map(str::parse).collect();
-        let authorities: BTreeSet<_> = authorities.split('+').map(str::to_owned).collect();
-        if !is_hash(secret) {
-            return Err(NoJoinString("its secret is not whole"));
+        parse().map_err(NoJoinString::Cluster)
+    }
+}
+
+impl fmt::Display for NodeJoinString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, agents) = (self.join.token_and_leads(), address_list(&self.agents));
+        write!(f, "{NODE_SCHEME}{first}/{agents}/{}", self.join.pins())
+    }
+}
+
+impl FromStr for NodeJoinString {
+    type Err = NoJoinString;
+
+    fn from_str(text: &str) -> Result<Self, NoJoinString> {
+        let text = text.trim();
+        if text.starts_with(SCHEME) {
+            return Err(NoJoinString::ForCluster);
         }
-        if !authorities.iter().all(|it| is_hash(it)) {
-            return Err(NoJoinString("its authority is not whole"));
-        }
-        Ok(Self {
-            cluster: cluster
-                .parse()
-                .map_err(|_| NoJoinString("no cluster's name"))?,
-            secret: secret.to_owned(),
-            leads: leads.map_err(|_| NoJoinString("a lead's address is not HOST:PORT"))?,
-            authorities,
-        })
+        let parse = || {
+            let rest = text.strip_prefix(NODE_SCHEME);
+            let rest = rest.ok_or("it does not begin with weft-node-join://")?;
+            let (first, rest) = rest.split_once('/').ok_or("no agent")?;
+            let (agents, pins) = rest.split_once('/').ok_or("no authority")?;
+            Ok(Self {
+                join: JoinString::from_parts(first, pins)?,
+                agents: parse_addresses(agents)?,
+            })
+        };
+        parse().map_err(NoJoinString::Node)
     }
 }
 
@@ -163,10 +281,11 @@ impl FromStr for JoinString {
 mod generated {
     include!(concat!(env!("OUT_DIR"), "/weft.agent.v1.RenewDoor.rs"));
     include!(concat!(env!("OUT_DIR"), "/weft.join.v1.JoinDoor.rs"));
+    include!(concat!(env!("OUT_DIR"), "/weft.host.v1.Membership.rs"));
 }
 pub use generated::{
-    join_door_client::JoinDoorClient, join_door_server, renew_door_client::RenewDoorClient,
-    renew_door_server,
+    join_door_client::JoinDoorClient, join_door_server, membership_client::MembershipClient,
+    membership_server, renew_door_client::RenewDoorClient, renew_door_server,
 };
 
 #[cfg(test)]
@@ -199,5 +318,22 @@ mod tests {
             assert!(text[..cut].parse::<JoinString>().is_err(), "{cut}");
         }
         assert!(!format!("{whole:?}").contains(&whole.secret));
+    }
+
+    #[test]
+    fn a_node_s_string_survives_its_text_and_is_not_a_cluster_s() {
+        let (secret, pin) = ("5".repeat(DIGITS), "a".repeat(DIGITS));
+        let agents = "192.0.2.2:7001,[2001:db8::2]:7001";
+        let text = format!("weft-node-join://edge:{secret}@192.0.2.1:7000/{agents}/{pin}");
+        let whole: NodeJoinString = text.parse().unwrap();
+        assert_eq!(address_list(&whole.agents), agents);
+        assert_eq!(whole.to_string(), text);
+        for cut in 0..text.len() {
+            assert!(text[..cut].parse::<NodeJoinString>().is_err(), "{cut}");
+        }
+        assert_eq!(text.parse::<JoinString>(), Err(NoJoinString::ForNode));
+        let other = whole.join.to_string().parse::<NodeJoinString>();
+        assert_eq!(other, Err(NoJoinString::ForCluster));
+        assert!(!format!("{whole:?}").contains(&secret));
     }
 }

@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::nodes::{NodeInvitation, NodeInvitations, NodeRenewal};
 use crate::{
     base::{ClusterState, KnowledgeBase},
     command::{Applied, Outcome, Refusal},
@@ -20,6 +21,8 @@ use crate::{
     name::Name,
     security::{check_hash, check_length},
 };
+
+mod nodes;
 
 /// The limit on open invitations.
 const INVITATIONS: usize = 1_000;
@@ -180,39 +183,52 @@ impl KnowledgeBase {
             hash,
             request,
             chain,
-            issued_ms,
+            ..
         } = join;
         check_hash("request", request)?;
         check_length("chain", chain, CHAIN)?;
         if self.may_join(cluster, hash, request, 0)?.is_some() {
             return Ok(Applied::Unchanged);
         }
-        let holder = self.agent(cluster);
-        if self.revoked_until(&holder) >= *issued_ms {
-            return Err(Refusal::Revoked { holder });
-        }
-        // Earlier certificates of this name belong to another agent.
-        self.revoke_until(&holder, issued_ms.saturating_sub(1))?;
-        let used = TokenUse {
-            request: request.clone(),
-            chain: chain.clone(),
-            at_ms: self.log_time_ms,
-        };
+        let used = self.supersede(self.agent(cluster), join)?;
         if let Some(invitation) = self.security.invitations.get_mut(cluster) {
             invitation.used = Some(used);
         }
         Ok(Applied::Changed)
     }
 
-    /// Notes that an agent gets another certificate, unless the one that it has shown is revoked.
-    pub(crate) fn renewed(&mut self, renewal: &Renewal) -> Outcome {
-        check_hash("shown", &renewal.shown)?;
-        let holder = self.agent(&renewal.cluster);
-        let is_revoked = self.revoked_until(&holder) >= renewal.shown_issued_ms
-            || self.security.certificates.contains_key(&renewal.shown);
-        if is_revoked {
+    /// Revokes the holder's certificates from before `join`: they belong to another machine.
+    fn supersede(&mut self, holder: String, join: &Join) -> Result<TokenUse, Refusal> {
+        if self.revoked_until(&holder) >= join.issued_ms {
             return Err(Refusal::Revoked { holder });
         }
+        self.revoke_until(&holder, join.issued_ms.saturating_sub(1))?;
+        Ok(TokenUse {
+            request: join.request.clone(),
+            chain: join.chain.clone(),
+            at_ms: self.log_time_ms,
+        })
+    }
+
+    fn check_not_revoked(
+        &self,
+        holder: String,
+        shown: &str,
+        issued_ms: u64,
+    ) -> Result<(), Refusal> {
+        check_hash("shown", shown)?;
+        if self.revoked_until(&holder) >= issued_ms
+            || self.security.certificates.contains_key(shown)
+        {
+            return Err(Refusal::Revoked { holder });
+        }
+        Ok(())
+    }
+
+    /// Notes that an agent gets another certificate, unless the one that it has shown is revoked.
+    pub(crate) fn renewed(&mut self, renewal: &Renewal) -> Outcome {
+        let holder = self.agent(&renewal.cluster);
+        self.check_not_revoked(holder, &renewal.shown, renewal.shown_issued_ms)?;
         self.note_certificate(&renewal.cluster, renewal.ends_ms)
     }
 
@@ -243,6 +259,7 @@ impl KnowledgeBase {
 
     /// Withdraws the invitation of the cluster whose agent is `holder`: it would readmit the revoked agent.
     pub(crate) fn withdraw_of(&mut self, holder: &str) {
+        self.withdraw_nodes_of(holder);
         let invited: Vec<Name> = self.security.invitations.keys().cloned().collect();
         for cluster in invited {
             if self.agent(&cluster) == holder {

@@ -21,7 +21,7 @@ use crate::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome, Refusal},
     feature::Feature,
-    invitation::Invitations,
+    invitation::{Invitations, NodeInvitations},
     name::Name,
 };
 
@@ -53,6 +53,9 @@ pub struct Security {
     /// The clusters that may join by a token.
     #[serde(default)]
     pub invitations: Invitations,
+    /// The tokens with which hosts join a cluster.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_invitations: NodeInvitations,
     /// The last changes, oldest first.
     #[serde(default)]
     pub audit: VecDeque<AuditRecord>,

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::stream::{FromAgent, LeadDoorClient, ToAgent};
+use control_api::stream::{Assignments, FromAgent, LeadDoorClient, ToAgent};
 use futures::channel::mpsc;
 use netmanager_api::identity::Credentials;
 use serde_json::{Value, json};
@@ -145,6 +145,33 @@ fn each_address_without_a_lead_has_its_own_reason() {
 /// Connects as the agent of `edge`, whose two nodes do not reach each other. Its instances quote `MARKER` as their reason;
 /// those of the service `bad` are refused. It ends with the runtime.
 pub(super) fn agent(leads: &Leads) -> Runtime {
+    let node = |key: &str, peer: &str| {
+        json!({
+            "ready": true, "cpu_milli": 4_000, "memory_bytes": 1 << 30, "gpus": 0, "public_key": key.repeat(42) + "A=",
+            "underlay": [], "applied": [0, 0], "rtt_us": {}, "reached": [], "draining_flows": [],
+            "paths": { peer: { "cause": "no_relay" } }, "tunnel_mtu": 1420, "version": "0.2.0",
+            "host": { "managed_by": "agent" },
+        })
+    };
+    let nodes = json!({ "n1": node("A", "2"), "n2": node("B", "1") });
+    scripted_agent(leads, move |assignments| {
+        let instances = assignments.list.iter().map(|it| {
+            let phase = if it.id.service.ends_with("/bad") {
+                "refused"
+            } else {
+                "not_ready"
+            };
+            json!({ "id": it.id, "node": "n1", "phase": phase, "reason": "the probe said MARKER" })
+        });
+        json!({ "nodes": nodes, "instances": instances.collect::<Value>() })
+    })
+}
+
+/// Connects as the agent of `edge`, and answers all assignments with a report.
+pub(super) fn scripted_agent(
+    leads: &Leads,
+    mut report: impl FnMut(&Assignments) -> Value + Send + 'static,
+) -> Runtime {
     cert(leads.dir.path(), "agent", "edge");
     let credentials = Credentials::load(&leads.dir.path().join("agent-edge")).unwrap();
     let lead = leads.addresses[0];
@@ -154,7 +181,7 @@ pub(super) fn agent(leads: &Leads) -> Runtime {
         loop {
             // A new leader ends the stream.
             let channel = weft_lead::dial::dial(&credentials, lead, |_| true).unwrap();
-            let ended = follow(LeadDoorClient::new(channel), &mut session).await;
+            let ended = follow(LeadDoorClient::new(channel), &mut session, &mut report).await;
             println!("the agent's stream ended: {ended:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -165,6 +192,7 @@ pub(super) fn agent(leads: &Leads) -> Runtime {
 async fn follow(
     mut client: LeadDoorClient<tonic::transport::Channel>,
     session: &mut Option<u64>,
+    report: &mut impl FnMut(&Assignments) -> Value,
 ) -> anyhow::Result<()> {
     let (sender, messages) = mpsc::unbounded::<FromAgent>();
     let send =
@@ -173,14 +201,6 @@ async fn follow(
     let hello = json!({ "cluster": "edge", "facts": facts, "session": session, "takes_calls": true, "version": "0.2.0" });
     send(json!({ "hello": hello }))?;
     let mut answers = client.follow(messages).await?.into_inner();
-    let node = |key: &str, peer: &str| {
-        json!({
-            "ready": true, "cpu_milli": 4_000, "memory_bytes": 1 << 30, "gpus": 0, "public_key": key.repeat(42) + "A=",
-            "underlay": [], "applied": [0, 0], "rtt_us": {}, "reached": [], "draining_flows": [],
-            "paths": { peer: { "cause": "no_relay" } }, "tunnel_mtu": 1420, "version": "0.2.0",
-        })
-    };
-    let nodes = json!({ "n1": node("A", "2"), "n2": node("B", "1") });
     while let Some(answer) = answers.message().await? {
         if let ToAgent::Welcome(welcome) = &answer {
             *session = Some(welcome.session);
@@ -188,15 +208,7 @@ async fn follow(
         let ToAgent::Assignments(assignments) = answer else {
             continue;
         };
-        let instances = assignments.list.iter().map(|it| {
-            let phase = if it.id.service.ends_with("/bad") {
-                "refused"
-            } else {
-                "not_ready"
-            };
-            json!({ "id": it.id, "node": "n1", "phase": phase, "reason": "the probe said MARKER" })
-        });
-        send(json!({ "report": { "nodes": nodes, "instances": instances.collect::<Value>() } }))?;
+        send(json!({ "report": report(&assignments) }))?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use control_api::join::{
-    ALPN, JoinRequest, JoinString, Joined,
+    ALPN, JoinRequest, JoinString, Joined, NodeJoinRequest,
     join_door_server::{JoinDoor, JoinDoorServer},
 };
 use netmanager_api::identity::{Credentials, fingerprint, fingerprints_of_file};
@@ -50,6 +50,13 @@ impl JoinDoor for FakeJoinService {
             chain: self.signer.sign(&self.who, &wish.public_key, |_| {}),
             authorities: self.authorities.clone(),
         }))
+    }
+
+    async fn join_node(
+        &self,
+        request: Request<NodeJoinRequest>,
+    ) -> Result<Response<Joined>, Status> {
+        self.join(request.map(|it| it.join)).await
     }
 }
 

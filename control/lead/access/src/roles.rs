@@ -1,7 +1,7 @@
 //! All authorisation rules.
 //!
 //! ```text
-//!  a certificate's role --admit--> one group of routes: leads, agents, relays, or the control API
+//!  a certificate's role --admit--> one group of routes: leads, agents, nodes, relays, or the control API
 //!  in the control API   --authorise--> (access, the route's permission, namespace) --> allowed, or what it takes
 //! ```
 //!
@@ -27,6 +27,7 @@ pub fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
             Role::Agent { .. },
         )
         | ("weft.relay.v1.Registry", Role::Relay { .. })
+        | ("weft.host.v1.Membership", Role::Node { .. })
         | ("raft" | "weft.lead.v1.RelayDoor", Role::Lead { .. }) => Ok(()),
         ("v1" | "openapi.json", _) => Err("user"),
         ("weft.agent.v1.LeadDoor" | "weft.agent.v1.RenewDoor" | "weft.agent.v1.CallDoor", _) => {
@@ -34,6 +35,7 @@ pub fn admit(role: &Role, path: &str) -> Result<(), &'static str> {
         }
         ("raft" | "weft.lead.v1.RelayDoor", _) => Err("lead"),
         ("weft.relay.v1.Registry", _) => Err("relay"),
+        ("weft.host.v1.Membership", _) => Err("node"),
         _ => Err("nobody"),
     }
 }
@@ -124,6 +126,7 @@ mod tests {
             ("/weft.agent.v1.CallDoor/Answer", "agent"),
             ("/weft.lead.v1.RelayDoor/Relay", "lead"),
             ("/weft.relay.v1.Registry/Announce", "relay"),
+            ("/weft.host.v1.Membership/Renew", "node"),
             // It is behind another handshake.
             ("/weft.join.v1.JoinDoor/Join", "nobody"),
             ("/raft/v1/append", "lead"),

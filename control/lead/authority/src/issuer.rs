@@ -19,9 +19,9 @@ use netmanager_api::identity::{
     fingerprint,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, IsCa, Issuer as Signer,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519,
-    SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, IsCa,
+    Issuer as Signer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384,
+    PKCS_ED25519, SanType,
 };
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use time::OffsetDateTime;
@@ -121,6 +121,13 @@ pub struct IssuedCertificate {
     pub shown: CertificateInfo,
 }
 
+/// The holder's right to exchange a certificate for the next one at a lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Renewable {
+    Yes,
+    No,
+}
+
 /// The SHA-256 of a certificate request.
 pub fn request_print(request: &str) -> String {
     fingerprint(request.trim().as_bytes())
@@ -164,6 +171,17 @@ impl Issuer {
         now_ms: u64,
         issued_ms: u64,
     ) -> Result<IssuedCertificate, IssueError> {
+        self.sign_with(identity, request, (now_ms, issued_ms), Renewable::Yes)
+    }
+
+    /// Like [`Issuer::sign`], and says in the certificate whether its holder may renew it.
+    pub fn sign_with(
+        &self,
+        identity: &Identity,
+        request: &str,
+        (now_ms, issued_ms): (u64, u64),
+        renewable: Renewable,
+    ) -> Result<IssuedCertificate, IssueError> {
         let wish = parse(request)?;
         let (own, signer) = self.signer()?;
         let bad = |why: &dyn std::fmt::Display| self.bad(why);
@@ -177,7 +195,16 @@ impl Issuer {
             ends: moment(ends / 1_000)?,
         };
         let signed = leaf_params(identity, validity)
-            .and_then(|params| params.signed_by(&wish.public_key, &signer))
+            .and_then(|mut params| {
+                if renewable == Renewable::No {
+                    let subject = &mut params.distinguished_name;
+                    subject.push(
+                        DnType::OrganizationalUnitName,
+                        CertificateInfo::NOT_RENEWABLE,
+                    );
+                }
+                params.signed_by(&wish.public_key, &signer)
+            })
             .map_err(|error| bad(&error))?;
         let chain = format!("{}{}", signed.pem(), self.read(CERTIFICATE)?);
         let certificates: Result<Vec<_>, _> =

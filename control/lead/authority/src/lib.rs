@@ -64,6 +64,16 @@ pub struct MeshOptions {
     pub prefix6: Option<Ipv6Net>,
 }
 
+impl MeshOptions {
+    /// Checks them as [`init`] does, and writes nothing.
+    ///
+    /// # Errors
+    /// If the name or a prefix is invalid.
+    pub fn check(&self) -> Result<(), AuthorityError> {
+        mesh(self).map(drop)
+    }
+}
+
 impl MeshFile {
     /// Reads a mesh file.
     ///

@@ -6,7 +6,7 @@
 //!  NodeRequest{node, request}, by the agent's certificate ------> sign --> the answer
 //! ```
 //!
-//! An agent's certificate is released only after the commit. Of two requests with one token only one wins.
+//! A certificate for a token or a renewal is released only after the commit. Of two requests with one token only one wins.
 
 use std::{
     collections::BTreeMap,
@@ -15,29 +15,33 @@ use std::{
 };
 
 use control_api::join::{
-    Certificate, JoinRequest, Joined, NodeRequest, RenewRequest, join_door_server::JoinDoor,
-    renew_door_server::RenewDoor,
+    Certificate, JoinRequest, Joined, NodeJoinRequest, NodeRequest, RenewRequest,
+    join_door_server::JoinDoor, renew_door_server::RenewDoor,
 };
 use control_core::{
+    base::KnowledgeBase,
     command::{Command, Outcome, Refusal},
     feature::Feature,
     invitation::{Join, Renewal},
-    name::Name,
+    name::{Name, NameError},
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use weft_lead_access::caller::Peer;
 use weft_lead_authority::issuer::{
-    IssueError, IssuedCertificate, Issuer, issued_at, request_print,
+    IssueError, IssuedCertificate, Issuer, Renewable, issued_at, request_print,
 };
 use weft_lead_leader::Lead;
 
+pub(crate) use self::nodes::MembershipService;
 use crate::agents::{cluster_of, unavailable};
+
+mod nodes;
 
 /// Maximum wait for the local replica after a commit.
 const FOLLOW: Duration = Duration::from_secs(5);
-/// Minimum interval between a cluster's renewals at one lead.
+/// Minimum interval between one holder's renewals at one lead.
 const RENEWS: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -48,7 +52,7 @@ impl JoinDoor for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<Joined>, Status> {
         let peer = request.extensions().get::<Peer>().copied();
         let said = request.into_inner();
-        let joined = join(&self.0, &said).await;
+        let joined = join(&self.0, &said, None).await;
         match &joined {
             Ok(_) => tracing::info!(?peer, cluster = said.cluster, "a cluster joins"),
             Err(status) => {
@@ -58,24 +62,50 @@ impl JoinDoor for JoinService {
         }
         joined.map(Response::new)
     }
+
+    async fn join_node(
+        &self,
+        request: Request<NodeJoinRequest>,
+    ) -> Result<Response<Joined>, Status> {
+        let peer = request.extensions().get::<Peer>().copied();
+        let said = request.into_inner();
+        let (cluster, node) = (&said.join.cluster, parse_name(&said.node)?);
+        let joined = join(&self.0, &said.join, Some(&node)).await;
+        match &joined {
+            Ok(_) => tracing::info!(?peer, cluster, %node, "a host joins"),
+            Err(status) => {
+                let why = status.message();
+                tracing::warn!(?peer, ?cluster, %node, why, "refused to let a host join");
+            }
+        }
+        joined.map(Response::new)
+    }
 }
 
-async fn join(lead: &Lead, said: &JoinRequest) -> Result<Joined, Status> {
-    let cluster: Name = said
-        .cluster
-        .parse()
-        .map_err(|error: control_core::name::NameError| {
-            Status::invalid_argument(error.to_string())
-        })?;
-    check_level(lead)?;
+fn parse_name(text: &str) -> Result<Name, Status> {
+    let name: Result<Name, NameError> = text.parse();
+    name.map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// Exchanges a token for the certificate of `node`, or of the cluster's agent.
+async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Joined, Status> {
+    let cluster = parse_name(&said.cluster)?;
+    let (feature, role) = match node {
+        Some(node) => (Feature::Hosts, node_role(&cluster, node)),
+        None => (Feature::Base, agent(&cluster)),
+    };
+    check_level(lead, feature)?;
     let (hash, request) = (
         fingerprint(said.secret.as_bytes()),
         request_print(&said.request),
     );
     let answered = || {
         let now_ms = lead.clock.now_ms();
-        lead.replica.read(|base| {
-            let used = base.may_join(&cluster, &hash, &request, now_ms)?;
+        lead.replica.read(|base: &KnowledgeBase| {
+            let used = match node {
+                Some(node) => base.may_join_node((&cluster, node), &hash, &request, now_ms)?,
+                None => base.may_join(&cluster, &hash, &request, now_ms)?,
+            };
             Ok::<_, Refusal>(used.map(|used| used.chain.clone()))
         })
     };
@@ -91,15 +121,19 @@ async fn join(lead: &Lead, said: &JoinRequest) -> Result<Joined, Status> {
     let chain = match known {
         Some(chain) => chain,
         None => {
-            let issued = issue(lead, issuer, agent(&cluster), &said.request)?;
-            let join = Join {
+            let issued = issue(lead, role, &said.request, Renewable::Yes)?;
+            let join = Box::new(Join {
                 cluster: cluster.clone(),
                 hash: hash.clone(),
                 request: request.clone(),
                 chain: issued.chain,
                 issued_ms: issued.shown.issued_ms,
+            });
+            let command = match node.cloned() {
+                Some(node) => Command::JoinNode { node, join },
+                None => Command::Join(join),
             };
-            commit(lead, &cluster, Command::Join(Box::new(join))).await?;
+            commit(lead, &cluster, command).await?;
             let recorded = answered().map_err(refused)?;
             recorded.ok_or_else(|| Status::unavailable("this lead lags behind the leader"))?
         }
@@ -111,8 +145,8 @@ async fn join(lead: &Lead, said: &JoinRequest) -> Result<Joined, Status> {
 #[derive(Clone, Debug)]
 pub(crate) struct Renewals {
     lead: Arc<Lead>,
-    /// The time of each cluster's last attempt.
-    last: Arc<Mutex<BTreeMap<Name, Instant>>>,
+    /// The time of each holder's last attempt.
+    last: Arc<Mutex<BTreeMap<Role, Instant>>>,
 }
 
 impl Renewals {
@@ -123,12 +157,12 @@ impl Renewals {
         }
     }
 
-    /// Whether a cluster may ask again already; counts as asked.
-    fn may_ask(&self, cluster: &Name) -> bool {
+    /// Whether an agent or a node may ask again already; counts as asked.
+    fn may_ask(&self, holder: &Role) -> bool {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.retain(|_, at| at.elapsed() < RENEWS);
-        let is_first = !last.contains_key(cluster);
-        last.entry(cluster.clone()).or_insert_with(Instant::now);
+        let is_first = !last.contains_key(holder);
+        last.entry(holder.clone()).or_insert_with(Instant::now);
         is_first
     }
 }
@@ -139,7 +173,7 @@ impl RenewDoor for Renewals {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
         let shown = request.extensions().get::<Arc<CertificateInfo>>().cloned();
         let shown = shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
-        if !self.may_ask(&cluster) {
+        if !self.may_ask(&agent(&cluster)) {
             return Err(Status::resource_exhausted(format!(
                 "cluster {cluster} has asked a moment ago"
             )));
@@ -171,8 +205,11 @@ impl RenewDoor for Renewals {
             cluster: cluster.to_string(),
             node: node.clone(),
         };
-        let signed =
-            issuer(&self.lead).and_then(|issuer| issue(&self.lead, issuer, role, &said.request));
+        let renewable = match said.is_renewable {
+            true => Renewable::Yes,
+            false => Renewable::No,
+        };
+        let signed = issue(&self.lead, role, &said.request, renewable);
         match &signed {
             Ok(_) => tracing::info!(%cluster, node, "a node gets a certificate"),
             Err(status) => {
@@ -191,8 +228,8 @@ async fn renew(
     shown: &CertificateInfo,
     said: &RenewRequest,
 ) -> Result<Certificate, Status> {
-    check_level(lead)?;
-    let issued = issue(lead, issuer(lead)?, agent(cluster), &said.request)?;
+    check_level(lead, Feature::Base)?;
+    let issued = issue(lead, agent(cluster), &said.request, Renewable::Yes)?;
     let renewal = Renewal {
         cluster: cluster.clone(),
         shown: shown.fingerprint.clone(),
@@ -204,14 +241,14 @@ async fn renew(
     Ok(Certificate { chain })
 }
 
-fn check_level(lead: &Lead) -> Result<(), Status> {
+fn check_level(lead: &Lead, feature: Feature) -> Result<(), Status> {
     let level = lead.replica.read(|base| base.level);
-    if level >= Feature::Base.level() {
+    if level >= feature.level() {
         return Ok(());
     }
     Err(Status::unavailable(format!(
         "joining waits for feature level {}: the mesh is at {level}, every lead must answer and be upgraded",
-        Feature::Base.level()
+        feature.level()
     )))
 }
 
@@ -226,12 +263,19 @@ fn agent(cluster: &Name) -> Role {
     }
 }
 
+fn node_role(cluster: &Name, node: &Name) -> Role {
+    Role::Node {
+        cluster: cluster.to_string(),
+        node: node.to_string(),
+    }
+}
+
 /// A certificate for an agent or a node.
 fn issue(
     lead: &Lead,
-    issuer: &Issuer,
     role: Role,
     request: &str,
+    renewable: Renewable,
 ) -> Result<IssuedCertificate, Status> {
     // Not ahead of both the other leads and the log.
     let now_ms = lead.time_of_day.now_ms().min(lead.clock.now_ms());
@@ -246,8 +290,8 @@ fn issue(
         let revoked_until_ms = base.revoked_until(&identity.holder());
         issued_at(now_ms, base.log_time_ms, revoked_until_ms)
     });
-    issuer
-        .sign(&identity, request, now_ms, issued_ms)
+    issuer(lead)?
+        .sign_with(&identity, request, (now_ms, issued_ms), renewable)
         .map_err(unsigned)
 }
 
@@ -266,7 +310,7 @@ async fn commit(lead: &Lead, cluster: &Name, command: Command) -> Result<(), Sta
 fn refused(refusal: Refusal) -> Status {
     let text = refusal.to_string();
     match refusal {
-        Refusal::NotInvited { .. } => Status::permission_denied(text),
+        Refusal::NotInvited { .. } | Refusal::NodeRefused { .. } => Status::permission_denied(text),
         Refusal::Exhausted { .. } => Status::resource_exhausted(text),
         _ => Status::failed_precondition(text),
     }

@@ -26,7 +26,7 @@ use axum::{Router, extract::DefaultBodyLimit};
 use control_api::{
     announce::{MAX_ANNOUNCEMENT, registry_server::RegistryServer},
     call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
-    join::{self, join_door_server::JoinDoorServer, renew_door_server::RenewDoorServer},
+    join::{self, join_door_server::JoinDoorServer, membership_server::MembershipServer, renew_door_server::RenewDoorServer},
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
 };
 use netmanager_api::identity::Credentials;
@@ -84,6 +84,10 @@ impl Clusters {
         let relays = RegistryServer::new(self.clone()).max_decoding_message_size(MAX_ANNOUNCEMENT);
         tonic::service::Routes::new(agents)
             .add_service(relays)
+            .add_service(
+                MembershipServer::new(joins::MembershipService(Renewals::new(self.lead.clone())))
+                    .max_decoding_message_size(join::MESSAGE_LIMIT),
+            )
             .add_service(RenewDoorServer::new(Renewals::new(self.lead.clone())))
             .add_service(CallDoorServer::new(self.clone()))
             .add_service(RelayDoorServer::new(self.clone()))

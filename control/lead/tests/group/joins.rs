@@ -5,8 +5,8 @@ use std::{fs, sync::Arc};
 use control_api::{
     http::{AuditEntry, Changed, InvitationRequest, List, Status},
     join::{
-        ALPN, Certificate, JoinDoorClient, JoinRequest, Joined, NodeRequest, RenewDoorClient,
-        RenewRequest,
+        ALPN, Certificate, JoinDoorClient, JoinRequest, Joined, MembershipClient, NodeRequest,
+        RenewDoorClient, RenewRequest,
     },
 };
 use control_core::feature::LEVEL;
@@ -221,7 +221,12 @@ async fn an_agent_gets_certificates_for_the_nodes_of_its_own_cluster() {
         let (key, request) = new_key();
         let node = node.to_owned();
         let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
-        let answer = door.sign_node(NodeRequest { node, request }).await;
+        let request = NodeRequest {
+            node,
+            request,
+            is_renewable: false,
+        };
+        let answer = door.sign_node(request).await;
         answer.map(|answer| (key, answer.into_inner().chain))
     };
     let name = "ip-10-0-1-2.eu.compute.internal";
@@ -237,6 +242,54 @@ async fn an_agent_gets_certificates_for_the_nodes_of_its_own_cluster() {
         let refused = sign(who, node).await.unwrap_err();
         assert_ne!(refused.code(), Code::Ok, "{who}: {node:?}");
     }
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_s_node_renews_its_own_certificate_until_its_name_is_revoked() {
+    let mesh = start(&["a"], &["a"]).await;
+    invite(&mesh, "a", "dune", '1').await;
+    let (key, request) = new_key();
+    let joined = join(&mesh, "a", ("dune", '1'), &request).await.unwrap();
+    keep(&mesh, &joined.chain, &key, "agent-dune");
+    let _agent = TestAgent::follow(&mesh, "a", "dune", None).await.unwrap();
+    for (node, is_renewable) in [("host", true), ("pod", false)] {
+        let (key, request) = new_key();
+        let request = NodeRequest {
+            node: node.to_owned(),
+            request,
+            is_renewable,
+        };
+        let mut client = RenewDoorClient::new(mesh.channel("agent-dune", "a"));
+        let signed = client.sign_node(request).await.unwrap().into_inner();
+        keep(&mesh, &signed.chain, &key, node);
+    }
+    let renew = async |who: &str| {
+        let (key, request) = new_key();
+        let mut client = MembershipClient::new(mesh.channel(who, "a"));
+        let answer = client.renew(RenewRequest { request }).await;
+        answer.map(|answer| (key, answer.into_inner().chain))
+    };
+    let refused = renew("pod").await.unwrap_err();
+    assert!(refused.message().contains("not from a join"), "{refused}");
+    renew("agent-dune").await.unwrap_err();
+    let (key, chain) = renew("host").await.unwrap();
+    let renewed = keep(&mesh, &chain, &key, "renewed").check().unwrap();
+    assert_eq!(renewed.identity.to_string(), "weft://demo/node/dune/host");
+    assert!(renewed.is_renewable());
+    let early = renew("renewed").await.unwrap_err();
+    assert_eq!(early.code(), Code::ResourceExhausted, "{early}");
+
+    let status = async || {
+        let mut client = MembershipClient::new(mesh.channel("renewed", "a"));
+        client
+            .status(control_api::join::StatusRequest::default())
+            .await
+    };
+    assert!(status().await.unwrap().into_inner().not_ready.is_some());
+    let body = r#"{"holder":"weft://demo/node/dune/host"}"#;
+    let _: (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
+    status().await.unwrap_err();
     mesh.end().await;
 }
 

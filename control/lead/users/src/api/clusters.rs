@@ -83,12 +83,7 @@ pub(super) async fn invite(
     Path(cluster): Path<String>,
     wish: Result<Json<InvitationRequest>, JsonRejection>,
 ) -> Answer<Changed> {
-    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    if !(1..=MINUTES).contains(&wish.minutes) {
-        let rule = format!("an invitation lasts 1 to {MINUTES} minutes");
-        return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
-    }
-    check_hash("hash", &wish.hash)?;
+    let wish = checked_invitation(wish)?;
     let request = key.request(format!("{wish:?}").as_bytes());
     let command = |cluster| Command::Invite {
         cluster,
@@ -96,6 +91,18 @@ pub(super) async fn invite(
         lasts_ms: wish.minutes * 60_000,
     };
     ask(&lead, request, &cluster, JOINING, command).await
+}
+
+pub(super) fn checked_invitation(
+    body: Result<Json<InvitationRequest>, JsonRejection>,
+) -> Result<InvitationRequest, Refusal> {
+    let Json(wish) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    if !(1..=MINUTES).contains(&wish.minutes) {
+        let rule = format!("an invitation lasts 1 to {MINUTES} minutes");
+        return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
+    }
+    check_hash("hash", &wish.hash)?;
+    Ok(wish)
 }
 
 /// Takes an invitation back.

@@ -1,0 +1,134 @@
+//! The lead's service for nodes on hosts: a node renews its own certificate and reads its own status, nothing else.
+
+use std::sync::Arc;
+
+use control_api::join::{
+    Certificate, NodeStatus, RenewRequest, StatusRequest, membership_server::Membership,
+};
+use control_core::{
+    base::{ClusterState, KnowledgeBase},
+    command::Command,
+    feature::Feature,
+    invitation::NodeRenewal,
+    name::Name,
+};
+use netmanager_api::identity::{CertificateInfo, Role};
+use tonic::{Request, Response, Status};
+use weft_lead_authority::issuer::Renewable;
+
+use super::{Renewals, check_level, commit, issue, parse_name};
+use crate::agents::unavailable;
+
+#[derive(Clone, Debug)]
+pub(crate) struct MembershipService(pub(crate) Renewals);
+
+/// The node behind a request.
+struct CallingNode {
+    cluster: Name,
+    node: Name,
+    shown: Arc<CertificateInfo>,
+}
+
+impl CallingNode {
+    fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let shown = request.extensions().get::<Arc<CertificateInfo>>();
+        let shown = shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
+        let Role::Node { cluster, node } = &shown.identity.role else {
+            return Err(Status::permission_denied("this service is for nodes"));
+        };
+        Ok(Self {
+            cluster: parse_name(cluster)?,
+            node: parse_name(node)?,
+            shown: shown.clone(),
+        })
+    }
+}
+
+impl MembershipService {
+    async fn renewed(&self, caller: &CallingNode, request: &str) -> Result<Certificate, Status> {
+        let (lead, shown) = (&self.0.lead, &caller.shown);
+        if !shown.is_renewable() {
+            return Err(Status::permission_denied(
+                "this certificate is not from a join: weft renew replaces it, or on Kubernetes the agent",
+            ));
+        }
+        check_level(lead, Feature::Hosts)?;
+        if !self.0.may_ask(&shown.identity.role) {
+            return Err(Status::resource_exhausted(
+                "this node has asked a moment ago",
+            ));
+        }
+        let issued = issue(lead, shown.identity.role.clone(), request, Renewable::Yes)?;
+        let renewal = Box::new(NodeRenewal {
+            cluster: caller.cluster.clone(),
+            node: caller.node.clone(),
+            shown: shown.fingerprint.clone(),
+            shown_issued_ms: shown.issued_ms,
+        });
+        commit(lead, &caller.cluster, Command::RenewNode(renewal)).await?;
+        Ok(Certificate {
+            chain: issued.chain,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Membership for MembershipService {
+    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Certificate>, Status> {
+        let caller = CallingNode::of(&request)?;
+        let renewed = self.renewed(&caller, &request.into_inner().request).await;
+        let CallingNode { cluster, node, .. } = &caller;
+        match &renewed {
+            Ok(_) => tracing::info!(%cluster, %node, "a node's certificate is renewed"),
+            Err(status) => {
+                let why = status.message();
+                tracing::warn!(%cluster, %node, why, "a node's certificate is not renewed");
+            }
+        }
+        renewed.map(Response::new)
+    }
+
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<NodeStatus>, Status> {
+        let (caller, lead) = (CallingNode::of(&request)?, &self.0.lead);
+        lead.catch_up().await.map_err(unavailable)?;
+        let status = lead.replica.read(|base| status_of(base, &caller));
+        status.map(Response::new)
+    }
+}
+
+fn status_of(base: &KnowledgeBase, caller: &CallingNode) -> Result<NodeStatus, Status> {
+    let CallingNode {
+        cluster,
+        node,
+        shown,
+    } = caller;
+    // The listeners learn of a revocation a moment later.
+    if base.revoked_until(&shown.identity.holder()) >= shown.issued_ms {
+        return Err(Status::permission_denied("this certificate is revoked"));
+    }
+    let known = base.clusters.get(cluster);
+    // Before the first report of a session, the nodes are those of the previous agent.
+    let known = known.filter(|it| it.state == ClusterState::Ready && it.reported_ms > 0);
+    let listed = known.and_then(|it| it.nodes.get(node.as_str()));
+    let listed = listed.filter(|it| it.absent_since_ms.is_none());
+    let not_ready = match (known, listed) {
+        (None, _) => Some(format!(
+            "the agent of cluster {cluster} is not connected to a lead"
+        )),
+        (_, None) => Some(format!(
+            "node {node} has not reached the agent of cluster {cluster}"
+        )),
+        (_, Some(it)) if it.report.ready => None,
+        _ => Some(format!(
+            "the NetManager or the worker of node {node} is not connected to its agent"
+        )),
+    };
+    let runtime = listed.map(|it| it.report.host.runtime.clone());
+    Ok(NodeStatus {
+        not_ready,
+        runtime: runtime.unwrap_or_default(),
+    })
+}

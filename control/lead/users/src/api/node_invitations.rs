@@ -1,0 +1,97 @@
+//! Invitations of further hosts into a cluster.
+
+use std::net::SocketAddr;
+
+use axum::{
+    Json,
+    extract::{Path, State, rejection::JsonRejection},
+};
+use control_api::{
+    http::{Changed, InvitationRequest, Problem},
+    join::AgentListener,
+};
+use control_core::{
+    base::Cluster,
+    command::{self, Command},
+    feature::Feature,
+    name::Name,
+};
+use weft_lead_access::problem::Refusal;
+use weft_lead_leader::Lead;
+
+use super::{Answer, Shared, change, check_level, clusters::checked_invitation};
+use crate::idempotency::Key;
+
+/// The addresses at which further hosts reach a cluster's agent.
+#[utoipa::path(get, path = "/v1/clusters/{name}/agent", params(("name" = String, Path)),
+    operation_id = "cluster_agent",
+    responses((status = 200, body = AgentListener), (status = 404, body = Problem)))]
+pub(super) async fn agent(
+    State(lead): Shared,
+    Path(cluster): Path<String>,
+) -> Answer<AgentListener> {
+    lead.catch_up().await?;
+    let cluster = checked_cluster(&lead, &cluster)?;
+    let found = lead
+        .replica
+        .read(|base| base.clusters.get(&cluster).map(listener));
+    Ok(Json(
+        found.ok_or(command::Refusal::UnknownCluster(cluster))?,
+    ))
+}
+
+fn listener(cluster: &Cluster) -> AgentListener {
+    let nodes = cluster.nodes.values();
+    let nodes = nodes.filter(|it| it.absent_since_ms.is_none());
+    let reports: Vec<_> = nodes.map(|it| &it.report).collect();
+    let addresses = reports.iter().flat_map(|report| {
+        let on_port = |ip: &_| Some(SocketAddr::new(*ip, report.host.agent_port?));
+        report.underlay.iter().filter_map(on_port)
+    });
+    AgentListener {
+        // Older agents have at least one node.
+        takes_hosts: reports.is_empty() || reports.iter().any(|it| it.host.managed_by.is_some()),
+        addresses: addresses.collect(),
+    }
+}
+
+/// Lets one host join a cluster as a node, by the secret of this hash.
+#[utoipa::path(post, path = "/v1/clusters/{name}/node-invitations", params(("name" = String, Path)),
+    operation_id = "invite_node",
+    request_body = InvitationRequest,
+    responses((status = 200, body = Changed), (status = 404, body = Problem),
+        (status = 409, body = Problem)))]
+pub(super) async fn invite(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+    body: Result<Json<InvitationRequest>, JsonRejection>,
+) -> Answer<Changed> {
+    let invitation = checked_invitation(body)?;
+    let request = key.request(format!("{invitation:?}").as_bytes());
+    let command = Command::InviteNode {
+        cluster: checked_cluster(&lead, &cluster)?,
+        hash: invitation.hash,
+        lasts_ms: invitation.minutes * 60_000,
+    };
+    change(&lead, &request, command).await
+}
+
+/// Withdraws the unused invitations of a cluster's hosts.
+#[utoipa::path(delete, path = "/v1/clusters/{name}/node-invitations", params(("name" = String, Path)),
+    operation_id = "withdraw_node_invitations",
+    responses((status = 200, body = Changed)))]
+pub(super) async fn withdraw(
+    State(lead): Shared,
+    key: Key,
+    Path(cluster): Path<String>,
+) -> Answer<Changed> {
+    let cluster = checked_cluster(&lead, &cluster)?;
+    change(&lead, &key.request(b""), Command::WithdrawNodes { cluster }).await
+}
+
+fn checked_cluster(lead: &Lead, name: &str) -> Result<Name, Refusal> {
+    check_level(lead, "joins of hosts", Feature::Hosts.level())?;
+    name.parse()
+        .map_err(|error| Refusal::name("cluster", name, &error))
+}
