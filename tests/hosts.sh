@@ -1,19 +1,26 @@
 #!/bin/bash
-# Two fresh hosts for docs/install.md: host-a (192.0.2.1) and host-b (192.0.2.2). Each is a minimal installation of this
-# machine's distribution, booted by systemd-nspawn. They reach only each other, and root has ssh between them.
+# Three fresh hosts for docs/install.md: host-a, host-b and host-c (192.0.2.1 to .3). Each is a minimal installation of this
+# machine's distribution, booted by systemd-nspawn. They reach only each other and their router (192.0.2.254), and root
+# has ssh between them. apt finds the packages that Weft depends on or recommends in its cache.
 #
-#   hosts.sh up FILE...            boots both, with the files in /root
+#   hosts.sh up FILE...            boots them, with the files in /root
 #   hosts.sh on HOST [COMMAND...]  runs a command, or a shell
-#   hosts.sh down                  removes both
+#   hosts.sh router COMMAND...     runs a program of this machine in the router's network
+#   hosts.sh cut HOST              cuts its power
+#   hosts.sh power HOST            boots it again
+#   hosts.sh down                  removes all
 #
-# WEFT_HOSTS names the pair, so that several can be up. A pair named by a process ID goes down when that process ends.
+# WEFT_HOSTS names the set, so that several can be up. A set named by a process ID goes down when that process ends.
 # Needs root, mmdebstrap and systemd-container.
 set -euo pipefail
-pair=weft-hosts-${WEFT_HOSTS:-manual}
-dir=/run/$pair
+set=weft-hosts-${WEFT_HOSTS:-manual}
+dir=/run/$set
 # shellcheck source=/dev/null
 . /etc/os-release
-image=${XDG_CACHE_HOME:-$HOME/.cache}/weft/hosts/$VERSION_CODENAME
+hosts=(host-a host-b host-c)
+# The first choice of each relation of the package.
+wanted=$(sed -n 's/^\(Depends\|Recommends\): //p' "${0%/*}/../packaging/debian/control" | tr , '\n' | awk '!/@/ { print $1 }' | xargs)
+image=${XDG_CACHE_HOME:-$HOME/.cache}/weft/hosts/$VERSION_CODENAME-$(cksum <<<"$wanted" | cut -d' ' -f1)
 
 # The cgroup hierarchies in which systemd tracks processes.
 hierarchies() {
@@ -27,7 +34,10 @@ retry() {
   "$@"
 }
 
-init() { pgrep -x -P "$(cat "$dir/$1/pid")" systemd; }
+init() {
+  local nspawn
+  nspawn=$(pgrep -x -P "$(cat "$dir/$1/pid")" systemd-nspawn) && pgrep -x -P "$nspawn" systemd
+}
 
 on() {
   local pid
@@ -37,42 +47,63 @@ on() {
     PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:-bash}"
 }
 
+router() { exec nsenter --target "$(cat "$dir/router")" --net "$@"; }
+
 bootstrap() {
   local mirror=http://deb.debian.org/debian
   [ "$ID" != ubuntu ] || mirror=http://archive.ubuntu.com/ubuntu
   mkdir -p "$image.$$"
-  mmdebstrap --variant=apt --include=systemd-sysv,dbus,iproute2,curl,openssh-server,procps \
+  mmdebstrap --variant=apt --include=systemd-sysv,dbus,iproute2,curl,openssh-server,procps --skip=cleanup/apt \
+    --customize-hook='chroot "$1" apt-get clean' \
+    --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only --install-recommends $wanted" \
     "$VERSION_CODENAME" "$image.$$" "$mirror"
   mv -T "$image.$$" "$image"
 }
 
-# Runs in a mount namespace of its own, so the host's files vanish with it.
-boot() {
+# Runs in a mount namespace of its own, so the host's files vanish with it. Boots the host whenever it gets power.
+machine() {
   local host=$1 disk=$dir/$1/disk
   for root in $(hierarchies); do
-    mkdir -p "$root/$pair/$host"
-    echo $$ >"$root/$pair/$host/cgroup.procs"
+    mkdir -p "$root/$set/$host"
+    echo $$ >"$root/$set/$host/cgroup.procs"
   done
   mount -t tmpfs tmpfs "$disk"
-  mkdir "$disk"/{upper,work,root,bpf}
+  mkdir "$disk"/{upper,work,root,bpf,data}
   mount -t overlay overlay -o "lowerdir=$image,upperdir=$disk/upper,workdir=$disk/work" "$disk/root"
-  mount -t bpf bpf "$disk/bpf"
   cp "${@:2}" "$disk/root/root"
   cd "$disk/root"
   echo "$host" >etc/hostname
-  printf '127.0.0.1 localhost\n192.0.2.1 host-a\n192.0.2.2 host-b\n' >etc/hosts
+  printf '127.0.0.1 localhost\n192.0.2.1 host-a\n192.0.2.2 host-b\n192.0.2.3 host-c\n' >etc/hosts
   : >etc/resolv.conf
-  # Both hosts have the image's host key, which serves as root's key too.
+  # All hosts have the image's host key, which serves as root's key too.
   install -D -m 600 etc/ssh/ssh_host_ed25519_key root/.ssh/id_ed25519
   cp etc/ssh/ssh_host_ed25519_key.pub root/.ssh/authorized_keys
   echo "* $(cat root/.ssh/authorized_keys)" >root/.ssh/known_hosts
-  exec systemd-nspawn --boot --directory . --machine "$pair-$host" --register=no --keep-unit --link-journal=no \
-    --private-network --capability=CAP_BPF,CAP_PERFMON --system-call-filter=bpf --bind "$disk/bpf:/sys/fs/bpf"
+  while read -r <"$dir/$host/power"; do
+    mount -t bpf bpf "$disk/bpf"
+    # Containers' overlays cannot lie on the overlay that stands in for the disk.
+    systemd-nspawn --boot --directory . --machine "$set-$host" --register=no --keep-unit --link-journal=no \
+      --private-network --capability=CAP_BPF,CAP_PERFMON --system-call-filter='bpf @keyring' \
+      --bind "$disk/bpf:/sys/fs/bpf" --bind "$disk/data:/var/lib/weft" || true
+    umount "$disk/bpf"
+  done
 }
 
-connect() {
-  retry on "$1" systemctl is-active multi-user.target
-  on "$1" sh -ec "ip address add $2/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.254"
+power() {
+  local number pid
+  number=$(tr abc 123 <<<"${1#host-}")
+  echo >"$dir/$1/power"
+  retry init "$1"
+  pid=$(init "$1")
+  (router sh -c "ip link delete $1 2>/dev/null; ip link add $1 up master lan type veth peer name eth0 netns $pid")
+  nsenter --target "$pid" --net sh -ec "ip address add 192.0.2.$number/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.254"
+}
+
+cut_power() {
+  local pid
+  pid=$(init "$1")
+  kill -KILL "$pid"
+  retry test ! -e "/proc/$pid"
 }
 
 up() {
@@ -82,30 +113,47 @@ up() {
   if [[ ${WEFT_HOSTS:-} =~ ^[0-9]+$ ]]; then
     setsid sh -c 'tail --pid "$WEFT_HOSTS" -f /dev/null; "$0" down' "$0" &>/dev/null &
   fi
-  for host in host-a host-b; do
+  setsid unshare --net "$0" lan &>"$dir/log" &
+  retry test -s "$dir/router"
+  for host in "${hosts[@]}"; do
     mkdir -p "$dir/$host/disk"
-    setsid unshare --mount "$0" boot $host "$@" &>"$dir/$host/log" &
+    mkfifo "$dir/$host/power"
+    setsid unshare --mount "$0" machine "$host" "$@" &>"$dir/$host/log" &
     echo $! >"$dir/$host/pid"
-    retry init $host
+    power "$host"
   done
-  nsenter --target "$(init host-a)" --net ip link add eth0 type veth peer name eth0 netns "$(init host-b)"
-  connect host-a 192.0.2.1
-  connect host-b 192.0.2.2
+  for host in "${hosts[@]}"; do retry on "$host" systemctl is-active multi-user.target; done
   trap - EXIT
 }
 
-down() {
-  for host in host-a host-b; do
-    if pid=$(init $host 2>/dev/null) && grep -q "/$pair/" "/proc/$pid/cgroup"; then kill -KILL "$pid"; fi
-  done
+# Runs in a network namespace of its own, and keeps it.
+lan() {
   for root in $(hierarchies); do
-    [ ! -d "$root/$pair" ] || retry find "$root/$pair" -depth -type d -exec rmdir {} +
+    mkdir -p "$root/$set/router"
+    echo $$ >"$root/$set/router/cgroup.procs"
+  done
+  ip link add lan up type bridge
+  ip address add 192.0.2.254/24 dev lan
+  echo $$ >"$dir/router"
+  exec sleep infinity
+}
+
+# Ends the processes in the set's cgroups, and removes those.
+clear_cgroups() {
+  find "$1" -name cgroup.procs -exec cat {} + | xargs --no-run-if-empty kill -KILL || true
+  find "$1" -depth -type d -exec rmdir {} +
+}
+
+down() {
+  for root in $(hierarchies); do
+    [ ! -d "$root/$set" ] || retry clear_cgroups "$root/$set"
   done
   rm -rf --one-file-system "$dir"
 }
 
 case ${1:-}:$# in
-  up:1 | on:1) echo "hosts.sh $1: an argument is missing" >&2; exit 2 ;;
-  up:* | on:* | down:1 | boot:*) "$@" ;;
-  *) sed -n '2,10s/^# \?//p' "$0" >&2; exit 2 ;;
+  up:1 | on:1 | router:1) echo "hosts.sh $1: an argument is missing" >&2; exit 2 ;;
+  up:* | on:* | router:* | power:2 | down:1 | machine:* | lan:1) "$@" ;;
+  cut:2) cut_power "$2" ;;
+  *) sed -n '2,14s/^# \?//p' "$0" >&2; exit 2 ;;
 esac

@@ -1,10 +1,15 @@
-//! Runs docs/install.md on two fresh hosts (`tests/hosts.sh`) and checks what the page promises.
+//! Runs docs/install.md and docs/install-manual.md on fresh hosts (`tests/hosts.sh`) and checks what they promise.
 //!
-//! The first line of each command block names its host.
+//! The first line of each command block names its host. `STRING` stands for the oldest join string that is unused.
+
+mod by_hand;
+mod by_joining;
 
 use std::{
+    collections::VecDeque,
     path::PathBuf,
     process::{self, Command, Stdio},
+    thread,
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,30 +18,28 @@ use crate::{build, debian::output, demo::report::Report, host, manual::Manual};
 
 const A: &str = "host-a";
 const B: &str = "host-b";
-const GREETING: &str = "Hello from 10.";
-/// Without retries.
-const FETCH: &str = "curl -fsS --max-time 10 http://10.24.0.80/";
-/// Lists the instance's process, the path manager's, and the userspace tunnel's if the kernel has no WireGuard.
-const SURVIVORS: &str = "pgrep -f '^[^ ]*weft(-netmanager (tunnel|paths)| lab hello)'";
+const C: &str = "host-c";
+
+type Story = fn(&mut Hosts) -> Result<()>;
 
 pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
     host::check(host::Needs::CONTAINERS)?;
+    host::check(host::Needs::REGISTRY)?;
+    test_page("docs/install.md", by_joining::STORIES, packages)?;
+    test_page("docs/install-manual.md", by_hand::STORIES, packages)
+}
+
+fn test_page(page: &str, stories: &[Story], packages: &[PathBuf]) -> Result<()> {
     let mut hosts = Hosts {
-        manual: Manual::read("docs/install.md")?,
+        manual: Manual::read(page)?,
         report: Report::new(false),
+        strings: VecDeque::new(),
+        commands: 0,
     };
     output(script().arg("up").args(packages))?;
-    let stories = [
-        installation,
-        first_page,
-        relay,
-        upgrade,
-        removal,
-        without_apt,
-    ];
     let result = stories.iter().try_for_each(|story| story(&mut hosts));
     if result.is_err() {
-        for host in [A, B] {
+        for host in [A, B, C] {
             let journal = on(host, "journalctl --unit 'weft-*' --lines 40");
             eprintln!("{}", journal.unwrap_or_default());
         }
@@ -44,105 +47,24 @@ pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
     result?;
     let left = hosts.manual.left();
     ensure!(left.is_empty(), "commands were not run: {left:?}");
-    hosts.report.say("docs/install.md holds");
+    hosts.report.say(&format!("{page} holds"));
     Ok(())
 }
 
-fn installation(hosts: &mut Hosts) -> Result<()> {
-    hosts.follow("Install the package")?;
-    on(
-        A,
-        r#"test -z "$(dpkg --verify weft; systemd-analyze verify /usr/lib/systemd/system/weft-* 2>&1; pgrep weft)"
-        grep '^wireguard-control .*LGPL' /usr/share/doc/weft/copyright
-        grep 'GNU LESSER GENERAL PUBLIC LICENSE' /usr/share/doc/weft/copyright
-        source /usr/share/bash-completion/completions/weft
-        complete -p weft"#,
+/// Checks that the purged package has left no process, no setting and nothing in the kernel.
+fn check_clean(host: &str) -> Result<()> {
+    let left = on(
+        host,
+        "pgrep -af '^(/proc/self/exe|[^ ]*weft|[^ ]*runc|nginx)' || true
+        ip -brief link | grep -v '^lo \\|^eth0@\\| DOWN ' || true
+        ip -brief link | grep weft || true
+        ip route | grep -v eth0 || true
+        nft list tables
+        grep ' /run/weft/\\| /var/lib/weft/' /proc/mounts || true
+        find /etc/systemd /sys/fs/bpf -path '*weft?*'
+        test ! -d /etc/weft || find /etc/weft -maxdepth 1 -type f",
     )?;
-    let heading = "Try it on one host";
-    closing_lines(A, &hosts.next_block(heading)?)?;
-    hosts.follow(heading).map(drop)
-}
-
-/// Runs the commands that `weft lab up` printed.
-fn closing_lines(host: &str, printed: &str) -> Result<()> {
-    let lines: Vec<_> = printed.lines().filter(|it| it.starts_with("  ")).collect();
-    greets(&on(host, &lines.join("\n"))?)
-}
-
-fn first_page(hosts: &mut Hosts) -> Result<()> {
-    hosts.follow("Make the certificates")?;
-    hosts.follow("Start the lead")?;
-    hosts.follow("Start the clusters")?;
-    greets(&hosts.follow("Fetch a page")?)?;
-    hosts.follow("Renew the certificates").map(drop)
-}
-
-/// Starts the relay's unit as docs/relay.md says, on port 443.
-fn relay(hosts: &mut Hosts) -> Result<()> {
-    hosts.report.step("A relay alone");
-    on(
-        A,
-        "weft cert --ca ca --role relay --name one --out /etc/weft/relay
-        sed -i -e 's|^LISTEN=.*|LISTEN=[::]:443|' -e 's|^ADVERTISE=.*|ADVERTISE=192.0.2.1:443|' \\
-            -e 's|^LEADS=.*|LEADS=192.0.2.1:7000|' /etc/weft/relay.env
-        systemctl enable --now weft-relay
-        until ss -Htn state established sport = :443 | grep 192.0.2.2; do sleep 0.5; done",
-    )
-    .map(drop)
-}
-
-fn upgrade(hosts: &mut Hosts) -> Result<()> {
-    let before = on(B, SURVIVORS)?;
-    on(B, "systemctl stop weft-agent weft-netmanager")?;
-    greets(&on(A, FETCH)?).context("traffic needs the daemons")?;
-    on(B, "systemctl start weft-guard weft-agent weft-netmanager")?;
-    hosts.follow("Upgrade")?;
-    greets(&on(A, FETCH)?)?;
-    on(
-        A,
-        "until weft exec default/hello/web -- ip link show net1; do sleep 0.5; done",
-    )?;
-    let after = on(B, SURVIVORS)?;
-    ensure!(before == after, "processes {before:?} became {after:?}");
-    on(A, "weft restart default/hello/web --wait").map(drop)
-}
-
-fn removal(hosts: &mut Hosts) -> Result<()> {
-    hosts.follow("Remove")?;
-    for host in [A, B] {
-        let left = on(
-            host,
-            "pgrep -af '^(/proc/self/exe|[^ ]*weft)' || true
-            ip -brief link | grep weft || true
-            find /etc/systemd /sys/fs/bpf -path '*weft?*'
-            find /etc/weft -maxdepth 1 -type f",
-        )?;
-        ensure!(left.is_empty(), "left on {host}: {left}");
-    }
-    on(A, "ls /var/lib/weft/lead/* /etc/weft/lead/tls.key").map(drop)
-}
-
-fn without_apt(hosts: &mut Hosts) -> Result<()> {
-    hosts.follow("Install without apt")?;
-    // Its data are still there.
-    on(
-        A,
-        "echo LISTEN=192.0.2.1:7000 >> /etc/weft/lead.env
-        systemctl start weft-lead
-        until weft get applications; do sleep 0.5; done",
-    )?;
-    hosts.report.step("The three binaries of cargo install");
-    let printed = on(
-        B,
-        "mkdir .cargo
-        tar -xf weft-*.tar.gz -C .cargo --strip-components=1 --wildcards '*/bin/weft*'
-        .cargo/bin/weft lab up",
-    )?;
-    closing_lines(B, &printed)
-}
-
-fn greets(printed: &str) -> Result<()> {
-    ensure!(printed.contains(GREETING), "no page in: {printed}");
+    ensure!(left.is_empty(), "left on {host}: {left}");
     Ok(())
 }
 
@@ -150,6 +72,10 @@ fn greets(printed: &str) -> Result<()> {
 struct Hosts {
     manual: Manual,
     report: Report,
+    /// The join strings that were printed and not pasted yet.
+    strings: VecDeque<String>,
+    /// The commands of the page that have run, counted once per host.
+    commands: usize,
 }
 
 impl Hosts {
@@ -164,14 +90,43 @@ impl Hosts {
 
     fn next_block(&mut self, heading: &str) -> Result<String> {
         self.report.step(heading);
-        let block = self.manual.take(heading)?;
-        match block.lines().next() {
-            Some("# on host-a") => on(A, &block),
-            Some("# on host-b") => on(B, &block),
-            Some("# on both hosts") => Ok(on(A, &block)? + &on(B, &block)?),
-            _ => bail!("a block under {heading} names no host"),
+        let mut block = self.manual.take(heading)?;
+        if block.contains("STRING") {
+            let string = self.strings.pop_front().context("no join string is left")?;
+            block = block.replace("STRING", &string);
         }
+        let hosts: &[&str] = match block.lines().next() {
+            Some("# on host-a") => &[A],
+            Some("# on host-b") => &[B],
+            Some("# on host-c") => &[C],
+            Some("# on both hosts") => &[A, B],
+            Some("# on all hosts") => &[A, B, C],
+            _ => bail!("a block under {heading} names no host"),
+        };
+        self.commands += hosts.len() * count_commands(&block);
+        let printed = thread::scope(|scope| {
+            let runs: Vec<_> = hosts
+                .iter()
+                .map(|it| scope.spawn(|| on(it, &block)))
+                .collect();
+            let outputs = runs
+                .into_iter()
+                .map(|it| it.join().expect("running a block does not panic"));
+            outputs.collect::<Result<String>>()
+        })?;
+        let strings = printed
+            .lines()
+            .filter(|it| it.starts_with("weft-") && it.contains("join://"));
+        self.strings.extend(strings.map(str::to_owned));
+        Ok(printed)
     }
+}
+
+/// Counts each part of a list, a pipeline or a substitution as a command.
+fn count_commands(block: &str) -> usize {
+    let lines = block.lines().filter(|it| !it.starts_with('#'));
+    let parts = lines.flat_map(|it| it.split([';', '|', '&', '(', '`']));
+    parts.filter(|it| !it.trim().is_empty()).count()
 }
 
 impl Drop for Hosts {
