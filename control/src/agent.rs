@@ -30,7 +30,7 @@ enum Step {
 /// Helper processes that weft agent starts for its instances.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Helpers {
-    /// Stops a single-writer instance when its lease expires.
+    /// Supervises a job, a container or a single-writer instance, which it stops when its lease expires.
     #[command(hide = true)]
     Fence(Instance),
     /// Sets up an instance's sandbox and executes its program.
@@ -63,7 +63,7 @@ impl Helpers {
                 std::process::exit(code.into())
             }
             Self::Launch(_) => Ok(weft_agent::launch()?),
-            Self::Enter(_) => Ok(weft_agent::enter()?),
+            Self::Enter(_) => std::process::exit(weft_agent::enter()?),
             Self::Output { run_dir } => Ok(weft_agent::record(&run_dir)?),
         }
     }

@@ -29,12 +29,22 @@ use weft_agent::{
     },
 };
 
+#[path = "local_driver/containers.rs"]
+mod containers;
+#[path = "local_driver/egress.rs"]
+mod egress;
 #[path = "local_driver/exec.rs"]
 mod exec;
 #[path = "local_driver/health.rs"]
 mod health;
+#[path = "local_driver/image.rs"]
+mod image;
 #[path = "local_driver/jobs.rs"]
 mod jobs;
+#[path = "local_driver/port_forward.rs"]
+mod port_forward;
+#[path = "local_driver/pulls.rs"]
+mod pulls;
 #[path = "local_driver/sandbox.rs"]
 mod sandbox;
 #[path = "local_driver/volumes.rs"]
@@ -91,13 +101,18 @@ impl Site {
             run_dir: self.path("run"),
             data_dir: None,
             cni_plugin: self.path("weft-cni"),
+            runtime: None,
+            images: image::settings(),
+            cdi_dirs: Some(vec![self.path("cdi")]),
+            egress: Default::default(),
             nodes: vec![LocalNode {
                 name: "edge-1".into(),
                 netns: Some(self.node_netns()),
                 cni_socket: self.path("cni.sock"),
-                cpu: "2".parse().unwrap(),
-                memory: "1Gi".parse().unwrap(),
+                cpu: None,
+                memory: None,
                 gpus: 0,
+                labels: Default::default(),
             }],
         }
     }
@@ -259,9 +274,27 @@ fn status(driver: &LocalDriver, id: &InstanceId) -> Status {
     driver.statuses().borrow()[id].clone()
 }
 
+#[track_caller]
 fn wait_for_state(driver: &LocalDriver, id: &InstanceId, state: State) -> Status {
-    wait_for(&format!("{state:?}"), || status(driver, id).state == state);
-    status(driver, id)
+    wait_for_status(driver, id, |status| status.state == state)
+}
+
+/// Returns the first status that meets the condition.
+#[track_caller]
+fn wait_for_status(
+    driver: &LocalDriver,
+    id: &InstanceId,
+    condition: impl Fn(&Status) -> bool,
+) -> Status {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let status = status(driver, id);
+        if condition(&status) {
+            return status;
+        }
+        assert!(Instant::now() < deadline, "it stays {status:?}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 #[test]
@@ -496,11 +529,6 @@ fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
 fn what_cannot_run_here_is_refused_and_leaves_nothing() {
     let site = Site::new();
     let driver = site.open();
-    let image = Run {
-        image: Some("registry.example/reviews:1".into()),
-        command: Vec::new(),
-        ..shell("")
-    };
     let missing = Run {
         command: vec!["/no/such/program".into()],
         ..shell("")
@@ -510,12 +538,6 @@ fn what_cannot_run_here_is_refused_and_leaves_nothing() {
         ..id(5)
     };
     for (id, node, run, words) in [
-        (
-            id(1),
-            "edge-1",
-            &image,
-            ["registry.example/reviews:1", "command"],
-        ),
         (
             id(2),
             "edge-1",
@@ -604,6 +626,10 @@ fn a_plugin_that_is_not_there_is_refused_by_its_path() {
         run_dir: dir.path().join("run"),
         data_dir: None,
         cni_plugin: dir.path().join("weft-cni"),
+        runtime: None,
+        images: image::settings(),
+        cdi_dirs: None,
+        egress: Default::default(),
         nodes: Vec::new(),
     };
     let error = LocalDriver::open(&config, own.clone()).unwrap_err();

@@ -11,6 +11,8 @@
 //!                             '--Detached--> Over
 //! ```
 //!
+//! A container's image is pulled in Starting, in steps between which a Stop is seen.
+//!
 //! A job's last exit leads through Ending and Detaching to Completed, where it waits for its Stop.
 //!
 //! Termination is graceful: the stop signal first, then SIGKILL for processes that outlast the grace. The main process
@@ -28,6 +30,11 @@ use crate::driver::{
 /// The first wait after a process ended or an attachment failed; doubles each time.
 const BACK_OFF: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
+/// Failed pulls wait this many times longer, because registries limit requests.
+const PULL_BACK_OFF_FACTOR: u32 = 4;
+const PULL_BACK_OFF_MAX: Duration = Duration::from_secs(60);
+/// Polling interval for a pull.
+const PULL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Uptime after which the back-off resets.
 const BACK_OFF_RESET: Duration = Duration::from_secs(30);
 /// Default time from the stop signal to SIGKILL, as in Kubernetes.
@@ -67,6 +74,14 @@ pub enum Event {
     Attached,
     /// Attaching failed; a retry may succeed.
     AttachFailed(String),
+    /// Its image is being pulled, with this progress.
+    Pulling(String),
+    /// Its image is on the machine.
+    Pulled,
+    /// Pulling failed; a retry may succeed.
+    PullFailed(String),
+    /// Its process must be replaced, for this reason.
+    Outdated(String),
     /// Its process runs.
     Started,
     /// Starting failed permanently.
@@ -269,6 +284,18 @@ impl Lifecycle {
                 let at = now + self.back_off();
                 self.set(Phase::Attaching { at }, reason);
             }
+            (Phase::Starting { is_restart, .. }, Event::Pulling(progress)) => {
+                let at = now + PULL_POLL_INTERVAL;
+                self.set(Phase::Starting { at, is_restart }, progress);
+            }
+            (Phase::Starting { .. }, Event::Pulled) => {
+                self.failures = 0;
+                self.reason.clear();
+            }
+            (Phase::Starting { is_restart, .. }, Event::PullFailed(reason)) => {
+                let at = now + PULL_BACK_OFF_MAX.min(self.back_off() * PULL_BACK_OFF_FACTOR);
+                self.set(Phase::Starting { at, is_restart }, reason);
+            }
             (Phase::Starting { .. }, Event::Started) => {
                 self.phase = Phase::Running(Health::new(self.plan, now));
             }
@@ -291,7 +318,7 @@ impl Lifecycle {
                     self.phase = Phase::Running(health);
                 }
             }
-            (Phase::Running(health), Event::Ended(reason)) => {
+            (Phase::Running(health), Event::Ended(reason) | Event::Outdated(reason)) => {
                 self.restart(health.since, reason, now)
             }
             (Phase::Running(_), Event::Completed { code, reason }) => {

@@ -1,4 +1,4 @@
-//! The local driver: an instance is a process on this machine, in a network namespace of its own that the real
+//! The local driver: an instance is a process or a container on this machine, in a network namespace of its own that
 //! `weft-cni` attaches by the CNI protocol.
 //!
 //! ```text
@@ -7,25 +7,31 @@
 //!                             |                      |                    spawn.rs      starts the process
 //!                             '---- statuses <-- shared.rs                probe.rs, listening.rs   probe it
 //!                                                                         orphans.rs    stops what outlives it
-//!  logs, exec --> access.rs     at start: adopt.rs     on disk: pod.rs, volumes.rs, job.rs     limits: cgroup.rs
+//!  logs, exec --> access.rs     at start: setup.rs, adopt.rs     on disk: pod.rs, volumes.rs, job.rs     limits: cgroup.rs
 //!
-//!  helper processes:  launch.rs  enters sandbox.rs and executes the instance's program
-//!                     enter.rs   executes a probe's or a user's command inside it
-//!                     fence.rs   stops a single writer at lease expiry; records a job's exit
+//!  containers: container_host.rs (runtime, images, GPUs), rootfs.rs, oci.rs; program.rs chooses between host and image
+//!
+//!  helper processes:  launch.rs  enters sandbox.rs and executes the instance's program, or starts container.rs
+//!                     enter.rs   executes a probe's or a user's command inside it (container_exec.rs)
+//!                     fence.rs   stops a single writer at lease expiry; records a job's exit; is a container's parent
 //!                     output.rs  copies the output of all instances into their logs
 //! ```
 //!
 //! No module imports one that imports it, and none imports from this file (`tests/tests/module_cycles.rs`).
 //!
 //! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
-//! is needed to take one over is in its folder. One driver works on a run directory at a time. It runs no
-//! images.
+//! is needed to take one over is in its folder. One driver works on a run directory at a time.
 
 mod access;
 mod account;
+mod admission;
 mod adopt;
+mod cdi;
 mod cgroup;
 mod cni;
+mod container;
+mod container_exec;
+mod container_host;
 mod durable;
 pub(crate) mod enter;
 mod environment;
@@ -37,6 +43,8 @@ mod listening;
 mod logs;
 mod mounts;
 mod netns;
+pub mod network;
+mod oci;
 mod orphans;
 pub(crate) mod output;
 mod pod;
@@ -44,8 +52,12 @@ mod port_forward;
 mod private_dirs;
 mod probe;
 mod process;
+mod program;
+mod removal;
+mod rootfs;
 mod sandbox;
 mod secrets;
+mod setup;
 mod shared;
 mod signals;
 mod spawn;
@@ -54,10 +66,7 @@ mod volumes;
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    fs::File,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -67,88 +76,40 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{assignment::Run, report::InstanceId, volume::VolumeId};
-use nix::fcntl::{Flock, FlockArg};
+use control_core::{assignment::Run, publish::Publication, report::InstanceId, volume::VolumeId};
+use nix::fcntl::Flock;
 use tokio::sync::watch;
 
+pub use self::setup::{AgentPaths, LocalError};
 use self::{
     access::LocalAccess,
-    cgroup::Cgroups,
-    cni::Plugin,
+    admission::admit,
+    network::Network,
     orphans::SignalledSet,
-    output::Recorder,
-    pod::{Pod, PodRecord, sweep},
+    pod::{Pod, PodRecord},
+    setup::Opened,
     shared::Shared,
     supervisor::Supervisor,
-    volumes::VolumeStore,
 };
 use crate::{
     config::LocalConfig,
     driver::{
-        Driver, Families, InstanceAccess, State, Status, Statuses, VolumeList,
+        Driver, Families, Hosts, InstanceAccess, State, Status, Statuses, VolumeList,
         health::Plan,
         lifecycle::{self, Lifecycle},
     },
-    lease,
 };
 
 /// Supervisors have shallow call stacks.
 const SUPERVISOR_STACK_BYTES: usize = 256 << 10;
 
-#[derive(Debug, thiserror::Error)]
-pub enum LocalError {
-    #[error("failed to use the run directory {path}")]
-    RunDir {
-        /// `driver.local.run_dir`.
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("failed to use the data directory {path}: driver.local.data_dir names another one")]
-    DataDir {
-        /// `driver.local.data_dir`, or the one below `--state`.
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    /// The log recorder failed to start.
-    #[error("failed to start the recorder of the instances' output")]
-    Recorder(#[source] io::Error),
-    /// Another agent works on the run directory.
-    #[error("another agent works on the directory {path}: give each cluster its own")]
-    Busy {
-        /// `driver.local.run_dir` or `data_dir`.
-        path: PathBuf,
-    },
-    /// The plugin is not there.
-    #[error("driver.local.cni_plugin = {path} is not the weft-cni binary")]
-    Plugin {
-        /// `driver.local.cni_plugin`.
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    /// The agent's own network namespace cannot be named.
-    #[error("failed to open the agent's network namespace")]
-    Netns(#[source] io::Error),
-}
-
-/// Runs instances as processes.
+/// Runs instances as processes and containers.
 #[derive(Debug)]
 pub struct LocalDriver {
     shared: Arc<Shared>,
     supervisors: Mutex<BTreeMap<InstanceId, SupervisorHandle>>,
     /// The run directory's and the data directory's; held as long as the driver lives.
     _locks: [Flock<File>; 2],
-}
-
-/// The agent's paths that the driver needs.
-#[derive(Clone, Debug)]
-pub struct AgentPaths {
-    /// The `weft` binary, which the driver runs for its helper processes.
-    pub weft: PathBuf,
-    /// The agent's state directory: private directories are there, unless `driver.local.data_dir` says otherwise.
-    pub state: Option<PathBuf>,
 }
 
 /// The driver's end of a supervisor.
@@ -166,51 +127,17 @@ impl LocalDriver {
     /// # Errors
     /// If a directory cannot be used or another agent works on it, or the plugin is not there.
     pub fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Self, LocalError> {
-        let run_dir = |source| LocalError::RunDir {
-            path: config.run_dir.clone(),
-            source,
-        };
-        // Instances have another working directory.
-        let dir = std::path::absolute(&config.run_dir).map_err(run_dir)?;
-        let pods = dir.join("pods");
-        let lock = create_private_dir(&pods)
-            .and_then(|()| lock(&dir))
-            .map_err(run_dir)?;
-        let lock = lock.ok_or_else(|| LocalError::Busy {
-            path: config.run_dir.clone(),
-        })?;
-        let (data, data_lock) = data_dir(config, paths.state)?;
-        check_plugin(&config.cni_plugin)?;
-        if let Err(error) = signals::catch_ignored() {
-            tracing::warn!(%error, "instances inherit the signals that this agent ignores");
-        }
-        sweep(&pods, &data).map_err(run_dir)?;
-        let cgroups = Cgroups::find(Path::new("/sys/fs/cgroup"), &config.run_dir);
-        let cgroups = Arc::new(cgroups);
-        let recorder = Recorder::start(&paths.weft, &dir, cgroups.clone());
-        let recorder = recorder.map_err(LocalError::Recorder)?;
-        let data_dir = |source| LocalError::DataDir {
-            path: data.clone(),
-            source,
-        };
-        let shared = Arc::new(Shared {
-            volumes: VolumeStore::open(&data).map_err(data_dir)?,
-            nodes: nodes(config)?,
-            cgroups,
-            recorder,
-            statuses: watch::Sender::new(Statuses::new()),
-            lease: dir.join(lease::FILE),
-            weft: paths.weft,
-            data: data.clone(),
+        let Opened {
+            shared,
+            locks,
             pods,
-        });
+        } = setup::open(config, paths)?;
         let driver = Self {
             shared,
             supervisors: Mutex::default(),
-            _locks: [lock, data_lock],
+            _locks: locks,
         };
-        adopt::adopt_jobs(&driver.shared).map_err(data_dir)?;
-        for pod in Pod::list(&driver.shared.pods).map_err(run_dir)? {
+        for pod in pods {
             if let Some((record, lifecycle)) = adopt::adopt(&driver.shared, &pod) {
                 driver.spawn(pod, record, lifecycle);
             }
@@ -226,7 +153,7 @@ impl LocalDriver {
             life: record.starts,
             reason: lifecycle.reason().to_owned(),
             families: record.families,
-            image: Default::default(),
+            image: record.image_status(),
         };
         let (stops, stop_orders) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
@@ -246,6 +173,7 @@ impl LocalDriver {
             child: None,
             is_in_netns: false,
             probes: Vec::new(),
+            pulls: Default::default(),
             signalled,
         };
         self.shared.publish(&id, status);
@@ -311,9 +239,10 @@ impl Driver for LocalDriver {
             Err(error) => return self.refuse(id, node, error.to_string()),
         }
         // Only now: a job that has run is completed, even if it could not start today.
-        if let Err(reason) = admit(&self.shared, node, run) {
-            return self.refuse(id, node, reason);
-        }
+        let container = match admit(&self.shared, id, node, run) {
+            Ok(container) => container,
+            Err(reason) => return self.refuse(id, node, reason),
+        };
         let record = PodRecord {
             id: id.clone(),
             node: node.to_owned(),
@@ -324,6 +253,7 @@ impl Driver for LocalDriver {
             addresses: Vec::new(),
             families: Families::BOTH,
             kill_deadline: None,
+            container,
         };
         self.spawn(pod, record, Lifecycle::new(Instant::now()));
     }
@@ -400,6 +330,17 @@ impl Driver for LocalDriver {
         Some(Arc::new(LocalAccess(self.shared.clone())))
     }
 
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        Some(self.shared.hosts.subscribe())
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        let ports: Vec<_> = ports.iter().map(Publication::with_one_vip).collect();
+        for network in self.shared.networks.values() {
+            network.publish(&ports);
+        }
+    }
+
     fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
         Some(self.shared.volumes.subscribe())
     }
@@ -428,74 +369,6 @@ impl Drop for LocalDriver {
                 tracing::error!("a supervisor panicked");
             }
         }
+        self.shared.networks.values().for_each(Network::close);
     }
-}
-
-/// Checks that an instance can run here at all.
-fn admit(shared: &Shared, node: &str, run: &Run) -> Result<(), String> {
-    if shared.plugin(node).is_none() {
-        let known: Vec<_> = shared.nodes.keys().map(String::as_str).collect();
-        return Err(format!(
-            "there is no node {node:?}, only {}",
-            known.join(", ")
-        ));
-    }
-    spawn::program(run).map(drop)
-}
-
-/// Creates a directory that only the agent can read, because it stores environments.
-fn create_private_dir(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
-}
-
-/// Returns `None` if another process holds the lock.
-fn lock(dir: &Path) -> io::Result<Option<Flock<File>>> {
-    let file = File::create(dir.join("lock"))?;
-    Ok(Flock::lock(file, FlockArg::LockExclusiveNonblock).ok())
-}
-
-/// The directory for private directories and volumes; on disk if the agent has a directory there.
-fn data_dir(
-    config: &LocalConfig,
-    state: Option<PathBuf>,
-) -> Result<(PathBuf, Flock<File>), LocalError> {
-    let dir = config.data_dir.clone();
-    let dir = dir.unwrap_or_else(|| state.unwrap_or(config.run_dir.clone()).join("instances"));
-    let error = |source| LocalError::DataDir {
-        path: dir.clone(),
-        source,
-    };
-    let path = std::path::absolute(&dir).map_err(error)?;
-    let lock = create_private_dir(&path)
-        .and_then(|()| lock(&path))
-        .map_err(error)?;
-    let lock = lock.ok_or_else(|| LocalError::Busy { path: dir.clone() })?;
-    Ok((path, lock))
-}
-
-fn nodes(config: &LocalConfig) -> Result<BTreeMap<String, Plugin>, LocalError> {
-    let mut nodes = BTreeMap::new();
-    for node in &config.nodes {
-        let plugin = Plugin {
-            binary: config.cni_plugin.clone(),
-            socket: node.cni_socket.clone(),
-            netns: node.netns.clone(),
-            own_netns: File::open("/proc/self/ns/net").map_err(LocalError::Netns)?,
-        };
-        nodes.insert(node.name.clone(), plugin);
-    }
-    Ok(nodes)
-}
-
-fn check_plugin(path: &Path) -> Result<(), LocalError> {
-    let plugin = |source| LocalError::Plugin {
-        path: path.to_owned(),
-        source,
-    };
-    let metadata = fs::metadata(path).map_err(plugin)?;
-    if !metadata.is_file() || metadata.permissions().mode() & 0o111 == 0 {
-        return Err(plugin(io::Error::other("it is not an executable file")));
-    }
-    Ok(())
 }

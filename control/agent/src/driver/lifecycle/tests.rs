@@ -333,3 +333,23 @@ fn an_adopted_instance_serves_on_without_a_gap() {
     );
     assert_eq!(Lifecycle::adopted(false, now).state(), State::Starting);
 }
+
+#[test]
+fn a_failing_pull_backs_off_although_each_attempt_makes_progress() {
+    let mut now = Instant::now();
+    let mut lifecycle = Lifecycle::new(now);
+    lifecycle.on(Event::Attached, now);
+    for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
+        lifecycle.on(Event::Pulling("1 of 2 MB".to_owned()), now);
+        lifecycle.on(Event::PullFailed("registry down".to_owned()), now);
+        let at = now + Duration::from_secs(seconds);
+        assert_eq!(lifecycle.next_action(now), LifecycleAction::Wait(at));
+        now = at;
+    }
+    lifecycle.on(Event::Pulled, now);
+    assert_eq!(lifecycle.next_action(now), LifecycleAction::Start);
+    assert_eq!(
+        (lifecycle.state(), lifecycle.reason()),
+        (State::Starting, "")
+    );
+}

@@ -11,6 +11,7 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     os::fd::OwnedFd,
+    process::Child,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,10 +21,7 @@ use std::{
 
 use control_api::call::{CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery};
 use control_core::report::InstanceId;
-use nix::{
-    sys::signal::{Signal, killpg},
-    unistd::Pid,
-};
+use nix::unistd::Pid;
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{Winsize, tcsetwinsize},
@@ -33,9 +31,9 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use super::{
     enter,
     logs::LogReader,
-    pod::Pod,
+    pod::{Pod, PodRecord},
     port_forward::forward,
-    process::{exit_code, is_alive},
+    process::{exit_code, is_alive, kill_command},
     shared::Shared,
 };
 use crate::driver::{CallChannels, CallFuture, InstanceAccess, State};
@@ -132,7 +130,7 @@ struct ExecGuard {
 impl Drop for ExecGuard {
     fn drop(&mut self) {
         if !self.is_over.load(Ordering::Relaxed) {
-            let _ = killpg(self.pid, Signal::SIGKILL);
+            kill_command(self.pid);
         }
     }
 }
@@ -153,16 +151,15 @@ async fn exec_command(
         let reason = reason.unwrap_or_default();
         return Err(format!("no process of it runs: {reason}"));
     }
-    let Streams {
-        child_ends,
-        input,
-        outputs,
-        terminal,
-    } = Streams::new(query.terminal)
-        .map_err(|error| format!("failed to open the command's streams: {error}"))?;
-    let started =
-        spawn_blocking(move || enter::spawn(&shared, &record, &query.command, child_ends));
-    let mut child = started.await.map_err(|error| error.to_string())??;
+    let started = spawn_blocking(move || start_command(&shared, &record, &query));
+    let (
+        mut child,
+        Streams {
+            input,
+            outputs,
+            terminal,
+        },
+    ) = started.await.map_err(|error| error.to_string())??;
     let pid = Pid::from_raw(child.id().cast_signed());
     let is_over = Arc::new(AtomicBool::new(false));
     let _running = ExecGuard {
@@ -190,6 +187,27 @@ async fn exec_command(
     let status = status.map_err(|error| format!("the command is lost: {error}"))?;
     let _ = timeout(DRAIN_TIMEOUT, futures::future::join_all(readers)).await;
     Ok(exit_code(status))
+}
+
+fn start_command(
+    shared: &Shared,
+    record: &PodRecord,
+    query: &ExecQuery,
+) -> Result<(Child, Streams), String> {
+    let failed = |error: io::Error| format!("failed to open the command's streams: {error}");
+    if let Some(size) = query.terminal.filter(|_| record.container.is_some()) {
+        let (mut child, master) =
+            enter::spawn_on_container_terminal(shared, record, &query.command, size)?;
+        return match Streams::of_terminal(master) {
+            Ok(streams) => Ok((child, streams)),
+            Err(error) => Err(enter::abort(&mut child, failed(error))),
+        };
+    }
+    let (streams, child_ends) = Streams::new(query.terminal).map_err(failed)?;
+    Ok((
+        enter::spawn(shared, record, &query.command, child_ends)?,
+        streams,
+    ))
 }
 
 /// Forwards the caller's input.
@@ -254,37 +272,45 @@ fn size(rows: u16, columns: u16) -> Winsize {
     }
 }
 
-/// Standard input, output and error of a command: its ends, and ours.
+/// Our ends of a command's standard input, output and error.
 struct Streams {
-    child_ends: [OwnedFd; 3],
     input: Box<dyn Write + Send>,
     outputs: Vec<(Box<dyn Read + Send>, FrameConstructor)>,
     terminal: Option<File>,
 }
 
 impl Streams {
-    /// Opens a terminal of (rows, columns), or else three pipes.
-    fn new(terminal: Option<(u16, u16)>) -> io::Result<Self> {
+    /// Opens a terminal of (rows, columns), or else three pipes. Returns the command's ends too.
+    fn new(terminal: Option<(u16, u16)>) -> io::Result<(Self, [OwnedFd; 3])> {
         if let Some((rows, columns)) = terminal {
             let (master, slave) = open_terminal(rows, columns)?;
-            return Ok(Self {
-                child_ends: [slave.try_clone()?, slave.try_clone()?, slave],
-                input: Box::new(master.try_clone()?),
-                outputs: vec![(Box::new(master.try_clone()?), Frame::Output)],
-                terminal: Some(master),
-            });
+            return Ok((
+                Self::of_terminal(master)?,
+                [slave.try_clone()?, slave.try_clone()?, slave],
+            ));
         }
         let (child_stdin, input) = io::pipe()?;
         let (output, child_stdout) = io::pipe()?;
         let (errors, child_stderr) = io::pipe()?;
-        Ok(Self {
-            child_ends: [child_stdin.into(), child_stdout.into(), child_stderr.into()],
+        let ours = Self {
             input: Box::new(input),
             outputs: vec![
                 (Box::new(output), Frame::Output),
                 (Box::new(errors), Frame::Errors),
             ],
             terminal: None,
+        };
+        Ok((
+            ours,
+            [child_stdin.into(), child_stdout.into(), child_stderr.into()],
+        ))
+    }
+
+    fn of_terminal(master: File) -> io::Result<Self> {
+        Ok(Self {
+            input: Box::new(master.try_clone()?),
+            outputs: vec![(Box::new(master.try_clone()?), Frame::Output)],
+            terminal: Some(master),
         })
     }
 }

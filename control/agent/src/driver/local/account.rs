@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::volumes::Owner;
 
+/// The limit of supplementary groups that an image can give its user.
+const MAX_GROUPS: usize = 1024;
+
 /// A user and the groups that it is in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Account {
@@ -82,6 +85,49 @@ impl Account {
         })
     }
 
+    /// Resolves a user in an image's `/etc/passwd` and `/etc/group`, by Docker's rules: an unknown UID gets GID 0, and
+    /// an explicit group replaces all others.
+    ///
+    /// # Errors
+    /// If the image does not know the user or group.
+    pub(super) fn in_image(text: &str, passwd: &str, groups: &str) -> Result<Self, String> {
+        let (name, group) = text.split_once(':').unwrap_or((text, ""));
+        let name = if name.is_empty() { "0" } else { name };
+        let unknown = |kind: &str, name: &str| {
+            let name: String = name.chars().take(64).collect();
+            format!("user: the image has no {kind} {name:?}: add it there, or give its number")
+        };
+        let user = find_entry(passwd, name);
+        let field = |index: usize| user.as_ref().and_then(|user| user.get(index).copied());
+        let uid = parse_id(field(2).unwrap_or(name)).ok_or_else(|| unknown("user", name))?;
+        let mut all = Vec::new();
+        if group.is_empty() {
+            all.push(field(3).and_then(parse_id).unwrap_or(0));
+            let has_user = |members: &&str| members.split(',').any(|it| Some(it) == field(0));
+            let joined = entries(groups).filter(|group| group.get(3).is_some_and(has_user));
+            all.extend(
+                joined
+                    .filter_map(|group| parse_id(group[2]))
+                    .take(MAX_GROUPS),
+            );
+        } else {
+            let gid = find_entry(groups, group).map_or(group, |group| group[2]);
+            all.push(parse_id(gid).ok_or_else(|| unknown("group", group))?);
+        }
+        let home = field(5).filter(|it| !it.is_empty());
+        let home = home.unwrap_or(if uid == 0 { "/root" } else { "/" });
+        Ok(Self {
+            uid,
+            gid: all[0],
+            groups: all,
+            env: BTreeMap::from([("HOME".to_owned(), home.to_owned())]),
+        })
+    }
+
+    pub(super) fn groups(&self) -> &[u32] {
+        &self.groups
+    }
+
     /// The user's environment variables.
     pub(super) fn env(&self) -> &BTreeMap<String, String> {
         &self.env
@@ -111,9 +157,54 @@ impl Account {
     }
 }
 
+/// The lines of passwd(5) or group(5) that have a name, a password and an ID.
+fn entries(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    let lines = text
+        .lines()
+        .map(|line| line.trim().split(':').collect::<Vec<_>>());
+    lines.filter(|fields| fields.len() > 2 && parse_id(fields[2]).is_some())
+}
+
+fn find_entry<'a>(text: &'a str, name_or_id: &str) -> Option<Vec<&'a str>> {
+    entries(text).find(|fields| match parse_id(name_or_id) {
+        Some(id) => parse_id(fields[2]) == Some(id),
+        None => fields[0] == name_or_id,
+    })
+}
+
+/// Runtimes take IDs below 2^31.
+fn parse_id(text: &str) -> Option<u32> {
+    text.parse::<i32>().ok()?.try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_images_user_is_resolved_in_its_own_files() {
+        let passwd = "broken\nroot:x:0:0::/root:/bin/sh\napp:x:70:71::/srv:/bin/sh\nhuge:x:4294967295:0::/:\n";
+        let groups = "app:x:71:\nvideo:x:44:other,app\nmail:x:8:\n";
+        for (text, uid, all, home) in [
+            ("", 0, vec![0], "/root"),
+            ("app", 70, vec![71, 44], "/srv"),
+            ("70", 70, vec![71, 44], "/srv"),
+            ("app:mail", 70, vec![8], "/srv"),
+            ("1000", 1000, vec![0], "/"),
+            ("1000:9", 1000, vec![9], "/"),
+        ] {
+            let found = Account::in_image(text, passwd, groups).unwrap();
+            assert_eq!(
+                (found.uid, found.gid, &*found.env["HOME"]),
+                (uid, all[0], home)
+            );
+            assert_eq!(found.groups, all, "{text}");
+        }
+        for text in ["nobody", "app:nogroup", "huge", "-1"] {
+            let error = Account::in_image(text, passwd, groups).unwrap_err();
+            assert!(error.contains("the image has no"), "{error}");
+        }
+    }
 
     #[test]
     fn a_user_is_found_by_name_and_number_with_its_groups() {

@@ -73,6 +73,17 @@ pub(super) fn adopt(shared: &Shared, pod: &Pod) -> Option<(PodRecord, Lifecycle)
     Some((record, lifecycle))
 }
 
+/// Restores the assignment of GPUs before any supervisor makes one, and frees the images of pods that are gone.
+pub(super) fn adopt_containers(shared: &Shared, pods: &[Pod]) {
+    for pod in pods {
+        if let Some(container) = pod.load_record().and_then(|record| record.container) {
+            shared.containers.adopt_gpus(pod.name(), &container.gpus);
+        }
+    }
+    let names = pods.iter().map(|pod| pod.name().to_owned());
+    shared.containers.retain(&names.collect());
+}
+
 /// Publishes the completed jobs that have no pod any more, and drops the records of those that run again.
 pub(super) fn adopt_jobs(shared: &Shared) -> io::Result<()> {
     for name in Job::list(&shared.data)? {

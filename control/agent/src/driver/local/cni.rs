@@ -134,7 +134,8 @@ impl Plugin {
         Err(refusal(&reply).unwrap_or_else(|| self.invalid_result(&reply)))
     }
 
-    fn enter(&self) -> Result<(), CniError> {
+    /// Moves the calling thread into the node's network namespace.
+    pub(super) fn enter(&self) -> Result<(), CniError> {
         let entered = match &self.netns {
             Some(path) => netns::enter(path),
             None => {

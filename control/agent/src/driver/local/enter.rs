@@ -11,9 +11,11 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     fs::File,
     io::{self, IoSlice, IoSliceMut, IsTerminal},
     mem::MaybeUninit,
+    net::Shutdown,
     os::{
         fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt},
@@ -22,6 +24,7 @@ use std::{
     process::{Child, Command},
 };
 
+use nix::unistd::Pid;
 use rustix::{
     cmsg_space,
     net::{
@@ -34,11 +37,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::Account,
+    container_exec::{self, ContainerExec, ExecDir},
     environment::environment,
-    error::{SpawnError, exec_error},
+    error::{SpawnError, exec_error, failed_to},
     launch::{LaunchError, helper_command, read_order, send_order},
     netns::on_thread,
     pod::{Pod, PodRecord},
+    process::kill_command,
     sandbox::reset_oom_score,
     shared::Shared,
 };
@@ -53,29 +58,73 @@ struct ExecOrder {
     arguments: Vec<String>,
     env: BTreeMap<String, String>,
     account: Option<Account>,
+    /// In a container the runtime sets the arguments, environment and user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    container: Option<ContainerExec>,
 }
 
-/// Starts `command` in a session of its own. Its standard streams are pipes or a terminal.
+/// Starts `command` in a session of its own. Its standard streams are pipes, or a terminal for a host program.
 pub(super) fn spawn(
     shared: &Shared,
     record: &PodRecord,
     command: &[String],
-    [input, output, errors]: [OwnedFd; 3],
+    streams: [OwnedFd; 3],
 ) -> Result<Child, String> {
-    let (program, arguments) = command.split_first().ok_or("there is no command")?;
-    let process = record.process.ok_or("no process of it runs")?;
     let pod = Pod::of(&shared.pods, &record.id)?;
-    let user = record.run.runtime.user.as_deref();
-    let mut order = ExecOrder {
-        program: program.clone(),
-        arguments: arguments.to_vec(),
-        env: environment(&shared.pods, record),
-        account: user.map(Account::find).transpose()?,
-    };
-    if input.is_terminal() {
+    let mut order = ExecOrder::new(command)?;
+    if let Some(container) = &record.container {
+        let (_dir, exec) =
+            ExecDir::create(pod.bundle(container), command, None).map_err(not_entered)?;
+        order.container = Some(exec);
+        return start_helper(shared, &pod, record, &order, streams);
+    }
+    order.env = environment(&shared.pods, record);
+    order.account = record
+        .run
+        .runtime
+        .user
+        .as_deref()
+        .map(Account::find)
+        .transpose()?;
+    if streams[0].is_terminal() {
         let term = order.env.entry("TERM".to_owned());
         term.or_insert_with(|| "xterm".to_owned());
     }
+    start_helper(shared, &pod, record, &order, streams)
+}
+
+/// Starts `command` on a terminal of (rows, columns) that belongs to the container; returns its master too.
+pub(super) fn spawn_on_container_terminal(
+    shared: &Shared,
+    record: &PodRecord,
+    command: &[String],
+    size: (u16, u16),
+) -> Result<(Child, File), String> {
+    let pod = Pod::of(&shared.pods, &record.id)?;
+    let bundle = pod.bundle(record.container.as_ref().ok_or("it is no container")?);
+    let mut order = ExecOrder::new(command)?;
+    let (dir, exec) = ExecDir::create(bundle, command, Some(size)).map_err(not_entered)?;
+    order.container = Some(exec);
+    let null = || {
+        let file = File::options().read(true).write(true).open("/dev/null");
+        file.map(OwnedFd::from).map_err(not_entered)
+    };
+    let mut child = start_helper(shared, &pod, record, &order, [null()?, null()?, null()?])?;
+    let master = dir.console().and_then(receive_descriptors);
+    match master.and_then(|mut all| all.pop().ok_or(io::ErrorKind::InvalidData.into())) {
+        Ok(master) => Ok((child, master.into())),
+        Err(error) => Err(abort(&mut child, not_entered(error))),
+    }
+}
+
+fn start_helper(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    order: &ExecOrder,
+    [input, output, errors]: [OwnedFd; 3],
+) -> Result<Child, String> {
+    let process = record.process.ok_or("no process of it runs")?;
     let groups = shared.cgroups.open(pod.name());
     let started = on_thread(|| {
         if let Some(account) = &order.account {
@@ -91,41 +140,79 @@ pub(super) fn spawn(
         let groups = groups.iter().map(AsFd::as_fd);
         let descriptors: Vec<_> = [input.as_fd()].into_iter().chain(groups).collect();
         send_descriptors(&socket, &descriptors)?;
-        pod.join(process, &record.run)?;
+        pod.join(process, record)?;
         let helper = helper.current_dir(".").stdout(output).stderr(errors);
         Ok((helper.spawn()?, socket))
     });
-    let (mut child, socket) =
-        started.map_err(|error| format!("failed to enter the instance: {error}"))?;
-    if let Err(SpawnError::Permanent(reason) | SpawnError::Transient(reason)) =
-        send_order(socket, &order)
-    {
-        // It may have ended by itself.
-        let _ = child.kill().and_then(|()| child.wait());
-        return Err(reason);
+    let (mut child, socket) = started.map_err(not_entered)?;
+    match send_order(socket, order) {
+        Ok(()) => Ok(child),
+        Err(SpawnError::Permanent(reason) | SpawnError::Transient(reason)) => {
+            Err(abort(&mut child, reason))
+        }
     }
-    Ok(child)
 }
 
-/// Runs `weft enter`: reads the order from standard input and executes the command.
+/// Ends a helper whose start has failed; returns `reason`.
+pub(super) fn abort(helper: &mut Child, reason: String) -> String {
+    kill_command(Pid::from_raw(helper.id().cast_signed()));
+    // It may have ended by itself, or not lead a group yet.
+    let _ = helper.kill().and_then(|()| helper.wait());
+    reason
+}
+
+fn not_entered(error: impl Display) -> String {
+    format!("failed to enter the instance: {error}")
+}
+
+/// Runs `weft enter`: reads the order from standard input and executes the command. For a container it waits for the
+/// command instead, and returns its exit code.
 ///
 /// # Errors
 /// If no agent started it. All other errors go to the order's sender.
-pub fn enter() -> Result<(), LaunchError> {
-    let descriptors = receive_descriptors().map_err(LaunchError)?;
+pub fn enter() -> Result<i32, LaunchError> {
+    let descriptors = receive_descriptors(io::stdin()).map_err(LaunchError)?;
     let (mut socket, order) = read_order::<ExecOrder>().map_err(LaunchError)?;
-    let reason = match order.prepare(descriptors) {
-        Ok(mut command) => exec_error(&order.program, &command.exec()),
-        Err(error) => SpawnError::Transient(format!("failed to enter the instance: {error}")),
-    };
     // The sender may be gone.
-    let _ = serde_json::to_writer(&mut socket, &reason);
-    Ok(())
+    match order.start(descriptors) {
+        Ok(command) => {
+            let _ = socket.shutdown(Shutdown::Both);
+            Ok(container_exec::wait(command))
+        }
+        Err(reason) => {
+            let _ = serde_json::to_writer(&mut socket, &reason);
+            Ok(0)
+        }
+    }
 }
 
 impl ExecOrder {
-    /// Makes the calling process, which must be single-threaded, a part of the instance.
-    fn prepare(&self, descriptors: Vec<OwnedFd>) -> io::Result<Command> {
+    fn new(command: &[String]) -> Result<Self, String> {
+        let (program, arguments) = command.split_first().ok_or("there is no command")?;
+        Ok(Self {
+            program: program.clone(),
+            arguments: arguments.to_vec(),
+            env: BTreeMap::new(),
+            account: None,
+            container: None,
+        })
+    }
+
+    /// Executes a host program, or starts the command of a container and returns its PID.
+    fn start(&self, descriptors: Vec<OwnedFd>) -> Result<Pid, SpawnError> {
+        let input = self
+            .prepare(descriptors)
+            .map_err(failed_to("enter the instance"))?;
+        if let Some(container) = &self.container {
+            return container.start(&self.program, input);
+        }
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).envs(&self.env).stdin(input);
+        Err(exec_error(&self.program, &command.exec()))
+    }
+
+    /// Makes the calling process, which must be single-threaded, a part of the instance. Returns the command's input.
+    fn prepare(&self, descriptors: Vec<OwnedFd>) -> io::Result<OwnedFd> {
         let mut descriptors = descriptors.into_iter();
         let input = descriptors.next().ok_or(io::ErrorKind::InvalidData)?;
         setsid()?;
@@ -137,9 +224,7 @@ impl ExecOrder {
             rustix::io::write(procs, b"0")?;
         }
         self.account.iter().try_for_each(Account::switch_to)?;
-        let mut command = Command::new(&self.program);
-        command.args(&self.arguments).envs(&self.env).stdin(input);
-        Ok(command)
+        Ok(input)
     }
 }
 
@@ -159,12 +244,12 @@ fn send_descriptors(socket: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::
     Ok(())
 }
 
-fn receive_descriptors() -> io::Result<Vec<OwnedFd>> {
+fn receive_descriptors(socket: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); DESCRIPTORS];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
     let data = &mut [IoSliceMut::new(&mut byte)];
-    recvmsg(io::stdin(), data, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    recvmsg(socket, data, &mut control, RecvFlags::CMSG_CLOEXEC)?;
     match control.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(descriptors)) => Ok(descriptors.collect()),
         _ => Err(io::ErrorKind::InvalidData.into()),

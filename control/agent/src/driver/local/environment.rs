@@ -2,32 +2,56 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use weft_image::Config;
+
 use super::{
     account::Account,
-    pod::{PodRecord, identity},
+    container::IDENTITY_DIR,
+    oci::DEFAULT_PATH,
+    pod::{PodRecord, host_name, identity},
     secrets,
 };
 
 /// The variable that holds the path of the identity file.
 pub(super) const IDENTITY_FILE: &str = "WEFT_IDENTITY_FILE";
 
-/// The full environment: the instance's variables, its location and identity file, and as defaults the agent's PATH and
-/// the user's variables.
+/// The environment of a host program. The agent's PATH and the user's variables are its defaults.
 pub(super) fn environment(pods: &Path, record: &PodRecord) -> BTreeMap<String, String> {
-    let mut env = record.run.env.clone();
+    let mut env = BTreeMap::new();
+    env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
+    // An unknown user was refused earlier.
+    let account = record.run.runtime.user.as_deref().map(Account::find);
+    env.extend(account.iter().flatten().flat_map(|it| it.env().clone()));
+    with_own_variables(env, pods, record)
+}
+
+/// The environment of a container. The image's variables are its defaults; it has none of the agent's.
+pub(super) fn container_environment(
+    record: &PodRecord,
+    image: &Config,
+    account: &Account,
+) -> BTreeMap<String, String> {
+    let mut env = account.env().clone();
+    env.insert("PATH".to_owned(), DEFAULT_PATH.to_owned());
+    env.insert("HOSTNAME".to_owned(), host_name(&record.id));
+    let of_image = image.env.iter().filter_map(|it| it.split_once('='));
+    let of_image = of_image.filter(|(name, _)| !name.is_empty());
+    env.extend(of_image.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    with_own_variables(env, Path::new(IDENTITY_DIR), record)
+}
+
+/// Adds the instance's variables and secrets, its node and its identity file.
+fn with_own_variables(
+    mut env: BTreeMap<String, String>,
+    identity_dir: &Path,
+    record: &PodRecord,
+) -> BTreeMap<String, String> {
+    env.extend(record.run.env.clone());
     // An instance with a missing secret is not started.
     env.extend(secret_variables(record).unwrap_or_default());
     env.insert("WEFT_NODE".to_owned(), record.node.clone());
-    let identity = identity(pods).to_string_lossy().into_owned();
+    let identity = identity(identity_dir).to_string_lossy().into_owned();
     env.insert(IDENTITY_FILE.to_owned(), identity);
-    if let Ok(path) = std::env::var("PATH") {
-        env.entry("PATH".to_owned()).or_insert(path);
-    }
-    // An unknown user was refused earlier.
-    let account = record.run.runtime.user.as_deref().map(Account::find);
-    for (name, value) in account.iter().flatten().flat_map(Account::env) {
-        env.entry(name.clone()).or_insert_with(|| value.clone());
-    }
     env
 }
 

@@ -12,6 +12,7 @@
 //! command and does not know why a lease ended.
 //!
 //! A job runs under a fence too, with or without a lease: only a parent learns an exit code, and the agent may be away.
+//! So does every container: the fence becomes the parent of its first process, and no process of the runtime stays.
 
 use std::{
     fs,
@@ -44,8 +45,10 @@ use super::{
     error::SpawnError,
     job::Exit,
     launch::{Launch, helper_command, read_order, send_order},
+    oci,
     orphans::SignalledSet,
-    process::kill_all,
+    process::{all_pids, kill_all},
+    program::signal_number,
     sandbox::{mount_proc, unshare_mounts},
 };
 use crate::lease::{LeaseRecord, boot, since_boot};
@@ -82,7 +85,22 @@ impl FenceOrder {
     }
 
     fn signal(&self) -> Signal {
-        self.stop_signal.parse().unwrap_or(Signal::SIGTERM)
+        let named = signal_number(&self.stop_signal).and_then(|it| it.try_into().ok());
+        named.unwrap_or(Signal::SIGTERM)
+    }
+
+    /// Sends the stop signal to the command's process group, or to a container's first process alone.
+    fn send_stop_signal(&self, child: Pid) {
+        // It may have ended just now.
+        let Some(container) = &self.launch.container else {
+            let _ = killpg(child, self.signal());
+            return;
+        };
+        match signal_number(&self.stop_signal).filter(|it| Signal::try_from(*it).is_err()) {
+            // No safe call sends a real-time signal. The runtime's process is reaped like any other.
+            Some(number) => _ = container.bundle.kill(number).spawn(),
+            None => _ = kill(child, self.signal()),
+        }
     }
 }
 
@@ -120,7 +138,7 @@ async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8>
     let boot = boot()?;
     // Read the clock last, so that a delay can only stop the instance early.
     let read_lease = || (lease_deadline(order, &boot), since_boot());
-    let started = start(order, read_lease());
+    let started = start(order, &boot, read_lease());
     let (mut instance, mut deadline) = match started {
         Ok(started) => started,
         Err(reason) => {
@@ -137,7 +155,7 @@ async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8>
             FenceAction::Run { until } => until,
             FenceAction::End { by } => {
                 if instance.code.is_none() {
-                    instance.terminate("it has one writer, and the lease ended");
+                    instance.terminate(order, "it has one writer, and the lease ended");
                 }
                 by
             }
@@ -147,7 +165,7 @@ async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8>
         tokio::select! {
             // A machine that shuts down signals the fence and the command at once.
             biased;
-            _ = sigterm.recv() => instance.terminate("it was told to stop"),
+            _ = sigterm.recv() => instance.terminate(order, "it was told to stop"),
             _ = sigchld.recv() => match instance.reap() {
                 Survivors::Nobody => return Ok(instance.finish(order)),
                 Survivors::Others => {
@@ -165,9 +183,10 @@ async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8>
 
 fn start(
     order: &FenceOrder,
+    boot: &str,
     (lease, now): (Option<Duration>, Duration),
 ) -> Result<(Instance, FenceDeadline), SpawnError> {
-    let Some(expiry) = lease.filter(|expiry| now < *expiry) else {
+    let Some(mut expiry) = lease.filter(|expiry| now < *expiry) else {
         let reason = "it has one writer, and the cluster has no lease";
         return Err(SpawnError::Transient(reason.to_owned()));
     };
@@ -185,8 +204,21 @@ fn start(
         let _ = child.kill().and_then(|()| child.wait());
         return Err(reason);
     }
-    let child = i32::try_from(child.id()).expect("the kernel's pids are below 2^22");
-    let instance = Instance::new(Pid::from_raw(child), order.signal());
+    let child = match &order.launch.container {
+        None => Pid::from_raw(child.id().cast_signed()),
+        Some(container) => {
+            // The container may run before the runtime exits, so the wait must end with the lease.
+            let has_lease = || {
+                if since_boot() >= expiry {
+                    expiry = lease_deadline(order, boot).unwrap_or(expiry);
+                }
+                since_boot() < expiry
+            };
+            let program = order.launch.command.first().map_or("", String::as_str);
+            oci::started(&mut child, &container.bundle.dir, program, has_lease)?
+        }
+    };
+    let instance = Instance::new(child, order.signal());
     Ok((instance, FenceDeadline::new(expiry, order.grace)))
 }
 
@@ -201,9 +233,7 @@ fn lease_deadline(order: &FenceOrder, boot: &str) -> Option<Duration> {
 
 /// Every process of the namespace but the fence.
 fn other_processes() -> Vec<i32> {
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    all.filter(|pid| *pid != 1).collect()
+    all_pids().filter(|pid| *pid != 1).collect()
 }
 
 /// The processes of the namespace.
@@ -241,17 +271,18 @@ impl Instance {
         }
     }
 
-    /// Sends the stop signal to the command's process group.
-    fn terminate(&mut self, reason: &'static str) {
+    /// Sends the stop signal, once.
+    fn terminate(&mut self, order: &FenceOrder, reason: &'static str) {
         if std::mem::replace(&mut self.is_terminating, true) {
             return;
         }
-        tracing::warn!(reason, "ending the instance");
+        if order.lease.is_some() || order.exit.is_some() {
+            tracing::warn!(reason, "ending the instance");
+        }
         if self.code.is_none() {
             self.interruption = Some(reason);
             self.signalled.group = Some(self.child.as_raw());
-            // It may have ended just now.
-            let _ = killpg(self.child, self.signal);
+            order.send_stop_signal(self.child);
         }
     }
 

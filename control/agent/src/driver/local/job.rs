@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     durable,
-    pod::{Pod, PodRecord, remove_all},
+    pod::{Pod, PodRecord},
+    removal::remove_all,
 };
 use crate::driver::{Families, State, Status};
 

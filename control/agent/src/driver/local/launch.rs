@@ -25,14 +25,16 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     account::Account,
+    container::{Container, Program},
     environment::IDENTITY_FILE,
     error::{SpawnError, exec_error},
+    oci,
     private_dirs::WORKING_DIR,
     sandbox::Sandbox,
 };
 
-/// Timeout for starting the command.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for starting the command, which may include a call of the container runtime.
+const START_TIMEOUT: Duration = oci::TIMEOUT.saturating_add(Duration::from_secs(10));
 
 /// The order for a launcher.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,6 +46,9 @@ pub(super) struct Launch {
     pub(super) working_dir: Option<String>,
     #[serde(rename = "surroundings")]
     pub(super) sandbox: Sandbox,
+    /// `None` for a program of the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) container: Option<Container>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +73,14 @@ impl Launch {
         let Some((program, arguments)) = self.command.split_first() else {
             return SpawnError::Permanent("it has no command".to_owned());
         };
+        if let Some(container) = &self.container {
+            let program = Program {
+                command: &self.command,
+                env: &self.env,
+                working_dir: self.working_dir.as_deref(),
+            };
+            return container.start(&program, &self.sandbox);
+        }
         let env = self.env.iter().filter(|(name, _)| *name != IDENTITY_FILE);
         let words = self.command.iter().chain(env.map(|(_, value)| value));
         if let Err(error) = self.sandbox.enter(words.map(String::as_str)) {

@@ -94,7 +94,7 @@ impl LogReader {
         }
     }
 
-    /// Whether the log was rotated or truncated.
+    /// True if the log was rotated or truncated.
     fn is_rotated(&self) -> io::Result<bool> {
         let written = match fs::metadata(&self.path) {
             Ok(written) => written,

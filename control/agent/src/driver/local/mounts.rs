@@ -10,9 +10,7 @@
 //! Missing mount points are created on the host, as systemd does.
 
 use std::{
-    fmt,
-    fs::{self, File},
-    io::{self, Write},
+    fmt, fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
@@ -25,18 +23,18 @@ use super::{
     account::Account,
     error::{SpawnError, with_path},
     private_dirs::MountSource,
-    volumes::VolumeStore,
+    volumes::{Covered, Owner, VolumeStore},
 };
 
 /// The staging directory for files, in the instance's private `/run`.
 const STAGING_DIR: &str = "/run/.weft-files";
 
-/// A bind mount of a directory.
-#[derive(Debug, Serialize, Deserialize)]
+/// A bind mount.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Bind {
-    from: PathBuf,
-    to: PathBuf,
-    read_only: bool,
+    pub(super) from: PathBuf,
+    pub(super) to: PathBuf,
+    pub(super) read_only: bool,
 }
 
 /// A file to mount into an instance.
@@ -47,6 +45,17 @@ pub(super) struct MountedFile {
     pub(super) mode: u32,
 }
 
+impl MountedFile {
+    /// Writes its content to `path`, for `account` if there is one.
+    pub(super) fn write(&self, path: &Path, account: Option<&Account>) -> io::Result<()> {
+        fs::write(path, &self.content)?;
+        if let Some(account) = account {
+            account.chown(path)?;
+        }
+        fs::set_permissions(path, fs::Permissions::from_mode(self.mode))
+    }
+}
+
 impl fmt::Debug for MountedFile {
     /// Without the content, which may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,13 +63,14 @@ impl fmt::Debug for MountedFile {
     }
 }
 
-/// Finds the volumes of an instance, and makes those that are its slot's.
+/// Finds the volumes of an instance, and makes those that are its slot's. `user` is the goal file's, and `covered`
+/// finds the directory at a mount path.
 pub(super) fn volumes(
     store: &VolumeStore,
-    id: &InstanceId,
-    run: &Run,
-    account: Option<&Account>,
+    (id, run): (&InstanceId, &Run),
+    user: Option<Owner>,
     private: &Path,
+    covered: impl Fn(&Path) -> io::Result<Covered>,
 ) -> Result<Vec<Bind>, SpawnError> {
     store.claim(id, run)?;
     store.check_disks(id, run)?;
@@ -78,7 +88,8 @@ pub(super) fn volumes(
             None => {
                 let dir = match volume.empty_dir {
                     true => empty_dir(private.join(format!("volume.{}", volume.name))),
-                    false => store.prepare((id, &volume.name), &to, account.map(Account::owner)),
+                    false => covered(&to)
+                        .and_then(|covered| store.prepare((id, &volume.name), &covered, user)),
                 };
                 dir.map_err(|error| {
                     SpawnError::Transient(format!("volumes[{}]: {error}", volume.name))
@@ -146,12 +157,7 @@ pub(super) fn write(files: &[MountedFile], account: Option<&Account>) -> io::Res
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
     for (number, file) in files.iter().enumerate() {
         let staged = dir.join(number.to_string());
-        let mut new = File::create(&staged)?;
-        new.write_all(&file.content)?;
-        if let Some(account) = account {
-            account.chown(&staged)?;
-        }
-        fs::set_permissions(&staged, fs::Permissions::from_mode(file.mode))?;
+        file.write(&staged, account)?;
         MountSource::new(&staged)?.create_and_bind(Path::new(&file.path))?;
     }
     // The bind mounts keep the files alive.

@@ -5,6 +5,7 @@
 //!      state.json   what it is, and its process       hosts, hostname   bound over those of /etc
 //!      netns        its network namespace             output            the pipe that it prints into
 //!      private      link to its private directories   log, log.1        what came out of that
+//!      bundle/      a container's configuration and its runtime's state (oci.rs)
 //!      about/       bound read-only over RUN_DIR/pods: the instance sees who it is, and nothing of the others
 //!  RUN_DIR/pods/.ended/NAMESPACE.APPLICATION.SERVICE.INSTANCE, .older    what the last instance of a slot wrote
 //! ```
@@ -19,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::{assignment::Run, report::InstanceId};
+use control_core::{assignment::Run, image::ImageStatus, report::InstanceId};
 use nix::{
     fcntl::OFlag,
     mount::{MntFlags, umount2},
@@ -27,16 +28,22 @@ use nix::{
 };
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use weft_image::Image;
 
 use super::{
     netns::{bind, enter, is_netns, loopback_up, on_thread},
+    network,
+    oci::{Bundle, Runtime},
     private_dirs,
     process::{Process, is_alive, is_fence},
+    removal::remove_all,
 };
 use crate::driver::Families;
 
 /// The folder for logs of ended instances.
 const ENDED: &str = ".ended";
+/// Lies in `about/`, so that it can be mounted again from inside the sandbox.
+const RESOLV_CONF: &str = ".resolv.conf";
 /// Limit of slots whose last logs are kept.
 const MAX_ARCHIVED_SLOTS: usize = 256;
 /// Size limit of those logs, because the run directory may be small.
@@ -68,6 +75,32 @@ pub(super) struct PodRecord {
     /// The SIGKILL deadline as time since boot; `None` unless it is terminating.
     #[serde(default, rename = "ends")]
     pub(super) kill_deadline: Option<Duration>,
+    /// `None` for a program of the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) container: Option<ContainerRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct ContainerRecord {
+    /// The runtime of its last start, which alone can read the bundle's state.
+    pub(super) runtime: Runtime,
+    /// Its image, once it is on this machine.
+    pub(super) image: Option<Image>,
+    /// The IDs of its GPUs (`cdi.rs`).
+    pub(super) gpus: Vec<String>,
+}
+
+impl PodRecord {
+    pub(super) fn image(&self) -> Option<&Image> {
+        self.container.as_ref()?.image.as_ref()
+    }
+
+    pub(super) fn image_status(&self) -> ImageStatus {
+        ImageStatus {
+            resolved: self.image().map(|image| image.resolved.clone()),
+            is_pulling: false,
+        }
+    }
 }
 
 /// The folder of one instance.
@@ -129,8 +162,27 @@ impl Pod {
         self.dir.join("hosts")
     }
 
+    pub(super) fn resolv_conf(&self) -> PathBuf {
+        self.identity_dir().join(RESOLV_CONF)
+    }
+
+    pub(super) fn network_files(&self) -> network::Instance {
+        network::Instance {
+            netns: self.netns(),
+            resolv_conf: self.resolv_conf(),
+            resolv_conf_inside: self.dir.with_file_name(RESOLV_CONF),
+        }
+    }
+
     pub(super) fn host_name(&self) -> PathBuf {
         self.dir.join("hostname")
+    }
+
+    pub(super) fn bundle(&self, container: &ContainerRecord) -> Bundle {
+        Bundle {
+            runtime: container.runtime.clone(),
+            dir: self.dir.join("bundle"),
+        }
     }
 
     pub(super) fn log(&self) -> PathBuf {
@@ -255,9 +307,12 @@ impl Pod {
     }
 
     /// Moves the calling thread into all namespaces of its process, and to its working directory: what it starts then is a
-    /// part of the instance.
-    pub(super) fn join(&self, process: Process, run: &Run) -> io::Result<()> {
-        let pid = self.member(process)?;
+    /// part of the instance. For a container these are its fence's namespaces, in which the runtime works.
+    pub(super) fn join(&self, process: Process, record: &PodRecord) -> io::Result<()> {
+        let pid = match record.container {
+            Some(_) => process.pid,
+            None => self.member(process)?,
+        };
         let of = |kind: &str| File::open(format!("/proc/{pid}/ns/{kind}"));
         // Enter the mount namespace last, because it changes /proc.
         let namespaces = [
@@ -276,7 +331,7 @@ impl Pod {
         for (namespace, kind) in namespaces {
             setns(namespace, kind)?;
         }
-        let dir = run.runtime.working_dir.as_deref();
+        let dir = record.run.runtime.working_dir.as_deref();
         // An earlier version started its instances in the root directory.
         env::set_current_dir(dir.unwrap_or(private_dirs::WORKING_DIR))
             .or_else(|_| env::set_current_dir("/"))
@@ -392,13 +447,6 @@ pub(super) fn sweep(pods: &Path, data: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-pub(super) fn remove_all(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
 }
 
 /// The path of the identity file as an instance sees it.

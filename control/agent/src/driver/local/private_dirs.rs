@@ -168,7 +168,7 @@ impl MountSource {
     }
 }
 
-fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
+pub(super) fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("mode={mode:o}");
     let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(&*options));

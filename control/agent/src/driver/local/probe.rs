@@ -19,11 +19,13 @@ use std::{
 use control_core::goal::runtime::{Probe, ProbeCheck};
 use nix::{
     fcntl::{FcntlArg, OFlag, fcntl},
-    sys::signal::{Signal, killpg},
     unistd::Pid,
 };
 
-use super::{error::describe_exec_error, process::describe_status};
+use super::{
+    error::describe_exec_error,
+    process::{describe_status, kill_command},
+};
 
 /// Probes have shallow call stacks.
 const STACK_BYTES: usize = 256 << 10;
@@ -231,9 +233,7 @@ fn execute(
             };
         }
         if Instant::now() >= deadline || !is_wanted.load(Ordering::Relaxed) {
-            let group = Pid::from_raw(child.id().cast_signed());
-            // It is not reaped yet, so its PID cannot have been reused.
-            let _ = killpg(group, Signal::SIGKILL);
+            kill_command(Pid::from_raw(child.id().cast_signed()));
             child.wait().map_err(failed)?;
             return Err(with_output(
                 format!("{program:?} did not end in time"),

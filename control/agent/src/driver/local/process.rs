@@ -46,7 +46,7 @@ pub(super) fn is_alive(process: Process) -> bool {
     stat(process.pid).is_some_and(|stat| stat.start == process.start && stat.is_running)
 }
 
-/// True for the fence of an instance: the only processes that are in another PID namespace than the agent.
+/// True for the fence of an instance: the only main processes that are in another PID namespace than the agent.
 pub(super) fn is_fence(process: Process) -> bool {
     let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/pid")).ok();
     let theirs = namespace(&process.pid.to_string());
@@ -59,6 +59,25 @@ pub(super) fn signal(process: Process, signal: Signal) {
         // It may have exited since the check, but the group ID is not reused while the group has members.
         let _ = killpg(Pid::from_raw(process.pid), signal);
     }
+}
+
+/// Kills a command that the agent runs inside an instance, with its process group. The caller has not reaped `pid`.
+pub(super) fn kill_command(pid: Pid) {
+    // In a container the command is a child of `pid`, in a group and a PID namespace of its own.
+    let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let is_child = |it: &i32| stat(*it).is_some_and(|stat| stat.parent == pid.as_raw());
+    let children = all_pids().filter(is_child);
+    let contained = children.filter(|child| namespace(*child) != namespace(pid.as_raw()));
+    for group in contained.map(Pid::from_raw).chain([pid]) {
+        // It may have ended just now.
+        let _ = killpg(group, Signal::SIGKILL);
+    }
+}
+
+/// Every process that `/proc` lists.
+pub(super) fn all_pids() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Kills all `pids`; returns whether there were any.

@@ -17,6 +17,7 @@ use super::{
     error::with_path,
     mounts::{self, Bind, MountedFile, Volumes},
     netns::is_netns,
+    network::mount_resolv_conf,
     pod::Pod,
     private_dirs::{self, MountSource},
 };
@@ -70,6 +71,7 @@ impl Sandbox {
                 Path::new("/etc/hostname"),
             ),
         ];
+        mount_resolv_conf(&pod.resolv_conf())?;
         let volumes = Volumes::open(&self.volumes)?;
         private_dirs::mount_all(&self.private, words)?;
         volumes.mount()?;
@@ -104,16 +106,21 @@ pub(super) fn reset_oom_score() -> io::Result<()> {
 /// Unshares the mount namespace and unmounts the pods' network namespaces, which this process would otherwise keep
 /// alive.
 pub(super) fn unshare_mounts(pods: &Path) -> io::Result<()> {
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    let none = None::<&str>;
-    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    mount(none, "/", none, private, none)?;
+    unshare_privately()?;
     for pod in Pod::list(pods)? {
         if is_netns(&pod.netns()) {
             umount2(&pod.netns(), MntFlags::MNT_DETACH)?;
         }
     }
     Ok(())
+}
+
+/// Gives the calling thread a mount namespace whose changes stay its own.
+pub(super) fn unshare_privately() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    let none = None::<&str>;
+    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    Ok(mount(none, "/", none, private, none)?)
 }
 
 /// Mounts a new /proc for the first process of a PID namespace, which must have its own mount namespace.

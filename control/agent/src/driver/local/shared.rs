@@ -6,10 +6,10 @@ use control_core::{assignment::Run, report::InstanceId};
 use tokio::sync::watch;
 
 use super::{
-    cgroup::Cgroups, cni::Plugin, job::Job, output::Recorder, pod::Pod, process::kill_all,
-    volumes::VolumeStore,
+    cgroup::Cgroups, cni::Plugin, container_host::ContainerHost, job::Job, network::Network,
+    output::Recorder, pod::Pod, process::kill_all, volumes::VolumeStore,
 };
-use crate::driver::{State, Status, Statuses};
+use crate::driver::{Hosts, State, Status, Statuses};
 
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -21,9 +21,12 @@ pub(super) struct Shared {
     pub(super) volumes: Arc<VolumeStore>,
     pub(super) weft: PathBuf,
     pub(super) nodes: BTreeMap<String, Plugin>,
+    pub(super) networks: BTreeMap<String, Network>,
     pub(super) cgroups: Arc<Cgroups>,
     pub(super) recorder: Arc<Recorder>,
+    pub(super) containers: Arc<ContainerHost>,
     pub(super) statuses: watch::Sender<Statuses>,
+    pub(super) hosts: watch::Sender<Hosts>,
 }
 
 impl Shared {
@@ -78,11 +81,15 @@ impl Shared {
     /// Removes a pod that has no readable state.
     pub(super) fn remove_unreadable(&self, pod: &Pod) {
         kill_all(&pod.processes().unwrap_or_default());
+        for network in self.networks.values() {
+            network.detach(pod.name());
+        }
         for plugin in self.nodes.values() {
             if let Err(error) = plugin.del(pod) {
                 tracing::warn!(pod = pod.name(), %error, "failed to detach what an earlier agent left");
             }
         }
+        self.containers.release(pod.name());
         let removed = self.cgroups.remove(pod.name()).and_then(|()| pod.remove());
         if let Err(error) = removed {
             tracing::warn!(pod = pod.name(), %error, "failed to remove what an earlier agent left");

@@ -1,26 +1,37 @@
-//! Starts an instance's process. A single-writer instance or a job runs under a fence (`fence.rs`), which the rest of
-//! the driver treats as the instance's process.
+//! Starts an instance's process. A single-writer instance, a job or a container runs under a fence (`fence.rs`), which
+//! the rest of the driver treats as the instance's process.
 
-use std::{os::unix::process::CommandExt, process::Child};
+use std::{
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Child,
+};
 
-use control_core::{assignment::Run, goal::Writers};
+use control_core::goal::Writers;
 use nix::sched::{CloneFlags, unshare};
 
 use super::{
     account::Account,
-    environment::{environment, secret_variables},
+    container::Container,
+    environment::{container_environment, environment, secret_variables},
     error::{SpawnError, failed_to},
     fence::FenceOrder,
     job::Job,
     launch::{Launch, helper_command, send_order},
-    mounts::{MountedFile, volumes},
+    mounts::{Bind, MountedFile, volumes},
     netns::on_thread,
-    pod::{Pod, PodRecord, host_name},
-    process::{Process, stat, stop_signal},
+    pod::{ContainerRecord, Pod, PodRecord, host_name},
+    process::{Process, stat},
+    program::{command_line, stop_signal},
+    rootfs::{ImageView, reset_layer},
     sandbox::Sandbox,
     secrets,
     shared::Shared,
+    volumes::{Covered, Seed},
 };
+
+/// The limit of an image's own volumes that are mounted.
+const MAX_IMAGE_VOLUMES: usize = 32;
 
 /// Starts the instance's command in its network namespace and its sandbox.
 pub(super) fn start(
@@ -28,7 +39,6 @@ pub(super) fn start(
     pod: &Pod,
     record: &PodRecord,
 ) -> Result<(Child, Process), SpawnError> {
-    program(&record.run).map_err(SpawnError::Permanent)?;
     // It waits until its secrets are set.
     secret_variables(record).map_err(SpawnError::Transient)?;
     let output = shared.recorder.pipe(pod);
@@ -40,46 +50,15 @@ pub(super) fn start(
         .and_then(|()| pod.write_identity(record));
     written.map_err(failed_to("write its hosts and identity files"))?;
     let runtime = &record.run.runtime;
-    let account = runtime.user.as_deref().map(Account::find).transpose();
-    let account = account.map_err(SpawnError::Permanent)?;
     let private = pod.private(&shared.data);
     let private = private.map_err(failed_to("make its private directories"))?;
-    let volumes = volumes(
-        &shared.volumes,
-        &record.id,
-        &record.run,
-        account.as_ref(),
-        &private,
-    )?;
-    let files = runtime.files.iter().map(|file| MountedFile {
-        path: file.path.clone(),
-        content: file.content.clone().into_bytes(),
-        mode: file.mode,
-    });
-    // Without a configured user the command may switch users itself. Only the instance sees these files.
-    let mode = if account.is_some() { 0o400 } else { 0o444 };
-    let files = files.chain(secrets::files(&record.run, mode)).collect();
-    let launch = Launch {
-        command: record.run.command.clone(),
-        env: environment(&shared.pods, record),
-        working_dir: runtime.working_dir.clone(),
-        sandbox: Sandbox {
-            pods: shared.pods.clone(),
-            pod: pod.name().to_owned(),
-            host: host_name(&record.id),
-            data: shared.data.clone(),
-            private,
-            groups: shared
-                .cgroups
-                .make(pod.name(), record.run.requests, runtime.limits),
-            volumes,
-            files,
-            account,
-        },
+    let launch = match &record.container {
+        Some(container) => container_launch(shared, pod, record, container, private)?,
+        None => host_launch(shared, pod, record, private)?,
     };
     let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
     let job = (!runtime.restart.is_always()).then(|| shared.job(pod));
-    let is_fenced = lease.is_some() || job.is_some();
+    let is_fenced = lease.is_some() || job.is_some() || record.container.is_some();
     let verb = if is_fenced { "fence" } else { "launch" };
     let helper = helper_command(&shared.weft, verb, pod.name());
     let (mut command, socket) = helper.map_err(failed_to("make its process"))?;
@@ -121,7 +100,7 @@ pub(super) fn start(
             node: record.node.clone(),
             lease,
             exit: job.as_ref().map(Job::exit_path),
-            stop_signal: stop_signal(&record.run).as_str().to_owned(),
+            stop_signal: stop_signal(&record.run, record.image().map(|image| &image.config)),
             grace: FenceOrder::grace(&record.run),
         };
         send_order(socket, &order)
@@ -132,17 +111,149 @@ pub(super) fn start(
         if let Some(Err(error)) = job.as_ref().map(Job::remove) {
             tracing::warn!(pod = pod.name(), %error, "failed to remove the record of a job");
         }
-        return Err(reason);
+        return Err(match reason {
+            // The runtime shares the instance's memory limit.
+            SpawnError::Transient(reason) => {
+                SpawnError::Transient(shared.describe_exit(pod, &record.run, reason))
+            }
+            permanent => permanent,
+        });
     }
     Ok((child, process))
 }
 
-/// The instance's program and arguments, or the reason it has none.
-pub(super) fn program(run: &Run) -> Result<(&String, &[String]), String> {
-    run.command.split_first().ok_or_else(|| match &run.image {
-        Some(image) => format!(
-            "image {image:?} needs a cluster that runs containers: give the service a command to run it here"
-        ),
-        None => "it has no command".to_owned(),
+/// The order for a program of the host.
+fn host_launch(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    private: PathBuf,
+) -> Result<Launch, SpawnError> {
+    let run = &record.run;
+    let account = run.runtime.user.as_deref().map(Account::find).transpose();
+    let account = account.map_err(SpawnError::Permanent)?;
+    let user = account.as_ref().map(Account::owner);
+    let covered = |path: &Path| Ok(Covered::Host(path.to_owned()));
+    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    Ok(Launch {
+        command: command_line(run, None),
+        env: environment(&shared.pods, record),
+        working_dir: run.runtime.working_dir.clone(),
+        sandbox: Sandbox {
+            volumes,
+            account,
+            ..sandbox(shared, pod, record, private)
+        },
+        container: None,
     })
+}
+
+/// The order for a container whose image is on this machine. Empties its writable layer.
+fn container_launch(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    container: &ContainerRecord,
+    private: PathBuf,
+) -> Result<Launch, SpawnError> {
+    let (run, runtime) = (&record.run, &record.run.runtime);
+    let image = container
+        .image
+        .clone()
+        .expect("the supervisor has pulled it");
+    let command = command_line(run, Some(&image.config));
+    if command.is_empty() {
+        let reason = "the image has no entrypoint or command: give the service an entrypoint";
+        return Err(SpawnError::Permanent(reason.to_owned()));
+    }
+    let layer = private.join("layer");
+    let view = reset_layer(&layer).and_then(|()| ImageView::open(&image, &layer));
+    let view = view.map_err(failed_to("mount its image"))?;
+    let account = image_account(&view, runtime.user.as_deref().unwrap_or(&image.config.user))?;
+    let seed = |path: &Path| {
+        let (dir, user) = (view.dir(path)?, account.owner());
+        Ok(Seed { dir, user })
+    };
+    let user = runtime.user.as_ref().map(|_| account.owner());
+    let covered = |path: &Path| seed(path).map(Covered::Image);
+    let mut volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    // The image's own volumes stay writable, as under Docker.
+    let declared = image
+        .config
+        .volumes
+        .iter()
+        .filter(|_| runtime.read_only_root);
+    for (number, path) in declared.enumerate().take(MAX_IMAGE_VOLUMES) {
+        let (from, to) = (
+            layer.join(format!("volume.{number}")),
+            Path::new("/").join(path),
+        );
+        if to.parent().is_some() && !volumes.iter().any(|it| to.starts_with(&it.to)) {
+            let copied = seed(&to).and_then(|seed| seed.copy_to(&from));
+            copied.map_err(failed_to("make a volume of its image"))?;
+            volumes.push(Bind {
+                from,
+                to,
+                read_only: false,
+            });
+        }
+    }
+    let (_, devices) = shared
+        .containers
+        .assign_gpus(pod.name(), run.requests.gpus)?;
+    let dir = runtime
+        .working_dir
+        .as_deref()
+        .unwrap_or(&image.config.working_dir);
+    Ok(Launch {
+        command,
+        env: container_environment(record, &image.config, &account),
+        working_dir: Some(format!("/{}", dir.trim_start_matches('/'))),
+        sandbox: Sandbox {
+            volumes,
+            account: Some(account),
+            ..sandbox(shared, pod, record, private)
+        },
+        container: Some(Container {
+            bundle: pod.bundle(container),
+            image,
+            layer,
+            is_read_only: runtime.read_only_root,
+            devices,
+        }),
+    })
+}
+
+fn image_account(view: &ImageView, user: &str) -> Result<Account, SpawnError> {
+    let read = |path: &str| {
+        view.read(Path::new(path))
+            .map_err(|error| format!("user: {error}"))
+    };
+    let find = || Account::in_image(user, &read("/etc/passwd")?, &read("/etc/group")?);
+    find().map_err(SpawnError::Permanent)
+}
+
+/// The instance's sandbox with its cgroups and files, but without volumes and user.
+fn sandbox(shared: &Shared, pod: &Pod, record: &PodRecord, private: PathBuf) -> Sandbox {
+    let runtime = &record.run.runtime;
+    let files = runtime.files.iter().map(|file| MountedFile {
+        path: file.path.clone(),
+        content: file.content.clone().into_bytes(),
+        mode: file.mode,
+    });
+    // Without a configured user the command may switch users itself. Only the instance sees these files.
+    let mode = if runtime.user.is_some() { 0o400 } else { 0o444 };
+    Sandbox {
+        pods: shared.pods.clone(),
+        pod: pod.name().to_owned(),
+        host: host_name(&record.id),
+        data: shared.data.clone(),
+        private,
+        groups: shared
+            .cgroups
+            .make(pod.name(), record.run.requests, runtime.limits),
+        volumes: Vec::new(),
+        files: files.chain(secrets::files(&record.run, mode)).collect(),
+        account: None,
+    }
 }

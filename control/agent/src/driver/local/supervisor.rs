@@ -4,6 +4,7 @@
 //! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
 //! driver to adopt.
 
+mod image;
 mod probes;
 mod termination;
 
@@ -21,6 +22,7 @@ use std::{
 
 use control_core::assignment::Run;
 
+use self::image::PullState;
 use super::{
     error::SpawnError,
     orphans::{SignalledSet, kill_exec_sessions},
@@ -59,6 +61,7 @@ pub(super) struct Supervisor {
     pub(super) probes: Vec<(Check, RunningProbe)>,
     /// The processes that have received the stop signal.
     pub(super) signalled: SignalledSet,
+    pub(super) pulls: PullState,
 }
 
 impl Supervisor {
@@ -67,6 +70,7 @@ impl Supervisor {
         loop {
             self.poll_processes();
             self.apply_pending_run();
+            self.reconcile_image();
             self.collect_probes();
             self.publish();
             let now = Instant::now();
@@ -168,6 +172,7 @@ impl Supervisor {
         else {
             return;
         };
+        self.apply_image_order(&run);
         self.record.run.existing_volumes = run.existing_volumes;
         if (&run.env, &run.hosts) == (&self.record.run.env, &self.record.run.hosts) {
             return;
@@ -195,14 +200,20 @@ impl Supervisor {
             self.record.is_serving = is_serving;
             self.save_record();
         }
-        let status = Status {
+        let mut status = Status {
             node: self.record.node.clone(),
             state,
             life: self.record.starts,
             reason: self.lifecycle.reason().to_owned(),
             families: self.record.families,
-            image: Default::default(),
+            image: self.image_status(),
         };
+        if is_serving
+            && status.reason.is_empty()
+            && let Some(network) = self.shared.networks.get(&self.record.node)
+        {
+            status.reason = network.warning(self.pod.name()).unwrap_or_default();
+        }
         self.shared.publish(&self.record.id, status);
     }
 
@@ -217,6 +228,10 @@ impl Supervisor {
             Ok(addresses) => {
                 self.record.addresses = addresses;
                 self.save_record();
+                if let Some(network) = self.shared.networks.get(&self.record.node) {
+                    let egress = self.record.run.runtime.egress;
+                    network.attach(self.pod.name(), self.pod.network_files(), egress);
+                }
                 Event::Attached
             }
             Err(reason) => {
@@ -253,6 +268,9 @@ impl Supervisor {
     }
 
     fn start(&mut self) -> Event {
+        if let Some(event) = self.prepare_container() {
+            return event;
+        }
         // Leftovers of an earlier process would hold its ports.
         if let Err(reason) = self.kill_remaining() {
             return Event::StartFailed(reason);
@@ -266,8 +284,16 @@ impl Supervisor {
                 self.save_record();
                 Event::Started
             }
-            Err(SpawnError::Permanent(reason)) => Event::StartRefused(reason),
-            Err(SpawnError::Transient(reason)) => Event::StartFailed(reason),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+impl From<SpawnError> for Event {
+    fn from(error: SpawnError) -> Self {
+        match error {
+            SpawnError::Permanent(reason) => Self::StartRefused(reason),
+            SpawnError::Transient(reason) => Self::StartFailed(reason),
         }
     }
 }

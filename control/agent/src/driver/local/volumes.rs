@@ -12,6 +12,7 @@
 
 mod disk;
 mod owner;
+mod seed;
 mod tree;
 
 use std::{
@@ -27,13 +28,17 @@ use std::{
 
 use control_core::{
     assignment::Run,
+    goal::runtime::Volume,
     name::{Name, Slot},
     report::InstanceId,
     volume::{VolumeId, VolumeReport},
 };
 use tokio::sync::watch;
 
-pub(super) use self::owner::Owner;
+pub(super) use self::{
+    owner::{Covered, Owner},
+    seed::Seed,
+};
 use super::error::{SpawnError, with_path};
 use crate::driver::{VolumeList, update};
 
@@ -167,18 +172,18 @@ impl VolumeStore {
         })
     }
 
-    /// Creates a claimed volume unless it exists, and gives it to `user`. `mount_path` is its mount path.
+    /// Creates a claimed volume unless it exists, and gives it to `user`.
     pub(super) fn prepare(
         &self,
         (id, name): (&InstanceId, &Name),
-        mount_path: &Path,
+        covered: &Covered,
         user: Option<Owner>,
     ) -> io::Result<PathBuf> {
         let dir = self.dir(&volume_id(id, name));
         if dir.is_dir() {
-            owner::reassign(&dir, mount_path, user)?;
+            owner::reassign(&dir, covered, user)?;
         } else {
-            owner::create(&dir, mount_path, user)?;
+            owner::create(&dir, covered, user)?;
             self.publish();
         }
         Ok(dir)
@@ -188,13 +193,17 @@ impl VolumeStore {
         self.root.join(slot_dir(volume)).join(volume.name.as_str())
     }
 
+    /// The host's directory of a volume that outlasts its instance.
+    pub(super) fn source(&self, id: &InstanceId, volume: &Volume) -> PathBuf {
+        match &volume.host_path {
+            Some(path) => PathBuf::from(path),
+            None => self.dir(&volume_id(id, &volume.name)),
+        }
+    }
+
     fn mounted(&self, id: &InstanceId, run: &Run) -> Vec<PathBuf> {
         let lasting = run.runtime.volumes.iter().filter(|it| !it.empty_dir);
-        let dirs = lasting.map(|it| match &it.host_path {
-            Some(path) => PathBuf::from(path),
-            None => self.dir(&volume_id(id, &it.name)),
-        });
-        dirs.map(|dir| resolve(&dir)).collect()
+        lasting.map(|it| resolve(&self.source(id, it))).collect()
     }
 
     fn wake(&self) {
@@ -321,7 +330,7 @@ impl VolumeStore {
 }
 
 impl Usage {
-    /// Whether an instance mounts `dir` or a directory below it.
+    /// True if an instance mounts `dir` or a directory below it.
     fn is_claimed(&self, dir: &Path) -> bool {
         let mut claimed = self.claims.values().flatten();
         claimed.any(|it| it.starts_with(dir))

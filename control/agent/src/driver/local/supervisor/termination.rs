@@ -100,10 +100,16 @@ impl Supervisor {
         self.kill_remaining()?;
         self.shared.volumes.release(&self.record.id);
         let name = self.pod.name();
+        if self.record.container.is_some() {
+            self.shared.containers.release(name);
+        }
         if matches!(self.lifecycle.state(), State::Completed(_))
             && let Err(error) = self.shared.job(&self.pod).archive_logs(&self.pod)
         {
             tracing::warn!(pod = name, %error, "failed to keep the logs of a job");
+        }
+        if let Some(network) = self.shared.networks.get(&self.record.node) {
+            network.detach(name);
         }
         let detached = match self.shared.plugin(&self.record.node) {
             Some(plugin) => plugin.del(&self.pod).map_err(|error| error.to_string()),

@@ -13,7 +13,7 @@ use std::{
 use rustix::fs::{AtFlags, Gid, Uid, chownat, syncfs};
 use serde::{Deserialize, Serialize};
 
-use super::tree::walk;
+use super::{Seed, tree::walk};
 use crate::driver::local::{durable, error::with_path};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,32 @@ impl Owner {
         Self {
             uid: metadata.uid(),
             gid: metadata.gid(),
+        }
+    }
+}
+
+/// The directory at a volume's mount path, which a new volume takes after.
+#[derive(Debug)]
+pub(in super::super) enum Covered {
+    /// A directory of the host, if there is one, gives its owner and mode.
+    Host(PathBuf),
+    /// A directory of the image also gives its content.
+    Image(Seed),
+}
+
+impl Covered {
+    fn metadata(&self) -> Option<Metadata> {
+        match self {
+            Self::Host(path) => fs::metadata(path).ok().filter(Metadata::is_dir),
+            Self::Image(seed) => seed.dir.as_ref()?.metadata().ok(),
+        }
+    }
+
+    /// The user that an image runs as by itself, unless that is root.
+    fn image_user(&self) -> Option<Owner> {
+        match self {
+            Self::Image(seed) if seed.user.uid != 0 => Some(seed.user),
+            _ => None,
         }
     }
 }
@@ -53,16 +79,20 @@ pub(super) fn forget(dir: &Path) {
     let _ = fs::remove_file(record_path(dir));
 }
 
-/// Creates a volume, owned by its user or else like the host directory that it covers.
-pub(super) fn create(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io::Result<()> {
+/// Creates a volume, owned by its user or else like the directory that it covers.
+pub(super) fn create(dir: &Path, covered: &Covered, user: Option<Owner>) -> io::Result<()> {
     forget(dir);
+    if let Covered::Image(seed) = covered {
+        seed.create(dir)?;
+        return reassign(dir, covered, user);
+    }
     fs::create_dir_all(dir).map_err(with_path("make", dir))?;
     if let Some(Owner { uid, gid }) = user {
         chown(dir, Some(uid), Some(gid))?;
         let original = None;
         return durable::write(&record_path(dir), &Record { user, original });
     }
-    let Some(template) = covered(mount_path) else {
+    let Some(template) = covered.metadata() else {
         return Ok(());
     };
     chown(dir, Some(template.uid()), Some(template.gid()))?;
@@ -70,7 +100,7 @@ pub(super) fn create(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io::
 }
 
 /// Gives an existing volume to `user`, unless it has been that user's since the last start.
-pub(super) fn reassign(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io::Result<()> {
+pub(super) fn reassign(dir: &Path, covered: &Covered, user: Option<Owner>) -> io::Result<()> {
     let path = record_path(dir);
     let original = match durable::read::<Record>(&path)? {
         None if user.is_none() => return Ok(()),
@@ -83,8 +113,8 @@ pub(super) fn reassign(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io
         Some(record) if user.is_some() && record.user == user => return Ok(()),
         Some(record) => record.original,
     };
-    let owner = user.or(original);
-    let owner = owner.or_else(|| covered(mount_path).as_ref().map(Owner::of));
+    let owner = user.or_else(|| covered.image_user()).or(original);
+    let owner = owner.or_else(|| covered.metadata().as_ref().map(Owner::of));
     let record = |user| durable::write(&path, &Record { user, original });
     record(None)?;
     chown_tree(dir, owner.unwrap_or(Owner::ROOT)).map_err(with_path("change the owner of", dir))?;
@@ -92,10 +122,6 @@ pub(super) fn reassign(dir: &Path, mount_path: &Path, user: Option<Owner>) -> io
         Some(_) => record(user),
         None => fs::remove_file(&path),
     }
-}
-
-fn covered(mount_path: &Path) -> Option<Metadata> {
-    fs::metadata(mount_path).ok().filter(Metadata::is_dir)
 }
 
 /// The user that a command started as root has switched to, judging by its files; else root.

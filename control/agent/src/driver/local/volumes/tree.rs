@@ -87,7 +87,7 @@ pub(super) fn walk(
     Ok(())
 }
 
-/// Whether the entry has just been removed, or is a mount point.
+/// True if the entry has just been removed, or is a mount point.
 fn is_skipped(error: &io::Error) -> bool {
     use io::ErrorKind::{CrossesDevices, NotFound};
     matches!(error.kind(), NotFound | CrossesDevices)
