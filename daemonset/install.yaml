@@ -3,6 +3,15 @@ apiVersion: v1
 kind: Namespace
 metadata: { name: weft-system }
 ---
+# Source: weft/templates/agent.yaml
+# Services with `egress: none`. Their links use net1, to which no policy applies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: weft-egress-none, namespace: "default" }
+spec:
+  podSelector: { matchLabels: { weft.dev/egress: none } }
+  policyTypes: [Egress]
+---
 # Source: weft/templates/leads.yaml
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -144,6 +153,11 @@ spec:
                 items:
                   description: One service.
                   properties:
+                    args:
+                      description: Arguments of the image's entrypoint, in place of the image's own.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
                     command:
                       description: Program and arguments.
                       items:
@@ -152,6 +166,12 @@ spec:
                     constraints:
                       description: Placement constraints.
                       properties:
+                        arch:
+                          description: "Any of these architectures of the node, such as `amd64` or `arm64`: one name, or a list."
+                          x-kubernetes-preserve-unknown-fields: true
+                        cluster:
+                          description: "Any of these clusters: one name, or a list."
+                          x-kubernetes-preserve-unknown-fields: true
                         gpu:
                           description: GPUs that one instance needs; the same as `requests.gpu`.
                           type: integer
@@ -172,6 +192,14 @@ spec:
                             x-kubernetes-int-or-string: true
                           type: array
                       type: object
+                    egress:
+                      description: "`none`: instances reach only their links; `host` when it is left out."
+                      x-kubernetes-int-or-string: true
+                    entrypoint:
+                      description: Like `command`, but always a program of the image, in place of its entrypoint.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
                     env:
                       description: "Environment of its instances: `{ NAME: value }`, or a list of `NAME=value` or of `name` and `value`."
                       x-kubernetes-preserve-unknown-fields: true
@@ -197,6 +225,11 @@ spec:
                     image:
                       description: Container image.
                       x-kubernetes-int-or-string: true
+                    imagePullSecrets:
+                      description: Secrets of the namespace with logins to the image's registry.
+                      items:
+                        x-kubernetes-preserve-unknown-fields: true
+                      type: array
                     ingress:
                       description: The clusters that its users call from.
                       items:
@@ -383,6 +416,11 @@ spec:
                     name:
                       description: An RFC 1123 label, unique in the application.
                       x-kubernetes-int-or-string: true
+                    nodeSelector:
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                      description: Labels that the node must have.
+                      type: object
                     pinned:
                       description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
                       type: boolean
@@ -410,6 +448,9 @@ spec:
                           protocol:
                             description: TCP when it is left out.
                             x-kubernetes-int-or-string: true
+                          publish:
+                            description: "Opens a port on nodes that leads to this one: `true`, a number, or `port` and `clusters`. Without `clusters`, in those where the service runs."
+                            x-kubernetes-preserve-unknown-fields: true
                           targetPort:
                             description: The port on which instances listen; `port` when it is left out.
                             type: integer
@@ -418,6 +459,9 @@ spec:
                         - port
                         type: object
                       type: array
+                    readOnlyRoot:
+                      description: The container may write only to its volumes.
+                      type: boolean
                     readiness:
                       description: >-
                         Whether an instance takes traffic; without it, one does that listens on every
@@ -764,6 +808,8 @@ rules:
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
+  # The kubelets' pulls, which do not count against an instance's start.
+  - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 ---

@@ -17,6 +17,8 @@ use crate::{
 
 /// Characters of a command in the table.
 const COMMAND_WIDTH: usize = 60;
+/// `sha256:` and twelve digits, as Docker shortens it.
+const DIGEST_WIDTH: usize = 19;
 
 #[derive(Debug, Args)]
 pub(crate) struct History {
@@ -35,7 +37,8 @@ impl History {
 }
 
 impl Rows for ServiceRevision {
-    const HEADER: &'static [&'static str] = &["REVISION", "STATE", "SINCE", "CHANGES", "RUNS"];
+    const HEADER: &'static [&'static str] =
+        &["REVISION", "STATE", "SINCE", "CHANGES", "RUNS", "DIGEST"];
 
     fn row(&self) -> Vec<String> {
         let words: Vec<_> = self
@@ -54,6 +57,11 @@ impl Rows for ServiceRevision {
             self.since_ms.map_or_else(|| "-".to_owned(), show::moment),
             self.changes.join(" "),
             runs,
+            show::or_dash(
+                self.digest
+                    .as_ref()
+                    .map(|it| it.get(..DIGEST_WIDTH).unwrap_or(it)),
+            ),
         ]
     }
 

@@ -21,21 +21,28 @@ mod flows;
 mod goals;
 mod heap;
 mod history;
+mod image;
+mod join;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod leads;
+mod nodes;
 mod observe_client;
+mod publish;
 mod quota;
 mod reach;
 mod relay;
 mod rollout;
 mod secret;
 mod security;
+mod setup;
 mod show;
+mod teardown;
 mod trace;
 mod user;
 mod volume;
 mod watch;
+mod worker;
 
 use std::{
     env,
@@ -59,6 +66,10 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Makes this host the first of a new mesh: authority, lead, admin context and a cluster, started and ready.
+    Setup(Box<setup::Setup>),
+    /// Makes this host the first of a new cluster, with the output of weft cluster join-string.
+    Join(Box<join::JoinCluster>),
     /// Creates a mesh: its certificate authority and its mesh file.
     Init(authority::Init),
     /// Issues a certificate.
@@ -77,6 +88,9 @@ enum Command {
     /// Limits the total resources that a namespace's goals request.
     #[command(subcommand)]
     Quota(quota::Quota),
+    /// Decides which namespaces may publish ports.
+    #[command(subcommand)]
+    Publish(publish::Publish),
     /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),
@@ -89,10 +103,24 @@ enum Command {
     /// Lists, invites, drains or removes clusters.
     #[command(subcommand)]
     Cluster(clusters::Clusters),
+    /// Joins, drains or removes the hosts of a cluster.
+    #[command(subcommand)]
+    Node(nodes::Nodes),
     /// Runs a cluster's agent, or makes this machine one.
     Agent(Box<agent::Agent>),
+    /// Runs the instances of a further host for its cluster's agent.
+    Worker(weft_agent::worker::WorkerArgs),
     #[command(flatten)]
-    Keepers(agent::Keepers),
+    Helpers(agent::Helpers),
+    /// Loads, lists or removes the container images of this host.
+    #[command(subcommand)]
+    Image(image::Images),
+    /// Pulls an image for the agent.
+    #[command(hide = true)]
+    Pull,
+    /// Stops the instances and closes the ports that a stopped agent or worker has left.
+    #[command(hide = true)]
+    Teardown(teardown::Teardown),
     /// Applies goal files.
     Apply(goals::Apply),
     /// Lists resources of one kind.
@@ -118,6 +146,8 @@ enum Command {
     Logs(call::Logs),
     /// Runs a command inside an instance.
     Exec(call::Exec),
+    /// Forwards local ports to a service.
+    PortForward(call::PortForward),
     /// Shows the status of the leads.
     Status(user::Status),
     /// Checks the whole mesh and says what to do about each fault.
@@ -153,7 +183,7 @@ pub fn start_tracing(cli: &Cli) {
     let usual = match cli.command {
         Command::Lead(ref lead) if lead.is_daemon() => "info,openraft=off",
         Command::Agent(ref agent) if agent.is_daemon() => "info,openraft=off",
-        Command::Relay(_) => "info",
+        Command::Relay(_) | Command::Worker(_) => "info",
         _ => "warn",
     };
     let filter = EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|_| EnvFilter::new(usual));
@@ -191,6 +221,8 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
 
 pub fn run(cli: Cli) -> anyhow::Result<()> {
     match cli.command {
+        Command::Setup(setup) => setup.run(),
+        Command::Join(join) => join.run(),
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
         Command::Renew(renew) => renew.run(),
@@ -198,14 +230,21 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Certificate(certificates) => certificates.run(),
         Command::Token(token) => token.run(),
         Command::Quota(quota) => quota.run(),
+        Command::Publish(publish) => publish.run(),
+        Command::PortForward(forward) => forward.run(),
         Command::Secret(secret) => secret.run(),
         Command::Audit(audit) => audit.run(),
         Command::Lead(lead) => lead.run(),
         Command::Relay(relay) => relay.run(),
         Command::Diagnose(diagnose) => diagnose.run(),
         Command::Cluster(cluster) => cluster.run(),
+        Command::Node(node) => node.run(),
         Command::Agent(agent) => agent.run(),
-        Command::Keepers(keepers) => keepers.run(),
+        Command::Worker(args) => worker::run(args),
+        Command::Helpers(helpers) => helpers.run(),
+        Command::Teardown(teardown) => teardown.run(),
+        Command::Image(images) => images.run(),
+        Command::Pull => image::serve_pull(),
         Command::Apply(apply) => apply.run(),
         Command::Get(get) => get.run(),
         Command::Explain(explain) => explain.run(),
@@ -255,6 +294,10 @@ mod tests {
             ("cluster forget NAME", "edge"),
             ("cluster join-string NAME", "edge"),
             ("cluster leave NAME", "edge"),
+            ("node drain NAME", "edge/n1"),
+            ("node undrain NAME", "edge/pi-2.lan"),
+            ("node remove NAME", "edge/n1"),
+            ("node join-string NAME", "edge"),
             ("lead add NAME --address 127.0.0.1:2", "d"),
             ("lead remove NAME", "d"),
             ("lead replace NAME --with e --address 127.0.0.1:2", "d"),

@@ -1,25 +1,28 @@
 //! `weft restart`, `weft scale` and `--wait`.
 
-use std::{fmt::Write, time::Duration};
+use std::{cell::Cell, convert::Infallible, fmt::Write, time::Duration};
 
 use ::http::Method;
 use clap::Args;
 use control_api::{
-    http::{Application, Binding, Changed, Explained, Migration},
+    http::{Application, Binding, Changed, Explained, List, Migration},
     rollout::{Rollout, ScaleRequest, SlotState, WaitingSlot},
 };
 use control_core::{
     name::{AppName, Name, ServiceName, Slot},
     placement::Verdict,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+pub(crate) use self::budget::Budget;
 use crate::{
     client::{ApiRequest, IdempotencyArgs, Leads, Refused, runtime},
     daemon::duration,
     user::Common,
     watch::{Listener, WatchControl, listen},
 };
+
+mod budget;
 
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -30,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The change was accepted but did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct WaitFailed(String);
+pub(crate) struct WaitFailed(pub(crate) String);
 
 /// Whether to wait, and how long.
 #[derive(Debug, Args)]
@@ -38,9 +41,9 @@ pub(crate) struct Wait {
     /// Wait for completion and show progress on standard error; exit with code 3 if the change does not complete.
     #[arg(long)]
     wait: bool,
-    /// The longest time to wait, as in 90s or 10m.
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
-    timeout: Duration,
+    /// The longest time to wait, as in 90s or 10m; by default 5m, not counting image pulls.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    timeout: Option<Duration>,
 }
 
 impl Wait {
@@ -49,17 +52,19 @@ impl Wait {
         if !self.wait || names.is_empty() {
             return Ok(());
         }
+        let (budget, pulling) = (Budget::new(self.timeout), Cell::new(None));
         let mut rollouts = Rollouts {
             leads,
+            pulling: &pulling,
             waits: names.into_iter().map(RolloutProgress::new).collect(),
         };
         let heard = runtime()?.block_on(async {
             let heard = listen::<Application, _>(leads, "applications", &mut rollouts);
-            timeout(self.timeout, heard).await
+            budget.run(heard, &pulling).await
         });
         match heard {
-            Ok(heard) => heard,
-            Err(_) => Err(WaitFailed(rollouts.late(self.timeout)).into()),
+            Some(heard) => heard,
+            None => Err(WaitFailed(rollouts.late(budget.limit())).into()),
         }
     }
 
@@ -68,6 +73,7 @@ impl Wait {
         if !self.wait {
             return Ok(());
         }
+        let (budget, pulling) = (Budget::new(self.timeout), Cell::new(None));
         let mut arrival = Move {
             leads,
             slot,
@@ -83,16 +89,47 @@ impl Wait {
                 listen::<Binding, _>(leads, "bindings", &mut arrival).await?;
                 arrival.wait_for_links().await
             };
-            timeout(self.timeout, heard).await
+            tokio::select! {
+                heard = budget.run(heard, &pulling) => heard,
+                never = follow_pulls(leads, slot, &pulling) => match never {},
+            }
         });
         match heard {
-            Ok(heard) => heard,
-            Err(_) => {
-                let (limit, state) = (self.timeout, arrival.state);
+            Some(heard) => heard,
+            None => {
+                let (limit, state) = (budget.limit(), arrival.state);
                 let why =
                     format!("{slot} is not ready in {to} after {limit:?}: the move is {state}");
                 Err(WaitFailed(why).into())
             }
+        }
+    }
+}
+
+/// Prints the progress of a slot's pulls, and notes in `pulling` when one was last seen.
+async fn follow_pulls(leads: &Leads, slot: &Slot, pulling: &Cell<Option<Instant>>) -> Infallible {
+    let (path, name) = (
+        format!("/v1/services/{}/instances", slot.service),
+        slot.to_string(),
+    );
+    let mut shown = String::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        // The wait itself reports the leads' failures.
+        let Ok(all) = leads
+            .ask_within::<List<Binding>>(&ApiRequest::get(&path))
+            .await
+        else {
+            continue;
+        };
+        let pull = all
+            .items
+            .into_iter()
+            .find(|it| it.slot == name && it.is_pulling);
+        pulling.set(pull.is_some().then(Instant::now));
+        if let Some(pull) = pull.filter(|it| it.reason != shown) {
+            eprintln!("{slot} moves to {}: {}", pull.cluster, pull.reason);
+            shown = pull.reason;
         }
     }
 }
@@ -221,6 +258,8 @@ fn reasons(rollout: &Rollout) -> String {
 /// Rollouts in progress.
 struct Rollouts<'a> {
     leads: &'a Leads,
+    /// The time at which a pull was last seen, unless it has ended.
+    pulling: &'a Cell<Option<Instant>>,
     waits: Vec<RolloutProgress>,
 }
 
@@ -251,6 +290,11 @@ impl Listener<Application> for Rollouts<'_> {
             let rollout: Rollout = self.leads.ask_within(&ApiRequest::get(&path)).await?;
             wait.take(rollout, Instant::now())?;
         }
+        let open = self.waits.iter().filter(|wait| !wait.is_done);
+        let is_pulling = open
+            .filter_map(|wait| wait.rollout.as_ref())
+            .any(|it| it.is_pulling);
+        self.pulling.set(is_pulling.then(Instant::now));
         Ok(match self.waits.iter().all(|wait| wait.is_done) {
             true => WatchControl::Enough,
             false => WatchControl::More,

@@ -16,6 +16,7 @@ use control_core::placement::{Decision, Footprint, Lost, Parts, Verdict};
 use control_core::text::shortened;
 
 pub(crate) use self::apply::applied;
+use crate::publish;
 
 /// Bytes of one line of a cell; `-o json` has all of it.
 const CELL_BYTES: usize = 500;
@@ -27,6 +28,11 @@ pub(crate) trait Rows {
     const IS_NAMESPACED: bool = false;
     /// One thing, column by column.
     fn row(&self) -> Vec<String>;
+    /// The columns that `-o wide` appends.
+    const WIDE_HEADER: &'static [&'static str] = &[];
+    fn wide_row(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Warnings to print below the table.
     fn notes(&self) -> Vec<String> {
         Vec::new()
@@ -54,10 +60,19 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 
 /// A list, and whether it may be stale.
 pub(crate) fn list<T: Rows>(list: &List<T>) -> String {
+    list_with(list, T::HEADER, Rows::row)
+}
+
+pub(crate) fn wide_list<T: Rows>(list: &List<T>) -> String {
+    let header = [T::HEADER, T::WIDE_HEADER].concat();
+    list_with(list, &header, |it| [it.row(), it.wide_row()].concat())
+}
+
+fn list_with<T: Rows>(list: &List<T>, header: &[&str], row: impl Fn(&T) -> Vec<String>) -> String {
     let mut text = if list.items.is_empty() {
         "nothing there".to_owned()
     } else {
-        table(T::HEADER, list.items.iter().map(Rows::row))
+        table(header, list.items.iter().map(row))
     };
     let notes = list.items.iter().flat_map(Rows::notes);
     for note in notes.chain(T::summary(&list.items)) {
@@ -77,7 +92,7 @@ fn age(age_ms: Option<u64>) -> String {
     }
 }
 
-fn or_dash(value: Option<impl ToString>) -> String {
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
@@ -126,13 +141,19 @@ impl Rows for Service {
             self.name.clone(),
             readiness(self.ready, self.completed, self.wanted),
             self.clusters.join(" "),
-            ports.collect::<Vec<_>>().join(" "),
+            [ports.collect::<Vec<_>>().join(" ")]
+                .into_iter()
+                .chain(self.published.iter().flat_map(publish::address_lines))
+                .collect::<Vec<_>>()
+                .join("\n"),
             vips.collect::<Vec<_>>().join("\n"),
         ]
     }
 
     fn notes(&self) -> Vec<String> {
-        self.notes.clone()
+        let ports = self.published.iter();
+        let errors = ports.flat_map(|port| publish::error_lines(&self.name, port));
+        self.notes.iter().cloned().chain(errors).collect()
     }
 }
 
@@ -155,6 +176,12 @@ impl Rows for Binding {
                 .unwrap_or_else(|| or_dash(self.addr6)),
             self.reason.clone(),
         ]
+    }
+
+    const WIDE_HEADER: &'static [&'static str] = &["IMAGE", "DIGEST"];
+
+    fn wide_row(&self) -> Vec<String> {
+        vec![or_dash(self.image.as_ref()), or_dash(self.digest.as_ref())]
     }
 }
 
@@ -293,7 +320,8 @@ impl Rows for Cluster {
 
 impl Rows for Node {
     const HEADER: &'static [&'static str] = &[
-        "NODE", "NUMBER", "READY", "CPU", "MEMORY", "GPUS", "TUNNEL", "TABLE", "PATHS",
+        "NODE", "NUMBER", "READY", "CPU", "MEMORY", "GPUS", "TUNNEL", "TABLE", "PATHS", "ARCH",
+        "RUNTIME", "STATE",
     ];
 
     fn row(&self) -> Vec<String> {
@@ -307,6 +335,27 @@ impl Rows for Node {
             or_dash(self.tunnel),
             format!("{}.{}", self.applied[0], self.applied[1]),
             or_dash(paths::cell(&self.paths)),
+            or_dash(self.arch.as_ref()),
+            or_dash(self.runtime.as_ref()),
+            match (self.is_leaving, self.drained_since_ms) {
+                (true, _) => "leaving",
+                (false, Some(_)) => "drained",
+                (false, None) => "active",
+            }
+            .to_owned(),
+        ]
+    }
+
+    const WIDE_HEADER: &'static [&'static str] = &["VERSION", "LABELS"];
+
+    fn wide_row(&self) -> Vec<String> {
+        let labels = self
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
+        vec![
+            or_dash(self.version.as_ref()),
+            labels.collect::<Vec<_>>().join("\n"),
         ]
     }
 

@@ -17,9 +17,11 @@ use crate::{
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Format {
+pub(crate) enum Format {
     /// Human-readable text.
     Table,
+    /// The same with more columns, where there are any.
+    Wide,
     /// The API's JSON response.
     Json,
     /// The same in YAML.
@@ -55,7 +57,9 @@ impl Common {
         let text = match self.output {
             Format::Json => terminal::json(answer)?,
             Format::Yaml => terminal::yaml(answer)?,
-            Format::Table => text(&terminal::for_display(&serde_json::to_vec(answer)?)?),
+            Format::Table | Format::Wide => {
+                text(&terminal::for_display(&serde_json::to_vec(answer)?)?)
+            }
         };
         terminal::write(&format!("{text}\n")).map(drop)
     }
@@ -122,6 +126,9 @@ impl Get {
         if self.watch {
             let form = match self.common.output {
                 Format::Table => Form::Rows,
+                Format::Wide => {
+                    bail!("--watch shows the usual columns: leave -o wide out, or take -o json")
+                }
                 Format::Json => Form::Lines,
                 Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
             };
@@ -133,7 +140,10 @@ impl Get {
             let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
             found.items.retain(is_within);
         }
-        self.common.write(&found, show::list::<T>)
+        match self.common.output {
+            Format::Wide => self.common.write(&found, show::wide_list::<T>),
+            _ => self.common.write(&found, show::list::<T>),
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use control_core::{
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs},
-    show::Rows,
+    show::{Rows, or_dash},
     user::{Common, slot},
 };
 
@@ -85,5 +85,11 @@ impl Rows for Volume {
             self.state.clone(),
             self.host_path.clone().unwrap_or_default(),
         ]
+    }
+
+    const WIDE_HEADER: &'static [&'static str] = &["NODE"];
+
+    fn wide_row(&self) -> Vec<String> {
+        vec![or_dash(self.node.as_ref())]
     }
 }

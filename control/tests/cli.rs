@@ -5,8 +5,12 @@
 mod clusters;
 #[path = "cli/diagnose.rs"]
 mod diagnose;
+#[path = "cli/joining.rs"]
+mod joining;
 #[path = "cli/names.rs"]
 mod names;
+#[path = "cli/nodes.rs"]
+mod nodes;
 
 use std::{
     fs::File,

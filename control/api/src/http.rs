@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use control_core::{
@@ -17,9 +17,13 @@ use control_core::{
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::publish::PublishedPort;
+
+pub use self::nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance};
 pub use self::paths::{NodePath, PathBreak, PathSummary, RelayedPair};
 use crate::watch::Revision;
 
+mod nodes;
 mod paths;
 
 /// The idempotency header: requests with the same key are executed once.
@@ -215,6 +219,9 @@ pub struct Service {
     pub ports: Vec<Port>,
     /// Its semantic service IPs.
     pub vips: Vec<Vip>,
+    /// Its published ports, one entry for each port and cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
 }
 
 /// A declared port.
@@ -276,6 +283,15 @@ pub struct Binding {
     pub addr4: Option<Ipv4Addr>,
     /// The time at which it was bound.
     pub since_ms: u64,
+    /// Its container image, as in the goal file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// The digest of that image, once its node has reported one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+    /// True while the pull of its image advances; `reason` has the progress.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pulling: bool,
 }
 
 /// One cluster.
@@ -319,45 +335,6 @@ pub struct Cluster {
     /// Its own prefixes (pod, service, node), as its operator declared them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
-}
-
-/// One node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Node {
-    /// Its cluster.
-    pub cluster: String,
-    /// Its name.
-    pub name: String,
-    /// Its number in endpoint addresses.
-    pub number: u32,
-    /// Whether its NetManager is connected and its tunnel is up.
-    pub ready: bool,
-    /// Allocatable processing power, thousandths of a vCPU.
-    pub cpu_milli: u64,
-    /// Allocatable memory, bytes.
-    pub memory_bytes: u64,
-    /// Allocatable GPUs.
-    pub gpus: u32,
-    /// Its tunnel's address for other nodes.
-    #[schema(value_type = Option<String>)]
-    pub tunnel: Option<SocketAddr>,
-    /// Its addresses in the underlay.
-    #[schema(value_type = Vec<String>)]
-    pub underlay: Vec<IpAddr>,
-    /// The revision that its kernel matches: incarnation and log index.
-    pub applied: [u64; 2],
-    /// Round-trip time to other nodes by number, microseconds.
-    #[schema(value_type = BTreeMap<String, u32>)]
-    pub rtt_us: BTreeMap<u32, u32>,
-    /// The path to each peer whose state is known. Empty while the node is not ready, and below feature level 12.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub paths: Vec<NodePath>,
-    /// The version of its NetManager. Left out below feature level 12, and if its agent is older than 0.2.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-    /// The MTU of its tunnel device, if it reports one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tunnel_mtu: Option<u32>,
 }
 
 /// The last move of a slot.

@@ -26,6 +26,9 @@ pub struct Rollout {
     /// waiting; and the `ingress` clusters that reach no instance, whose services count as waiting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_links: Vec<BlockedLink>,
+    /// True while an instance waits for its image, and that pull advances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pulling: bool,
     /// One note for each link whose calls pass through a relay; of many the first 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
@@ -139,6 +142,9 @@ pub struct ServiceRevision {
     pub since_ms: Option<u64>,
     /// Its container image.
     pub image: Option<String>,
+    /// The digest that its instances run, once a node has resolved the image's tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
     /// Its program and arguments.
     pub command: Vec<String>,
     /// The fields in which it differs from the revision before; `restart` stands for `weft restart`.

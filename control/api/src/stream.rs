@@ -84,9 +84,12 @@ pub struct Hello {
     /// Whether the agent takes [`ToAgent::Call`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_calls: bool,
-    /// Whether the agent knows `restart`. One that does not is given no job, which it would run for ever.
+    /// True from 0.2.0 on. An older agent gets no instance with `restart`, or with a field about containers or nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_jobs: bool,
+    /// True if the agent takes [`CallOperation::PortForward`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_port_forwards: bool,
 }
 
 /// The point up to which an agent has received all its updates.
@@ -120,7 +123,7 @@ pub enum ToAgent {
     Tables(BTreeMap<String, Table>),
     /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
-    /// A logs or exec request. Needs [`Hello::takes_calls`].
+    /// A request for logs, exec or port forwarding. Needs [`Hello::takes_calls`].
     Call(Call),
     /// The answer to [`FromAgent::Exports`].
     Addresses(Addresses),

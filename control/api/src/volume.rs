@@ -12,6 +12,9 @@ pub struct Volume {
     pub name: String,
     /// The cluster whose host has it.
     pub cluster: String,
+    /// That host, once it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// Space on disk, measured about once a minute; null for a `hostPath`, and while its agent does not list it.
     pub bytes: Option<u64>,
     /// `in_use`, `unused`, `abandoned` or `deleting`.

@@ -103,6 +103,7 @@ fn what_an_agent_says_has_a_golden_file() {
             version: "0.1.0".to_owned(),
             takes_calls: true,
             takes_jobs: true,
+            takes_port_forwards: false,
         }),
     );
     golden(
@@ -113,7 +114,11 @@ fn what_an_agent_says_has_a_golden_file() {
     let facts = ClusterFacts::new(Tier::Fog, "AT");
     golden("from_agent_facts", &FromAgent::Facts(facts));
     let (id, bytes) = (volume(), 4096);
-    let volumes = vec![VolumeReport { id, bytes }];
+    let volumes = vec![VolumeReport {
+        id,
+        bytes,
+        node: String::new(),
+    }];
     golden("from_agent_volumes", &FromAgent::Volumes(volumes));
 }
 
@@ -239,6 +244,7 @@ fn what_a_lead_says_has_a_golden_file() {
         has_completed: false,
         spread: None,
         pinned_image: None,
+        volume_node: None,
     };
     let order = |epoch, want| Assignment {
         id: id(epoch),
@@ -302,6 +308,7 @@ fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
         &NodeRequest {
             node: "n1".to_owned(),
             request: request.clone(),
+            is_renewable: false,
         },
     );
     golden("renew_request", &RenewRequest { request });
@@ -371,4 +378,33 @@ fn golden_declarations() {
         "to_agent_declared",
         &from_value(answered).expect("messages"),
     );
+}
+
+#[test]
+fn golden_worker_stream() {
+    use control_api::worker::{FromWorker, ToWorker};
+    use serde_json::{from_value, json};
+    let status = json!({
+        "node": "pi", "state": { "completed": 1 }, "life": 2, "reason": "exited with code 1",
+        "families": { "v4": true, "v6": true },
+    });
+    let report = json!({
+        "capacity": Requests::default(), "host": { "arch": "arm64" }, "has_stale": false, "volumes": [],
+        "instances": [{ "id": id(41), "attempt": 3, "fence_grace_ms": 5000, "status": status }],
+    });
+    let said = json!([
+        { "hello": { "version": "0.2.0", "id": "a1", "boot": "b2", "process": 7, "last_attempt": 3, "report": report } },
+        { "renew": { "sequence": 1 } },
+        { "usage": [[id(41), 250]] },
+    ]);
+    golden::<Vec<FromWorker>>("from_worker", &from_value(said).expect("messages"));
+    let answered = json!([
+        { "orders": { "instances": [
+            { "id": id(40), "attempt": 2, "want": { "stop": { "grace_ms": 30000 } } },
+            { "id": id(41), "attempt": 3, "fence_grace_ms": 5000, "want": "keep" },
+        ]}},
+        { "granted": { "sequence": 1, "left_ms": 8000 } },
+        { "refused": { "reason": "node pi was removed", "is_displaced": true } },
+    ]);
+    golden::<Vec<ToWorker>>("to_worker", &from_value(answered).expect("messages"));
 }

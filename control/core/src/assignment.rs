@@ -71,6 +71,9 @@ pub struct Run {
     /// The digest that this version's instances run; `None` until a node has resolved the tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_image: Option<ResolvedImage>,
+    /// The node that has the slot's data. The instance starts only where it sees that data, even on a drained node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_node: Option<String>,
 }
 
 /// The source of an instance's program.
@@ -182,6 +185,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,
         }),
-        pinned_image: None,
+        pinned_image: kb.pinned_image(&slot.service, binding).cloned(),
+        volume_node: kb.volume_node(slot, binding),
     }
 }

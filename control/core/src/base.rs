@@ -17,7 +17,13 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-pub use self::{jobs::Completion, moves::PlannedMove, numbers::Numbers};
+pub use self::{
+    images::PullTime,
+    jobs::Completion,
+    moves::PlannedMove,
+    nodes::{NodeDrain, Removal},
+    numbers::Numbers,
+};
 use crate::{
     backup,
     command::{Applied, Batch, Command, Outcome, Refusal},
@@ -30,6 +36,7 @@ use crate::{
     once::{KEY_LIMIT, Memory, Once},
     paths::{ClusterPairs, ClusterPaths},
     placement::Decision,
+    publish::Publishers,
     quota::Quota,
     report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase},
     secret::Secrets,
@@ -40,8 +47,10 @@ use crate::{
 };
 
 mod cluster;
+mod images;
 mod jobs;
 mod moves;
+mod nodes;
 mod numbers;
 mod paths;
 mod reports;
@@ -114,6 +123,8 @@ pub struct KnowledgeBase {
     /// Keyed by namespace.
     #[serde(default)]
     pub quotas: BTreeMap<Name, Quota>,
+    #[serde(default, skip_serializing_if = "Publishers::is_default")]
+    pub publishers: Publishers,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     /// Exported Services, attached pods, and the clusters that keep goals.
@@ -187,6 +198,9 @@ pub struct Cluster {
     /// The longest fencing grace among the stops that the cluster owes; 0 if [`STOP_GRACE_MS`] is enough.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owed_grace_ms: u64,
+    /// The nodes that get no new instances.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drained_nodes: BTreeMap<Atom, NodeDrain>,
     pub nodes: BTreeMap<Atom, Node>,
 }
 
@@ -335,6 +349,11 @@ pub struct Binding {
     pub node: Atom,
     /// Its endpoint, once attached.
     pub endpoint: Option<EndpointFact>,
+    /// The digest of its image, as last reported; empty until then.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub digest: Atom,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull: Option<Box<PullTime>>,
 }
 
 impl Binding {
@@ -424,6 +443,9 @@ impl KnowledgeBase {
             Command::ForgetCluster { cluster, abandon } => self.forget_cluster(cluster, *abandon),
             Command::DrainCluster { cluster } => self.drain_cluster(cluster, true),
             Command::UndrainCluster { cluster } => self.drain_cluster(cluster, false),
+            Command::DrainNode { node, data } => self.drain_node(node, *data),
+            Command::UndrainNode { node } => self.undrain_node(node),
+            Command::RemoveNode { node, data } => self.remove_node(node, *data),
             Command::Apply(application) => {
                 self.edit(&application.name, |kb| kb.apply_application(application))
             }
@@ -512,12 +534,22 @@ impl KnowledgeBase {
             Command::Withdraw { cluster } => self.withdraw(cluster),
             Command::Join(join) => self.join(join),
             Command::Renew(renewal) => self.renewed(renewal),
+            Command::InviteNode {
+                cluster,
+                hash,
+                lasts_ms,
+            } => self.invite_node(cluster, hash, *lasts_ms),
+            Command::WithdrawNodes { cluster } => self.withdraw_nodes(cluster),
+            Command::JoinNode { node, join } => self.join_node(node, join),
+            Command::RenewNode(renewal) => self.renew_node(renewal),
             Command::NoteCertificate { cluster, ends_ms } => {
                 self.note_certificate(cluster, *ends_ms)
             }
             Command::LeaveCluster { cluster } => self.leave_cluster(cluster),
             Command::SetQuota { namespace, quota } => self.set_quota(namespace, quota),
             Command::RemoveQuota { namespace } => self.remove_quota(namespace),
+            Command::AllowPublishing { namespace } => self.allow_publishing(namespace),
+            Command::DenyPublishing { namespace } => self.deny_publishing(namespace),
             Command::PlanMoves(plan) => self.plan_moves(plan),
             Command::DropMoves { slot, .. } => self.drop_moves(slot),
             Command::Restart { service } => self.restart(service),
@@ -572,6 +604,7 @@ impl KnowledgeBase {
             memory: Memory::default(),
             security: self.security.sketch(),
             quotas: self.quotas.clone(),
+            publishers: self.publishers.clone(),
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
@@ -747,6 +780,7 @@ fn bare((name, cluster): (&Name, &Cluster)) -> (Name, Cluster) {
     let bare = Cluster {
         facts: cluster.facts.clone(),
         without_ipv4: cluster.without_ipv4.clone(),
+        drained_nodes: cluster.drained_nodes.clone(),
         nodes: BTreeMap::new(),
         ..*cluster
     };

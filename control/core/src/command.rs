@@ -12,7 +12,8 @@ use crate::{
     base::{KnowledgeBase, Mesh, PlannedMove},
     declared::Declaration,
     goal::Application,
-    invitation::{Join, Renewal},
+    host::NodePath,
+    invitation::{Join, NodeRenewal, Renewal},
     migration::Event,
     name::{AppName, Name, ServiceName, Slot},
     once::Once,
@@ -80,6 +81,20 @@ pub enum Command {
     /// A cluster is used again.
     UndrainCluster {
         cluster: Name,
+    },
+    /// An operator wants a node empty.
+    DrainNode {
+        node: NodePath,
+        data: NodeData,
+    },
+    /// A node is used again.
+    UndrainNode {
+        node: NodePath,
+    },
+    /// An operator takes a joined host out of its cluster.
+    RemoveNode {
+        node: NodePath,
+        data: NodeData,
     },
     /// A user applies a goal file.
     Apply(Box<Application>),
@@ -152,6 +167,23 @@ pub enum Command {
     Join(Box<Join>),
     /// An agent gets another certificate.
     Renew(Box<Renewal>),
+    /// Lets the holder of the secret join this cluster as a node, once.
+    InviteNode {
+        cluster: Name,
+        /// SHA-256 of the secret, in hexadecimal digits.
+        hash: String,
+        /// Lifetime.
+        lasts_ms: u64,
+    },
+    /// Withdraws the unused invitations of a cluster's hosts.
+    WithdrawNodes {
+        cluster: Name,
+    },
+    JoinNode {
+        node: Name,
+        join: Box<Join>,
+    },
+    RenewNode(Box<NodeRenewal>),
     /// An agent has shown a certificate.
     NoteCertificate {
         cluster: Name,
@@ -168,6 +200,14 @@ pub enum Command {
         quota: Quota,
     },
     RemoveQuota {
+        namespace: Name,
+    },
+    /// Lets a namespace publish ports.
+    AllowPublishing {
+        namespace: Name,
+    },
+    /// Closes a namespace's published ports and refuses new ones.
+    DenyPublishing {
         namespace: Name,
     },
     /// Slots of one application are to move together.
@@ -262,9 +302,15 @@ impl Command {
             | Self::Withdraw { .. }
             | Self::Join(_)
             | Self::Renew(_)
+            | Self::InviteNode { .. }
+            | Self::WithdrawNodes { .. }
+            | Self::JoinNode { .. }
+            | Self::RenewNode(_)
             | Self::NoteCertificate { .. }
             | Self::SetQuota { .. }
             | Self::RemoveQuota { .. }
+            | Self::AllowPublishing { .. }
+            | Self::DenyPublishing { .. }
             | Self::Restart { .. }
             | Self::Scale { .. } => false,
             Self::InitMesh(_)
@@ -275,6 +321,9 @@ impl Command {
             | Self::ForgetCluster { .. }
             | Self::DrainCluster { .. }
             | Self::UndrainCluster { .. }
+            | Self::DrainNode { .. }
+            | Self::UndrainNode { .. }
+            | Self::RemoveNode { .. }
             | Self::LeaveCluster { .. }
             | Self::Bind(_)
             | Self::StartMigration(_)
@@ -335,6 +384,9 @@ impl Command {
             Self::ForgetCluster { cluster, .. } => format!("forget cluster {cluster}"),
             Self::DrainCluster { cluster } => format!("drain cluster {cluster}"),
             Self::UndrainCluster { cluster } => format!("use cluster {cluster} again"),
+            Self::DrainNode { node, data } => format!("drain node {node}{}", data.suffix()),
+            Self::UndrainNode { node } => format!("use node {node} again"),
+            Self::RemoveNode { node, data } => format!("remove node {node}{}", data.suffix()),
             Self::Apply(application) => format!("apply {}", application.name),
             Self::Delete { application } => format!("delete {application}"),
             Self::StartMigration(start) => format!("move {} to {}", start.slot, start.to),
@@ -352,11 +404,27 @@ impl Command {
             Self::Withdraw { cluster } => format!("withdraw the invitation of cluster {cluster}"),
             Self::Join(join) => format!("issue a certificate to cluster {}", join.cluster),
             Self::Renew(renewal) => format!("renew the certificate of cluster {}", renewal.cluster),
+            Self::InviteNode { cluster, .. } => format!("invite a host to join cluster {cluster}"),
+            Self::WithdrawNodes { cluster } => {
+                format!("withdraw the invitations of hosts to cluster {cluster}")
+            }
+            Self::JoinNode { node, join } => {
+                format!("issue a certificate to node {}/{node}", join.cluster)
+            }
+            Self::RenewNode(it) => {
+                format!("renew the certificate of node {}/{}", it.cluster, it.node)
+            }
             Self::LeaveCluster { cluster } => format!("let cluster {cluster} leave"),
             Self::SetQuota { namespace, quota } => {
                 format!("set the quota of namespace {namespace} to {quota}")
             }
             Self::RemoveQuota { namespace } => format!("remove the quota of namespace {namespace}"),
+            Self::AllowPublishing { namespace } => {
+                format!("allow namespace {namespace} to publish ports")
+            }
+            Self::DenyPublishing { namespace } => {
+                format!("forbid namespace {namespace} to publish ports")
+            }
             Self::Restart { service } => format!("restart {service}"),
             Self::Scale { service, replicas } => format!("scale {service} to {replicas}"),
             Self::SetSecret {
@@ -379,6 +447,25 @@ impl Command {
                 let name = form.split(|c: char| !c.is_alphanumeric()).next();
                 name.unwrap_or_default().to_owned()
             }
+        }
+    }
+}
+
+/// The fate of the volumes on a node that is drained or removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeData {
+    /// Their slots stay with them.
+    Keep,
+    /// Their slots start empty elsewhere.
+    Abandon,
+}
+
+impl NodeData {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Keep => "",
+            Self::Abandon => ", abandoning its data",
         }
     }
 }
@@ -477,6 +564,11 @@ pub enum Refusal {
     },
     #[error("no cluster {0}: see weft get clusters")]
     UnknownCluster(Name),
+    #[error("no node {0}: see weft get nodes")]
+    UnknownNode(NodePath),
+    /// The node cannot be drained, used again or removed.
+    #[error("node {node}: {problem}")]
+    NodeInUse { node: NodePath, problem: String },
     /// The cluster has another session than the proposer saw.
     #[error("cluster {cluster} has session {current:x}, not {named:x}")]
     StaleSession {
@@ -499,6 +591,9 @@ pub enum Refusal {
         "cluster {cluster} cannot be joined: {why}; an admin makes a new token with weft cluster join-string {cluster}"
     )]
     NotInvited { cluster: Name, why: String },
+    /// A token does not let a host in, or not under that name.
+    #[error("this host cannot join cluster {cluster}: {why}")]
+    NodeRefused { cluster: Name, why: String },
     #[error("what {holder} was issued is revoked")]
     Revoked { holder: String },
     #[error("no application {0}: see weft get applications")]
@@ -578,6 +673,20 @@ pub enum Refusal {
         /// Each amount that is too much, with its numbers.
         problems: Box<[String]>,
     },
+    #[error(
+        "{path}: port {port} is taken by {}: choose another port, or give both of them clusters that do not overlap",
+        holder.as_deref().unwrap_or("a service of another namespace")
+    )]
+    PortTaken {
+        path: String,
+        port: String,
+        /// `None` if the reader may not know it.
+        holder: Option<String>,
+    },
+    #[error(
+        "{path}: namespace {namespace} may not publish ports: an admin allows it with weft publish allow {namespace}"
+    )]
+    MayNotPublish { path: String, namespace: Name },
     /// The specification breaks a rule that the goal file's parser checks.
     #[error("{path}: {problem}")]
     Invalid { path: String, problem: String },

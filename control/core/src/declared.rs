@@ -295,6 +295,7 @@ fn without_slots() -> Service {
         runtime: Runtime::default(),
         update: crate::goal::UpdatePolicy::default(),
         spread: None,
+        published: Vec::new(),
     }
 }
 
@@ -310,7 +311,8 @@ impl KnowledgeBase {
             }
             Declaration::Apply(spec) => {
                 self.may_keep(cluster, spec)?;
-                let applied = self.apply_application(spec)?;
+                let hide = |it| crate::publish::without_foreign_holder(it, &spec.name.namespace);
+                let applied = self.apply_application(spec).map_err(hide)?;
                 let owners = &mut self.declared.owners;
                 Ok(match owners.insert(spec.name.clone(), cluster.clone()) {
                     None if applied == Applied::Unchanged => Applied::Changed,

@@ -16,6 +16,7 @@ pub use netmanager_table::PolicyName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::check::image::is_digest;
 use self::{check::Check, document::Document};
 pub use self::{
     errors::{ErrorList, GoalError, GoalErrors},
@@ -26,9 +27,11 @@ pub use self::{
     yaml::{commas::split_arguments, decode},
 };
 use crate::{
+    assignment::ProgramSource,
     command::Refusal,
     feature::Feature,
     name::{AppName, Name, ServiceName},
+    publish::PublishedPort,
     report::Tier,
 };
 
@@ -110,6 +113,19 @@ impl Application {
         spliced.chain(unsaid).collect()
     }
 
+    /// One message for each service that may run a program of the host although it names an image.
+    pub fn program_warnings(&self) -> impl Iterator<Item = String> {
+        let unclear = self.services.iter().filter(|(_, it)| {
+            ProgramSource::of(it.image.as_deref(), &it.command, &it.runtime)
+                == ProgramSource::HostOrImage
+        });
+        unclear.map(|(name, _)| {
+            format!(
+                "spec.services.{name}.command: a host that has this program runs its own instead of the image: write entrypoint in place of command to always run the image"
+            )
+        })
+    }
+
     /// The feature level that every lead must have to understand it.
     #[must_use]
     pub fn level(&self) -> u32 {
@@ -158,6 +174,9 @@ pub struct Service {
     /// Without it, replicas are spread as far as the goals allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<Spread>,
+    /// By protocol and port. They are no part of the template.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
 }
 
 impl Service {
@@ -174,6 +193,13 @@ impl Service {
             (!self.update.is_default(), Feature::Rollouts),
             (!self.runtime.restart.is_always(), Feature::Jobs),
             (self.spread.is_some(), Feature::Spread),
+            (
+                self.runtime.container_field().is_some(),
+                Feature::Containers,
+            ),
+            (self.runtime.node_field().is_some(), Feature::Hosts),
+            (!self.constraints.clusters.is_empty(), Feature::Hosts),
+            (!self.published.is_empty(), Feature::PublishedPorts),
         ];
         let used = used.into_iter().filter(|(is_used, _)| *is_used);
         used.map(|(_, feature)| feature)
@@ -228,6 +254,15 @@ pub enum Protocol {
     Udp,
 }
 
+impl From<Protocol> for netmanager_table::Protocol {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+        }
+    }
+}
+
 /// Resources that one instance needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Requests {
@@ -269,6 +304,9 @@ pub struct Constraints {
     pub tiers: BTreeSet<Tier>,
     /// Regions, any of them.
     pub residency: BTreeSet<String>,
+    /// Clusters, any of them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub clusters: BTreeSet<Name>,
 }
 
 /// Calls of users from outside the application.

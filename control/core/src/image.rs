@@ -7,6 +7,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{goal::is_digest, host::is_architecture};
+
+/// Go, whose names the OCI uses, knows 15.
+const MAX_ARCHITECTURES: usize = 32;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ResolvedImage {
     /// `sha256:HEX` of the index, or of the manifest if the image has one platform.
@@ -16,6 +21,16 @@ pub struct ResolvedImage {
     /// True if it came from `weft image load`, so that no registry need know the digest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_loaded: bool,
+}
+
+impl ResolvedImage {
+    /// True if the digest and the architectures have their forms, which also bounds them.
+    #[must_use]
+    pub fn is_well_formed(&self) -> bool {
+        is_digest(&self.digest)
+            && self.architectures.len() <= MAX_ARCHITECTURES
+            && self.architectures.iter().all(|it| is_architecture(it))
+    }
 }
 
 /// The image of one instance.

@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use self::{links::Links, trail::Trail};
+use self::{links::Links, published::PublishedServices, trail::Trail};
 use self::{measured::ClusterRtts, promised::ReservedCapacity};
 pub use self::{query::DirtyTables, trail::ObjectKey};
 use crate::{
@@ -27,6 +27,7 @@ use crate::{
 mod links;
 mod measured;
 mod promised;
+mod published;
 mod query;
 mod trail;
 
@@ -54,6 +55,9 @@ pub struct Index {
     told: Links,
     /// The applications that grant something.
     granting: BTreeSet<AppName>,
+    /// The label keys in each application's node selectors; without empty entries.
+    selected: BTreeMap<AppName, BTreeSet<String>>,
+    published: PublishedServices,
     /// Dirty marks per cluster.
     dirt: BTreeMap<Name, DirtyMarks>,
     /// The last entry that marked all clusters dirty.
@@ -118,6 +122,8 @@ impl Default for Index {
             calls: Links::default(),
             told: Links::default(),
             granting: BTreeSet::new(),
+            selected: BTreeMap::new(),
+            published: PublishedServices::default(),
             dirt: BTreeMap::new(),
             everything: 0,
             all_tables: 0,
@@ -248,6 +254,7 @@ impl Index {
         }
         for application in &touched.applications {
             self.respecify(kb, application, touched.services.keys());
+            self.select(kb, application);
         }
         for (service, touch) in &touched.services {
             self.replace(kb, service, *touch);
@@ -284,6 +291,8 @@ impl Index {
         assert_eq!(self.calls, new.calls);
         assert_eq!(self.told, new.told);
         assert_eq!(self.granting, new.granting);
+        assert_eq!(self.selected, new.selected);
+        assert_eq!(self.published, new.published);
         assert_eq!(self.is_full_mesh, new.is_full_mesh);
     }
 
@@ -318,6 +327,7 @@ impl Index {
         self.draining.clear();
         self.only6.clear();
         self.hosted.clear();
+        self.selected.clear();
         self.bound.clear();
         for binding in kb.slots.values().flat_map(SlotBindings::values) {
             self.bind(&binding.cluster);
@@ -348,10 +358,23 @@ impl Index {
             self.put_places(&service, BindingSummary::of(kb, &service).places);
         }
         for name in kb.applications.keys() {
+            self.select(kb, name);
             for (caller, called) in links(kb, name) {
                 self.calls.put(&caller, called);
             }
         }
+        self.rebuild_published(kb);
+    }
+
+    fn select(&mut self, kb: &KnowledgeBase, application: &AppName) {
+        let services = kb.applications.get(application).into_iter();
+        let services = services.flat_map(|it| it.spec.services.values());
+        let keys = services.flat_map(|it| it.runtime.node_selector.keys());
+        let keys: BTreeSet<String> = keys.cloned().collect();
+        match keys.is_empty() {
+            true => self.selected.remove(application),
+            false => self.selected.insert(application.clone(), keys),
+        };
     }
 
     fn put_places(&mut self, service: &ServiceName, places: BTreeMap<NodeKey, Load>) {
@@ -455,6 +478,7 @@ impl Index {
         if moved || is_told_others || touch == Touch::Bindings {
             self.mark_dirty_orders(kb, service);
         }
+        self.republish(kb, service);
     }
 
     /// Marks the callers of a service dirty after its addresses changed.

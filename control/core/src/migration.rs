@@ -20,6 +20,7 @@ use crate::{
     command::Reason,
     feature::Feature,
     name::{Name, Slot},
+    publish::{self, Obstacle},
     report::{InstanceId, Phase},
     table::{self, Revision},
 };
@@ -206,6 +207,13 @@ pub fn observe(
             Event::SourceLost
         });
     };
+    if migration.state == State::Starting && target.phase == Phase::Ready {
+        match publish::obstacle(kb, &slot.service, migration) {
+            Some(Obstacle::Pending(_)) => return None,
+            Some(Obstacle::Refused(_)) => return Some(Event::TargetFailed),
+            None => {}
+        }
+    }
     // A caller that is cut off from both copies loses nothing by the move, and cannot confirm it.
     let is_stranded = |cluster: &Name| {
         let ends = [&migration.from, &migration.to];

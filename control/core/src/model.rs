@@ -16,6 +16,7 @@ use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
 
 use crate::{
     assignment::{Assignment, Want},
+    host::NodeOrder,
     placement::Load,
     report::{EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report},
     table::{BackendState, Table},
@@ -158,6 +159,14 @@ impl Cluster {
                     }
                 }
             }
+        }
+    }
+
+    /// Forgets the nodes that are removed, with their instances.
+    pub fn obey(&mut self, orders: &BTreeMap<String, NodeOrder>) {
+        for (name, _) in orders.iter().filter(|(_, it)| **it == NodeOrder::Remove) {
+            self.nodes.remove(name);
+            self.running.retain(|_, (node, _)| node != name);
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A small mesh is fully connected, so round-trip times are known before any placement. A larger one connects nodes
 //! that may exchange traffic, each node with its cluster's landmark, and all landmarks, which measure the round-trip
-//! times between clusters. Tables stay small, and a node that joins or leaves affects few others.
+//! times between clusters. Tables stay small, and a node that joins or leaves affects few others. Joined hosts are
+//! also peers of their whole cluster, so that its agent can move instances among them while no lead answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,7 @@ pub(crate) fn of(kb: &KnowledgeBase, index: &Index, place: &NodeKey) -> BTreeSet
         let (cluster, node) = place;
         let mut peers = traffic(kb, index, cluster, index.on(cluster, node));
         peers.extend(measured(kb, place));
+        peers.extend(siblings(kb, place));
         peers
     };
     peers.remove(place);
@@ -88,6 +90,7 @@ fn traffic<'a>(
 ) -> BTreeSet<NodeKey> {
     let to_hosts = |grantee: &Grantee| *grantee == Grantee::HostsOf(cluster.clone());
     let mut called = index.granted(kb, to_hosts);
+    called.extend(index.published_in(cluster).cloned());
     let mut peers = BTreeSet::new();
     for service in services {
         called.extend(index.callable_from(kb, service));
@@ -95,6 +98,20 @@ fn traffic<'a>(
     }
     peers.extend(called.iter().flat_map(|it| index.nodes_with(it)).cloned());
     peers
+}
+
+/// The nodes of its cluster with which a node forms a pair that has a worker. A large cluster has no such pairs.
+fn siblings(kb: &KnowledgeBase, (cluster, node): &NodeKey) -> Vec<NodeKey> {
+    let is_worker = kb.worker(cluster, node).is_some();
+    let nodes = kb.clusters.get(cluster).map(|it| &it.nodes);
+    let nodes = nodes
+        .filter(|it| it.len() <= FULL_MESH_NODES)
+        .into_iter()
+        .flatten();
+    let siblings = nodes.filter(|(_, other)| is_worker || other.is_worker());
+    siblings
+        .map(|(name, _)| (cluster.clone(), name.clone()))
+        .collect()
 }
 
 /// The nodes to which one measures round-trip times for others.

@@ -21,6 +21,7 @@ pub use self::{
     filter::{Reservation, STALE_MS, Unfit},
     footprint::Footprint,
     grounds::{Grounds, Load, ReportAge, Site},
+    hosts::{GroupRoom, HostGroup},
     objective::Parts,
     outlook::{Outlook, Verdicts},
     search::{Answer, Task, place},
@@ -31,6 +32,7 @@ mod breaks;
 mod filter;
 mod footprint;
 pub mod grounds;
+mod hosts;
 mod layout;
 mod objective;
 mod outlook;
@@ -252,6 +254,10 @@ fn explained(
             {
                 let delay = crate::plan::update_delay(kb, view, &it.slot, now_ms);
                 it.status = delay.map(|delay| format!("its update waits: {delay}"));
+            }
+            if !it.is_skipped && it.status.is_none() {
+                let obstacle = crate::plan::drain_obstacle(kb, view, &it.slot);
+                it.status = obstacle.map(|why| format!("its node is drained, and {why}"));
             }
             it.now = now.unwrap_or_default();
             it

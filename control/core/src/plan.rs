@@ -14,6 +14,7 @@ use crate::{
 
 pub use self::{
     cache::PlanCache,
+    evictions::drain_obstacle,
     lookahead::{Lookahead, Unsettled},
     part::{Draft, Part},
     preview::preview,
@@ -26,6 +27,7 @@ use self::{
 
 mod cache;
 mod company;
+mod evictions;
 mod faults;
 mod lookahead;
 mod moves;
@@ -142,8 +144,9 @@ fn is_late(
     let bindings = kb.slots.get(slot);
     let target = bindings.and_then(|bindings| bindings.get(&migration.target));
     let limit_ms = target.map_or(inputs.start_ms, |target| start_limit_ms(inputs, target));
+    let pulled_ms = target.map_or(0, |target| kb.pulled_ms(target, now_ms));
     migration.state == State::Starting
-        && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms
+        && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
 }
 
 /// Draining bindings outside migrations that may stop.

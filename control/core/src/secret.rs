@@ -128,8 +128,8 @@ impl Secrets {
     #[must_use]
     pub fn of(&self, service: &ServiceName, runtime: &goal::Runtime) -> BTreeMap<Name, Value> {
         let value = |name: &Name| Some(self.get(&service.namespace, name)?.value.clone());
-        let names = runtime.secrets.iter().map(|it| &it.name);
-        names
+        runtime
+            .secret_names()
             .filter_map(|name| Some((name.clone(), value(name)?)))
             .collect()
     }
@@ -194,7 +194,7 @@ impl KnowledgeBase {
     fn touch_users(&mut self, namespace: &Name, name: &Name) {
         let services = self.services.iter();
         let users = services.filter(|(service, _)| service.namespace == *namespace);
-        let names_it = |runtime: &goal::Runtime| runtime.secrets.iter().any(|it| it.name == *name);
+        let names_it = |runtime: &goal::Runtime| runtime.secret_names().any(|it| it == name);
         // A running instance may have an older template than its service.
         let users = users.filter(|(service, state)| {
             let mut running = self

@@ -20,7 +20,9 @@ use crate::{
     base::{Binding, KnowledgeBase, Template},
     feature::Feature,
     goal::{Application, Link},
+    image::ResolvedImage,
     name::{Name, ServiceName},
+    publish::PublishedPort,
 };
 
 mod pace;
@@ -40,6 +42,9 @@ pub struct Versions {
     pub has_worked: bool,
     /// In the order in which they were replaced.
     pub earlier: Vec<Version>,
+    /// The current version's digest, once a node has resolved its tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<Arc<ResolvedImage>>,
 }
 
 impl Versions {
@@ -67,9 +72,14 @@ pub struct Version {
     pub template: Arc<Template>,
     /// The links from the service.
     pub links: Vec<Link>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
     /// Log time at which it became current; 0 if unknown.
     pub since_ms: u64,
     pub verdict: Verdict,
+    /// Its digest, if a node has resolved its tag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<Arc<ResolvedImage>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,8 @@
 //! The places of slots' volumes.
 //!
-//! A slot never starts away from its volumes unless a user abandons them. A volume's place is a cluster, because the
-//! nodes of one agent share its data directory. The record outlives the instance, the service and the application.
+//! A slot never starts away from its volumes unless a user abandons them. Placement knows a volume's
+//! cluster; the agent is told its node, once an instance has run on it. The record outlives the instance, the service and
+//! the application.
 //!
 //! ```text
 //!  bound here --> Current --(drain --abandon-data)--> Released --(bound elsewhere)--> Abandoned
@@ -11,10 +12,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{Binding, KnowledgeBase},
+    base::{Binding, KnowledgeBase, Node},
     feature::Feature,
     goal::runtime::Volume,
-    name::{Name, ServiceName, Slot},
+    host::NodePath,
+    name::{Atom, Name, ServiceName, Slot},
 };
 
 /// One of a slot's own volumes.
@@ -32,6 +34,9 @@ pub struct VolumeReport {
     pub id: VolumeId,
     /// Space on disk; 0 exactly when the directory is empty.
     pub bytes: u64,
+    /// The worker that has it; empty for the agent's own data directory.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node: String,
 }
 
 /// The copy of a slot's volume in one cluster.
@@ -46,6 +51,9 @@ pub struct VolumeRecord {
     pub bytes: Option<u64>,
     /// Whether it is known to have been used: an instance ran on it, or it held files.
     pub is_used: bool,
+    /// Its node; empty while that is not known.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub node: Atom,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +71,25 @@ pub enum VolumeState {
     Deleting,
 }
 
+impl VolumeState {
+    /// The state after a user has given the data up.
+    pub(crate) fn abandoned(self) -> Option<Self> {
+        Some(match self {
+            Self::Current => Self::Released,
+            Self::Found => Self::Abandoned,
+            other => other,
+        })
+    }
+
+    /// The state after a user has taken that back.
+    pub(crate) fn kept(self) -> Option<Self> {
+        Some(match self {
+            Self::Released => Self::Current,
+            other => other,
+        })
+    }
+}
+
 impl VolumeRecord {
     /// Whether it is the slot's data.
     #[must_use]
@@ -77,7 +104,15 @@ impl VolumeRecord {
 
     pub(crate) fn is_mounted_by(&self, binding: &Binding) -> bool {
         let mut volumes = binding.template.runtime.local_volumes();
-        self.cluster == binding.cluster && volumes.any(|it| self.is_of(it))
+        let is_there = self.is_home() || self.node.is_empty() || self.node == binding.node;
+        self.cluster == binding.cluster && is_there && volumes.any(|it| self.is_of(it))
+    }
+
+    /// True if it may hold files that no user has given up.
+    #[must_use]
+    pub fn is_kept_data(&self) -> bool {
+        self.state == VolumeState::Current
+            || self.state == VolumeState::Found && self.may_hold_data()
     }
 
     /// Whether it may hold files.
@@ -133,6 +168,75 @@ impl KnowledgeBase {
             .collect()
     }
 
+    /// The node on which a binding finds the slot's data.
+    pub(crate) fn volume_node(&self, slot: &Slot, binding: &Binding) -> Option<String> {
+        let records = self.volumes_of(slot).iter();
+        let mut located = records.filter(|it| it.is_home() && !it.node.is_empty());
+        let record = located.find(|it| it.is_mounted_by(binding))?;
+        Some(record.node.to_string())
+    }
+
+    /// Like [`KnowledgeBase::data_of`], but one whose node is known.
+    fn located_data(&self, slot: &Slot) -> Option<&VolumeRecord> {
+        let runtime = &self.services.get(&slot.service)?.template.runtime;
+        self.volumes_of(slot).iter().find(|it| {
+            it.state == VolumeState::Current
+                && !it.node.is_empty()
+                && runtime.local_volumes().any(|volume| it.is_of(volume))
+        })
+    }
+
+    /// True if the slot's data keeps it on a drained node of `cluster`.
+    #[must_use]
+    pub fn is_tied_to_drained_node(&self, slot: &Slot, cluster: &Name) -> bool {
+        let has_drains = self
+            .clusters
+            .get(cluster)
+            .is_some_and(|it| !it.drained_nodes.is_empty());
+        let data = has_drains.then(|| self.located_data(slot)).flatten();
+        data.is_some_and(|it| {
+            it.cluster == *cluster && self.node_drain(cluster, &it.node).is_some()
+        })
+    }
+
+    /// The worker of that name, which has a data directory of its own.
+    pub(crate) fn worker(&self, cluster: &Name, node: &str) -> Option<&Node> {
+        let node = self.clusters.get(cluster)?.nodes.get(node);
+        node.filter(|it| it.is_worker())
+    }
+
+    /// The reason why the slot's data keeps it on a node that is away or drained, with the way out.
+    #[must_use]
+    pub fn node_data_wait(&self, slot: &Slot) -> Option<String> {
+        let VolumeRecord {
+            name,
+            cluster,
+            node,
+            ..
+        } = self.located_data(slot)?;
+        let (state, which) = if self
+            .worker(cluster, node)
+            .is_some_and(|it| !it.report.ready)
+        {
+            ("waits for", "not ready")
+        } else {
+            self.node_drain(cluster, node)
+                .map(|_| ("stays with", "drained"))?
+        };
+        Some(format!(
+            "it {state} its volume {name} on node {cluster}/{node}, which is {which}; weft node drain {cluster}/{node} --abandon-data starts it without"
+        ))
+    }
+
+    /// All copies of volumes on a node.
+    pub fn volumes_on<'a>(
+        &'a self,
+        path: &'a NodePath,
+    ) -> impl Iterator<Item = (&'a Slot, &'a VolumeRecord)> {
+        let volumes = self.volumes_in(&path.cluster);
+        volumes.filter(|(_, record)| record.node == path.node)
+    }
+
     /// A volume that the slot's next instance needs and that no user has abandoned.
     #[must_use]
     pub fn data_of(&self, slot: &Slot) -> Option<&VolumeRecord> {
@@ -152,8 +256,10 @@ impl KnowledgeBase {
             None => ("waits for", ", which has left the mesh"),
             Some(_) if self.is_lost(cluster) => ("waits for", ", which is lost"),
             Some(it) if it.drained_since_ms.is_some() => ("stays with", ", which is drained"),
-            Some(_) if is_unbound => ("waits to start beside", ""),
-            Some(_) => return None,
+            Some(_) => match self.node_data_wait(slot) {
+                None if is_unbound => ("waits to start beside", ""),
+                wait => return wait,
+            },
         };
         let (service, instance) = (&slot.service, slot.instance);
         Some(format!(

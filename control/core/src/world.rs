@@ -24,8 +24,11 @@ use crate::{
     table::{self, RemoteRefs, Revision, Table},
 };
 
+mod hosts;
 mod network;
 mod programs;
+
+pub(crate) use self::hosts::{Pull, Registry};
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
 pub(crate) const SHOP: &str = r#"
@@ -139,6 +142,7 @@ pub(crate) struct World {
     pub(crate) flows: u64,
     /// Whether nodes acknowledge their tables.
     pub(crate) acknowledge: bool,
+    pub(crate) registry: Registry,
     faults: network::Faults,
     vips: BTreeMap<IpAddr, (ServiceName, u64)>,
     streams: Streams,
@@ -152,7 +156,7 @@ pub(crate) struct World {
 #[derive(Default)]
 struct Streams {
     seen: BTreeMap<Name, u64>,
-    orders: BTreeMap<Name, Vec<Assignment>>,
+    orders: BTreeMap<Name, (Vec<Assignment>, Vec<crate::publish::Publication>)>,
     tables: BTreeMap<(Name, Atom), Table>,
 }
 
@@ -162,7 +166,8 @@ impl Streams {
         kb.lookup.check(kb);
         for (name, cluster) in &kb.clusters {
             let seen = self.seen.insert(name.clone(), kb.index);
-            let orders = assignment::project(kb, name);
+            let published = crate::publish::project(kb, name);
+            let orders = (assignment::project(kb, name), published);
             if seen.is_none_or(|seen| kb.orders_changed(name, seen)) {
                 self.orders.insert(name.clone(), orders);
             } else {
@@ -293,6 +298,7 @@ impl World {
             inputs: Inputs::default(),
             flows: 0,
             acknowledge: true,
+            registry: Registry::default(),
             faults: network::Faults::default(),
             vips: BTreeMap::new(),
             streams: Streams::default(),
@@ -398,6 +404,11 @@ impl World {
             Command::StartMigration(start) => (&start.slot, &start.to),
             _ => return,
         };
+        // Only the full view counts the room that a slot has reserved by leaving a drained node.
+        let mut clusters = self.kb.clusters.values();
+        if self.kb.migrating(slot).is_some() && clusters.any(|it| !it.drained_nodes.is_empty()) {
+            return;
+        }
         let refusals = |view: View<'_>| view.refusals(slot, cluster, Reservation::New);
         let whole = refusals(View::new(&self.kb, self.now_ms));
         let around = View::around(&self.kb, self.now_ms, slot, cluster);
@@ -529,12 +540,15 @@ impl World {
         let runs = assignments.iter().map(|it| it.want != Want::Stop);
         assert!(runs.is_sorted(), "stops come first");
         assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
-        let kb = &self.kb;
+        let (kb, orders) = (&self.kb, self.kb.node_orders(cluster));
+        agent.cluster.obey(&orders);
         agent.cluster.follow(&assignments, |cluster, id, _| {
             if agent.refuses.contains(&id.service) || programs::is_missing(kb, id) {
                 return Schedule::Refuse;
             }
-            let alive = cluster.nodes.iter().filter(|(_, node)| node.alive);
+            let alive = cluster.nodes.iter().filter(|(name, node)| {
+                node.alive && hosts::may_run((&assignments, &orders), id, (name, node))
+            });
             let emptiest = alive.min_by_key(|(_, node)| node.endpoints.len());
             emptiest.map_or(Schedule::Later, |(name, _)| Schedule::On(name.clone()))
         });
@@ -577,6 +591,7 @@ impl World {
                 endpoint.addr4 = agent.by4.contains(service).then_some([10, 1, 0, 1].into());
             }
             programs::behave(&self.kb, it, self.now_ms);
+            self.registry.pull(&self.kb, it);
         }
         Some(report)
     }

@@ -101,6 +101,7 @@ mod tests {
             capacity: load(4_000, 8),
             booked: load(500, 1),
             freest: load(3_500, 7),
+            hosts: Vec::new(),
             nodes: None,
         }
     }

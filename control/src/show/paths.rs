@@ -139,7 +139,7 @@ mod tests {
             lines
                 .iter()
                 .zip(ends)
-                .all(|(line, end)| line.ends_with(end)),
+                .all(|(line, end)| line.contains(&format!("  {end}  "))),
             "{text}"
         );
         assert_eq!(

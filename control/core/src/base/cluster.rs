@@ -6,12 +6,14 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use ebpf_common::addr::{BLOCK4_LEN, BLOCK4_SIZE, Mesh4, Mesh6, Name4, Name6};
 use ipnet::{IpNet, Ipv4Net};
 
-use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, Mesh, Node, REST_MS};
+use super::{
+    Binding, BindingState, Cluster, ClusterState, KnowledgeBase, Mesh, Node, NodeDrain, REST_MS,
+};
 use crate::{
     command::{Applied, Outcome, Refusal},
     feature::Feature,
     index::ObjectKey,
-    name::{Name, ServiceName, Slot},
+    name::{Atom, Name, ServiceName, Slot},
     report::ClusterFacts,
     report::Phase,
 };
@@ -126,6 +128,7 @@ impl KnowledgeBase {
         let certificate_ends_ms = known.and_then(|known| known.certificate_ends_ms);
         let first_epoch = known.map_or(0, |known| known.first_epoch);
         let owed_grace_ms = known.map_or(0, |known| known.owed_grace_ms);
+        let drained_nodes = known.map(|it| it.drained_nodes.clone()).unwrap_or_default();
         // Its instances and capacity are unchanged.
         let goes_on = |known: &&Cluster| {
             self.supports(Feature::LiveFacts)
@@ -157,6 +160,7 @@ impl KnowledgeBase {
             certificate_ends_ms,
             first_epoch,
             owed_grace_ms,
+            drained_nodes,
             nodes,
         };
         let before = self.clusters.insert(name.clone(), cluster);
@@ -164,6 +168,7 @@ impl KnowledgeBase {
             self.mark_instances_in(name);
         }
         self.touch_exports(name);
+        self.mark_published(name);
         if is_other {
             // Its instances may get different addresses.
             self.lookup.touch_cluster(name);
@@ -258,6 +263,7 @@ impl KnowledgeBase {
         self.update_paths(name);
         self.touch_landmark(name);
         self.touch_exports(name);
+        self.mark_published(name);
         self.touch_unready(name);
         self.mark_instances_in(name);
         self.lookup.touch_standing(self.index);
@@ -381,12 +387,13 @@ impl KnowledgeBase {
         self.mark_all_paths();
         self.owed_stops.remove(name);
         self.prune_declared();
+        self.mark_published(name);
         self.touch_everything();
         Ok(Applied::Changed)
     }
 
     /// Tells watches about the bindings and volumes in a cluster, whose state is part of what users see of them.
-    fn mark_instances_in(&mut self, name: &Name) {
+    pub(super) fn mark_instances_in(&mut self, name: &Name) {
         self.settle();
         for (slot, epoch) in self.bindings_in(name, |_, _, _| true) {
             self.mark(ObjectKey::Binding(slot, epoch));
@@ -397,16 +404,18 @@ impl KnowledgeBase {
         }
     }
 
-    /// Frees numbers whose quarantine is over, and removes long-absent nodes.
+    /// Frees numbers whose quarantine is over, and forgets nodes that are removed or long absent.
     pub(super) fn rest(&mut self) {
         let now = self.log_time_ms;
         let mut gone = Vec::new();
         for (name, cluster) in &mut self.clusters {
-            let over = |node: &Node| {
-                node.absent_since_ms
-                    .is_some_and(|since| now.saturating_sub(since) >= REST_MS)
+            let over = |name: &Atom, node: &mut Node| {
+                node.absent_since_ms.is_some_and(|since| {
+                    let drain = cluster.drained_nodes.get(name);
+                    now.saturating_sub(since) >= REST_MS || drain.is_some_and(NodeDrain::is_revoked)
+                })
             };
-            let ended = cluster.nodes.extract_if(.., |_, node| over(node));
+            let ended = cluster.nodes.extract_if(.., over);
             gone.extend(ended.map(|(node, ended)| (name.clone(), node, ended)));
         }
         if !gone.is_empty() {
@@ -415,10 +424,19 @@ impl KnowledgeBase {
         for (cluster, name, mut node) in gone {
             self.release_blocks(&mut node);
             self.lookup.touch_node(&cluster, &name);
+            let mut others = self
+                .clusters
+                .get(&cluster)
+                .into_iter()
+                .flat_map(|it| it.nodes.values());
+            if node.is_worker() || others.any(Node::is_worker) {
+                self.touch_siblings(&cluster);
+            }
             self.mark(ObjectKey::Cluster(cluster.clone()));
             self.mark(ObjectKey::Node(cluster, name));
             self.touch_tables();
         }
+        self.end_node_drains();
         let drained = |(service, before): &(ServiceName, u64)| {
             let bound = self.slots.iter().any(|(slot, bindings)| {
                 slot.service == *service && bindings.keys().any(|epoch| epoch < before)

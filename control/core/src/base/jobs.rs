@@ -100,7 +100,7 @@ impl KnowledgeBase {
         }
     }
 
-    fn complete(&mut self, slot: &Slot, binding: &Binding, exit_code: Option<i32>) {
+    pub(super) fn complete(&mut self, slot: &Slot, binding: &Binding, exit_code: Option<i32>) {
         let at_ms = self.log_time_ms;
         let service = self.services.get_mut(&slot.service);
         if let Some(service) = service.filter(|it| it.template == binding.template) {

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     command::{Applied, Outcome, Refusal},
     feature::Feature,
+    host::HostFacts,
     index::{ObjectKey, Touch},
     name::{Atom, Name, ServiceName, Slot},
     peers,
@@ -39,6 +40,7 @@ impl KnowledgeBase {
         for (slot, epoch) in self.unreported(name, &report.instances) {
             self.forget_instance(name, &slot, epoch);
         }
+        self.clear_nodes(name);
         Ok(Applied::Changed)
     }
 
@@ -50,7 +52,9 @@ impl KnowledgeBase {
         let there = |node: &Node| node.absent_since_ms.is_none();
         let nodes = cluster.nodes.iter().filter(|(_, node)| there(node));
         // Other phases are logged again, because their effect also depends on the desired state.
-        let runs = |_: &Slot, _, it: &Binding| matches!(it.phase, Phase::Ready | Phase::NotReady);
+        let runs = |_: &Slot, _, it: &Binding| {
+            matches!(it.phase, Phase::Ready | Phase::NotReady) || it.is_pulling()
+        };
         let instances = self.bindings_in(name, runs).into_iter();
         let instance = |(slot, epoch): (Slot, u64)| {
             let binding = self.slots.get(&slot)?.get(&epoch)?;
@@ -61,7 +65,7 @@ impl KnowledgeBase {
                 endpoint: binding.endpoint.clone(),
                 reason: binding.reason.to_string(),
                 exit_code: None,
-                image: Default::default(),
+                image: self.reported_image(&slot, binding),
             })
         };
         let report = Report {
@@ -119,6 +123,7 @@ impl KnowledgeBase {
                 self.forget_instance(name, &slot, id.epoch);
             }
         }
+        self.clear_nodes(name);
         Ok(Applied::Changed)
     }
 
@@ -161,6 +166,7 @@ impl KnowledgeBase {
             let before = std::mem::replace(&mut cluster.nodes, nodes.clone());
             self.touch_differing(name, &before, &nodes);
             self.mark_paths(name, &before);
+            self.mark_changed_ports(name, &before);
         }
         self.update_paths(name);
         self.mark(ObjectKey::Cluster(name.clone()));
@@ -172,8 +178,15 @@ impl KnowledgeBase {
         if !self.supports(Feature::Paths) {
             facts.clear_paths();
         }
+        if !self.supports(Feature::Hosts) {
+            facts.host = HostFacts::default();
+        }
         match nodes.get_mut(name) {
             Some(node) => {
+                // A restarted agent may know nothing of a dead host, which must stay removable.
+                if !facts.ready && facts.host.managed_by.is_none() {
+                    facts.host.managed_by = node.report.host.managed_by;
+                }
                 let shown = |it: &NodeReport| (it.public_key.clone(), it.tunnel);
                 if shown(&node.report) != shown(&facts) {
                     self.touch_tables();
@@ -221,6 +234,10 @@ impl KnowledgeBase {
         }
         let nodes = || before.values().zip(after.values());
         let is_other = !before.keys().eq(after.keys());
+        let has_workers = before.values().chain(after.values()).any(Node::is_worker);
+        if has_workers && (is_other || nodes().any(|(a, b)| a.is_worker() != b.is_worker())) {
+            self.touch_siblings(cluster);
+        }
         if is_other || nodes().any(|(a, b)| a.report.rtt_us != b.report.rtt_us) {
             self.lookup.touch_measured(cluster);
         }
@@ -390,13 +407,13 @@ impl KnowledgeBase {
         if is_shown {
             let binding = Arc::make_mut(binding);
             if is_news {
-                binding.phase = report.phase;
-                binding.phase_since_ms = now;
+                binding.enter(report.phase, now);
             }
             binding.node = (&*report.node).into();
             binding.endpoint.clone_from(&report.endpoint);
             binding.reason = (&*report.reason).into();
         }
+        self.report_image(&slot, report);
         let is_obsolete = |it: &Arc<Binding>| !self.speaks_for_service(&slot.service, it);
         let is_obsolete = before.as_ref().is_some_and(is_obsolete);
         if is_refused && !is_obsolete && (is_news || !self.supports(Feature::Base)) {
@@ -404,6 +421,7 @@ impl KnowledgeBase {
         }
         if changed {
             self.touch_service(&slot.service, Touch::Backends);
+            self.locate_volumes(&slot, id.epoch);
         }
         if let Some(before) = before {
             self.note_volume_use(&slot, &before, report.phase);
@@ -494,6 +512,10 @@ impl KnowledgeBase {
     /// Handles an instance that the cluster's agent does not know.
     fn forget_instance(&mut self, cluster: &Name, slot: &Slot, epoch: u64) {
         let now = self.log_time_ms;
+        let known = self.slots.get(slot).and_then(|it| it.get(&epoch));
+        if known.is_some_and(|it| it.cluster == *cluster) {
+            self.end_pull(slot, epoch);
+        }
         let bindings = self.slots.get_mut(slot);
         let binding = bindings.and_then(|bindings| bindings.get_mut(&epoch));
         let Some(binding) = binding.filter(|it| {
@@ -502,8 +524,7 @@ impl KnowledgeBase {
             return;
         };
         let binding = Arc::make_mut(binding);
-        binding.phase = Phase::Starting;
-        binding.phase_since_ms = now;
+        binding.enter(Phase::Starting, now);
         binding.node = Atom::default();
         binding.endpoint = None;
         self.touch_service(&slot.service, Touch::Backends);

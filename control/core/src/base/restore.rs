@@ -19,7 +19,7 @@ use crate::{
     declared::Declared,
     feature::Feature,
     index::Touch,
-    name::{Name, Slot},
+    name::{Atom, Name, Slot},
     report::{InstanceReport, Phase},
     security::AuditRecord,
 };
@@ -165,7 +165,14 @@ impl KnowledgeBase {
             let service = Arc::make_mut(service);
             service.refused_by = refused_by.unwrap_or_default();
             // Restarts since the backup are not repeated.
+            if restarts > service.restarts {
+                service.versions.image = None;
+            }
             service.restarted(restarts.max(service.restarts));
+            // The instances that run this version have the present's digest.
+            if let Some(image) = known.and_then(|it| it.pinned_image(&service.template)) {
+                service.versions.image = Some(image.clone());
+            }
             // Nor are jobs.
             if let Some(known) = known.filter(|it| it.template == service.template) {
                 service.completed.extend(known.completed.clone());
@@ -222,8 +229,12 @@ impl KnowledgeBase {
             reason: (&*report.reason).into(),
             node: (&*report.node).into(),
             endpoint: report.endpoint.clone(),
+            digest: Atom::default(),
+            pull: None,
         };
         self.put_binding(slot, report.id.epoch, binding);
+        self.report_image(slot, report);
+        self.locate_volumes(slot, report.id.epoch);
         self.touch_service(&slot.service, Touch::Bindings);
         true
     }

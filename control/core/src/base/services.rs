@@ -31,6 +31,7 @@ impl KnowledgeBase {
     pub fn check_application(&self, spec: &Application) -> Result<(), Refusal> {
         spec.check()?;
         self.check_quota(spec)?;
+        self.check_published(spec)?;
         self.numbered_all(spec).map(|_| ())
     }
 
@@ -42,6 +43,7 @@ impl KnowledgeBase {
             return Ok(Applied::Unchanged);
         }
         self.check_quota(spec)?;
+        self.check_published(spec)?;
         self.respecify(spec)
     }
 

@@ -17,6 +17,7 @@ use crate::{
     migration::{self, Action, Event, EventTime, Migration, State},
     name::{Atom, Name, Slot},
     placement::{Load, Reservation, View},
+    publish::{self, Obstacle},
     report::{InstanceId, Phase},
 };
 
@@ -85,6 +86,7 @@ impl KnowledgeBase {
         let cluster = binding.cluster.clone();
         let failed = matches!(binding.phase, Phase::NotReady | Phase::Starting)
             && self.speaks_for_service(&slot.service, binding)
+            && !self.is_on_drained_node(binding)
             && !self.is_tied(slot, &cluster);
         if failed
             && !self.is_lost(&cluster)
@@ -128,7 +130,7 @@ impl KnowledgeBase {
         if start.reason == Reason::User {
             self.check_repeatable(slot)?;
         }
-        let held = match start.stops_first && from == start.to {
+        let held = match start.stops_first && self.frees_room(slot, &start.to) {
             true => Reservation::Already,
             false => self.held_by_move(slot, &start.to),
         };
@@ -274,6 +276,10 @@ impl KnowledgeBase {
             Phase::Refused => format!("{to} refused it"),
             Phase::Stopped | Phase::Completed => format!("it stopped in {to}"),
             Phase::Ready => {
+                if let Some(obstacle) = publish::obstacle(self, &slot.service, migration) {
+                    let (Obstacle::Pending(reason) | Obstacle::Refused(reason)) = obstacle;
+                    return reason;
+                }
                 let view = View::around(self, self.log_time_ms, slot, to);
                 return match view.breaks(slot, to).first() {
                     Some(cut) => cut.to_string(),
@@ -380,7 +386,12 @@ impl KnowledgeBase {
     }
 
     /// Log time by which `node` has fenced an instance with this grace; `None` while the agent can report on it.
-    fn fence_end_ms(&self, cluster: &Cluster, node: Option<&Node>, grace_ms: u64) -> Option<u64> {
+    pub(super) fn fence_end_ms(
+        &self,
+        cluster: &Cluster,
+        node: Option<&Node>,
+        grace_ms: u64,
+    ) -> Option<u64> {
         let margin = self.fence_margin_ms(grace_ms);
         match cluster.state {
             ClusterState::Lost { since_ms } => Some(since_ms + margin),
@@ -498,6 +509,12 @@ impl KnowledgeBase {
             || templates.any(|it| it.writers == Writers::One || !it.runtime.restart.is_always())
     }
 
+    /// True if the next instance in `cluster` can use the capacity of the slot's live one.
+    pub(crate) fn frees_room(&self, slot: &Slot, cluster: &Name) -> bool {
+        let live = self.live(slot);
+        live.is_some_and(|(_, it)| it.cluster == *cluster && !self.is_on_drained_node(it))
+    }
+
     /// Whether a move needs new capacity in `to`. An instance that stops there before it restarts reuses its own.
     pub(crate) fn held_by_move(&self, slot: &Slot, to: &Name) -> Reservation {
         let next = self.services.get(&slot.service);
@@ -507,7 +524,7 @@ impl KnowledgeBase {
         let stops_first = self.supports(Feature::JointMoves) && self.must_stop_first(slot);
         let [has, needs] =
             [&live.template, &next.template].map(|template| Load::of(&template.requests));
-        match stops_first && live.cluster == *to && has.covers(needs) {
+        match stops_first && self.frees_room(slot, to) && has.covers(needs) {
             true => Reservation::Already,
             false => Reservation::New,
         }
@@ -557,6 +574,8 @@ impl KnowledgeBase {
             reason: Atom::default(),
             node: Atom::default(),
             endpoint: None,
+            digest: Atom::default(),
+            pull: None,
         };
         self.put_binding(slot, epoch, binding);
         // No table shows it before it has an endpoint.

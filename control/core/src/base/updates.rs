@@ -47,6 +47,9 @@ impl KnowledgeBase {
         }
         let slots = self.slots.range(name.slots());
         let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
+        let is_kept =
+            |it: &Arc<Binding>| it.state != BindingState::Stopping && self.is_current(name, it);
+        let has_instances = bindings.clone().any(is_kept);
         let serves = bindings.any(|it| it.phase == Phase::Ready && it.template == before);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else {
             return;
@@ -56,11 +59,14 @@ impl KnowledgeBase {
         let versions = &mut service.versions;
         let has_worked = trial.is_none() && (versions.has_worked || serves || has_completed);
         let links = spec.links.iter().filter(|link| link.from == name.service);
+        let goal = spec.services.get(&name.service);
         versions.earlier.push(Version {
             number: versions.current(),
             template: before,
             links: links.cloned().collect(),
+            published: goal.map(|it| it.published.clone()).unwrap_or_default(),
             since_ms: versions.since_ms,
+            image: versions.image.take(),
             verdict: if has_worked {
                 Verdict::Worked
             } else {
@@ -77,7 +83,12 @@ impl KnowledgeBase {
         let again = earlier
             .iter()
             .position(|it| it.template == service.template);
-        versions.number = again.map_or(next.saturating_add(1), |at| earlier.remove(at).number);
+        let again = again.map(|at| earlier.remove(at));
+        versions.number = again
+            .as_ref()
+            .map_or(next.saturating_add(1), |it| it.number);
+        // A version that is applied again resolves its tag anew, unless instances of it stay.
+        versions.image = again.filter(|_| has_instances).and_then(|it| it.image);
         versions.since_ms = self.log_time_ms;
         let is_fallback = |number| fallback.is_some_and(|(fallback, _)| fallback == number);
         versions.has_worked = is_fallback(versions.number);
@@ -298,21 +309,28 @@ impl KnowledgeBase {
             },
         })?;
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        self.check_quota(&with_version(&state.spec, name, &version))?;
+        let spec = with_version(&state.spec, name, &version);
+        self.check_quota(&spec)?;
+        self.check_published(&spec)?;
         self.go_back(name, &version)
     }
 
     fn go_back(&mut self, name: &ServiceName, version: &Version) -> Outcome {
         let unknown = || Refusal::UnknownService(name.clone());
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let spec = with_version(&state.spec, name, version);
+        let mut spec = with_version(&state.spec, name, version);
+        self.drop_lost_ports(&mut spec, name);
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let before = service.clone();
         // Instances that still run the version stay.
         Arc::make_mut(service).restarts = version.template.restarts;
-        self.respecify(&spec).inspect_err(|_| {
+        let applied = self.respecify(&spec).inspect_err(|_| {
             self.services.insert(name.clone(), before);
-        })
+        })?;
+        if let (Some(service), Some(image)) = (self.services.get_mut(name), &version.image) {
+            Arc::make_mut(service).versions.image = Some(image.clone());
+        }
+        Ok(applied)
     }
 }
 
@@ -330,6 +348,7 @@ fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Ap
         }
     }
     if let Some(goal) = spec.services.get_mut(&name.service) {
+        goal.published = goal.published_at(version);
         goal.image = template.image;
         goal.command = template.command;
         goal.env = template.env;

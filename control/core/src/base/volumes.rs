@@ -2,18 +2,22 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Binding, KnowledgeBase, Template};
+use self::records::{Sizes, leave_node, measured, settle_in};
+use super::{Binding, BindingState, KnowledgeBase, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal, StartMigration},
     feature::Feature,
     goal::runtime::Volume,
+    host::{NodePath, is_node_name},
     index::ObjectKey,
     migration::State,
-    name::{Name, ServiceName, Slot},
+    name::{Atom, Name, ServiceName, Slot},
     placement::{Reservation, Unfit},
     report::Phase,
     volume::{VolumeRecord, VolumeReport, VolumeState},
 };
+
+mod records;
 
 impl KnowledgeBase {
     /// Makes `cluster` the place of the volumes that an instance with `template` mounts.
@@ -23,8 +27,41 @@ impl KnowledgeBase {
         }
         let mut records = self.volumes_of(slot).to_vec();
         for volume in template.runtime.local_volumes() {
+            leave_node(&mut records, volume, cluster);
             settle_in(&mut records, volume, cluster);
         }
+        self.put_volumes(slot, records);
+    }
+
+    /// Makes a binding's node the place of the volumes that it has run on.
+    pub(super) fn locate_volumes(&mut self, slot: &Slot, epoch: u64) {
+        let binding = self.slots.get(slot).and_then(|it| it.get(&epoch));
+        let binding = binding.filter(|it| {
+            matches!(it.state, BindingState::Active | BindingState::Probing) && !it.node.is_empty()
+        });
+        let (Some(binding), Some(before)) = (binding, self.volumes.get(slot)) else {
+            return;
+        };
+        let is_left = |it: &VolumeRecord| {
+            !it.is_home() && it.node == binding.node && it.is_mounted_by(binding)
+        };
+        // Its replacement has begun with new volumes.
+        if self.is_on_drained_node(binding) && before.iter().any(is_left) {
+            return;
+        }
+        let has_run =
+            binding.endpoint.is_some() || matches!(binding.phase, Phase::Ready | Phase::Completed);
+        let mut records = before.clone();
+        for record in records
+            .iter_mut()
+            .filter(|it| it.is_home() && it.is_mounted_by(binding))
+        {
+            if has_run || record.is_used && record.node.is_empty() {
+                record.node = binding.node.clone();
+            }
+        }
+        // A node has one directory for each volume.
+        records.retain(|it| !has_run || !is_left(it));
         self.put_volumes(slot, records);
     }
 
@@ -53,6 +90,7 @@ impl KnowledgeBase {
             let has_run = binding.phase != Phase::Starting || binding.endpoint.is_some();
             let phase = if has_run { Phase::Ready } else { binding.phase };
             self.note_volume_use(&slot, &binding, phase);
+            self.locate_live_volumes(&slot);
             if self
                 .migrating(&slot)
                 .is_some_and(|it| it.state == State::Starting)
@@ -81,11 +119,18 @@ impl KnowledgeBase {
                     && binding.template.runtime.volumes.iter().any(is_same)
                     && !records.iter().any(|it| it.is_of(volume) && it.is_home())
                 {
-                    settle_in(&mut records, volume, &binding.cluster).is_used |=
-                        volume.host_path.is_some();
+                    let record = settle_in(&mut records, volume, &binding.cluster);
+                    record.is_used |= volume.host_path.is_some();
+                    record.node = binding.node.clone();
                     self.put_volumes(&slot, records);
                 }
             }
+        }
+    }
+
+    fn locate_live_volumes(&mut self, slot: &Slot) {
+        if let Some((epoch, _)) = self.live(slot) {
+            self.locate_volumes(slot, epoch);
         }
     }
 
@@ -121,11 +166,7 @@ impl KnowledgeBase {
 
     pub(super) fn abandon_volumes(&mut self, cluster: &Name) -> Outcome {
         let drained = self.drain_cluster(cluster, true)?;
-        let is_changed = self.change_volumes_in(cluster, |state| match state {
-            VolumeState::Current => Some(VolumeState::Released),
-            VolumeState::Found => Some(VolumeState::Abandoned),
-            other => Some(other),
-        });
+        let is_changed = self.change_volumes_in(cluster, VolumeState::abandoned);
         Ok(if is_changed {
             Applied::Changed
         } else {
@@ -135,10 +176,7 @@ impl KnowledgeBase {
 
     /// Withdraws the permission to leave a cluster's volumes behind.
     pub(super) fn keep_volumes(&mut self, cluster: &Name) {
-        self.change_volumes_in(cluster, |state| match state {
-            VolumeState::Released => Some(VolumeState::Current),
-            other => Some(other),
-        });
+        self.change_volumes_in(cluster, VolumeState::kept);
     }
 
     /// Drops the records of a cluster that leaves the mesh, except of data that no user has abandoned.
@@ -154,14 +192,34 @@ impl KnowledgeBase {
         cluster: &Name,
         change: impl Fn(VolumeState) -> Option<VolumeState>,
     ) -> bool {
+        self.change_volumes(cluster, |it| change(it.state))
+    }
+
+    /// The same on one node.
+    pub(super) fn change_volumes_on(
+        &mut self,
+        path: &NodePath,
+        change: impl Fn(VolumeState) -> Option<VolumeState>,
+    ) -> bool {
+        self.change_volumes(&path.cluster, |it| match it.node == path.node {
+            true => change(it.state),
+            false => Some(it.state),
+        })
+    }
+
+    fn change_volumes(
+        &mut self,
+        cluster: &Name,
+        change: impl Fn(&VolumeRecord) -> Option<VolumeState>,
+    ) -> bool {
         let all = self.volumes_in(cluster);
-        let changed = all.filter(|(_, it)| change(it.state) != Some(it.state));
+        let changed = all.filter(|(_, it)| change(it) != Some(it.state));
         let mut slots: Vec<Slot> = changed.map(|(slot, _)| slot.clone()).collect();
         slots.dedup();
         for slot in &slots {
             let records = self.volumes_of(slot).iter().cloned();
             let records = records.filter_map(|it| match it.cluster == *cluster {
-                true => change(it.state).map(|state| VolumeRecord { state, ..it }),
+                true => change(&it).map(|state| VolumeRecord { state, ..it }),
                 false => Some(it),
             });
             self.put_volumes(slot, records.collect());
@@ -207,6 +265,9 @@ impl KnowledgeBase {
             let record = settle_in(&mut records, volume, to);
             // A directory that has gone missing is made anew.
             record.is_used &= record.bytes.is_some();
+            if record.bytes.is_none() && record.host_path.is_none() {
+                record.node = Atom::default();
+            }
         }
         let mut retried = service.clone();
         retried.refused_by.remove(to);
@@ -302,19 +363,23 @@ impl KnowledgeBase {
         cluster: &Name,
         reports: &[VolumeReport],
     ) -> BTreeMap<Slot, Vec<VolumeRecord>> {
-        let mut sizes: BTreeMap<Slot, BTreeMap<&Name, u64>> = BTreeMap::new();
+        let mut sizes: BTreeMap<Slot, Sizes<'_>> = BTreeMap::new();
         for (slot, _) in self.volumes_in(cluster) {
             sizes.entry(slot.clone()).or_default();
         }
-        for report in reports {
+        for report in reports
+            .iter()
+            .filter(|it| it.node.is_empty() || is_node_name(&it.node))
+        {
             if let Some(slot) = report.id.slot() {
                 let volumes = sizes.entry(slot).or_default();
-                volumes.insert(&report.id.name, report.bytes);
+                volumes.insert((&report.id.name, &report.node), report.bytes);
             }
         }
         let changed = sizes.into_iter().filter_map(|(slot, sizes)| {
             let before = self.volumes_of(&slot);
-            let after = measured(before.to_vec(), cluster, sizes);
+            let is_worker = |node: &str| self.worker(cluster, node).is_some();
+            let after = measured(before.to_vec(), cluster, sizes, is_worker);
             (after != before).then_some((slot, after))
         });
         changed.collect()
@@ -335,64 +400,4 @@ impl KnowledgeBase {
         self.lookup.touch_facts(self.index);
         self.mark(ObjectKey::Application(slot.service.app()));
     }
-}
-
-/// Makes the copy of `volume` in `cluster` the slot's data, and abandons the others. Returns its record.
-fn settle_in<'a>(
-    records: &'a mut Vec<VolumeRecord>,
-    volume: &Volume,
-    cluster: &Name,
-) -> &'a mut VolumeRecord {
-    records.retain_mut(|it| {
-        let is_left = it.is_of(volume) && it.cluster != *cluster;
-        if is_left && it.state != VolumeState::Deleting {
-            it.state = VolumeState::Abandoned;
-        }
-        !is_left || it.is_used || it.bytes.is_some()
-    });
-    let known = records
-        .iter()
-        .position(|it| it.is_of(volume) && it.cluster == *cluster);
-    let at = known.unwrap_or_else(|| {
-        records.push(VolumeRecord {
-            name: volume.name.clone(),
-            cluster: cluster.clone(),
-            state: VolumeState::Current,
-            host_path: volume.host_path.clone(),
-            bytes: None,
-            is_used: false,
-        });
-        records.len() - 1
-    });
-    let record = &mut records[at];
-    if !record.is_home() {
-        record.state = VolumeState::Current;
-    }
-    record
-}
-
-/// A slot's records after the agent of `cluster` has listed `sizes`. A slot's data stays on record when it goes missing.
-fn measured(
-    mut records: Vec<VolumeRecord>,
-    cluster: &Name,
-    mut sizes: BTreeMap<&Name, u64>,
-) -> Vec<VolumeRecord> {
-    records.retain_mut(|record| {
-        if record.cluster != *cluster || record.host_path.is_some() {
-            return true;
-        }
-        let bytes = sizes.remove(&record.name);
-        record.bytes = bytes;
-        record.is_used |= bytes.is_some_and(|bytes| bytes > 0);
-        bytes.is_some() || record.is_home()
-    });
-    records.extend(sizes.into_iter().map(|(name, bytes)| VolumeRecord {
-        name: name.clone(),
-        cluster: cluster.clone(),
-        state: VolumeState::Found,
-        host_path: None,
-        bytes: Some(bytes),
-        is_used: bytes > 0,
-    }));
-    records
 }

@@ -26,9 +26,11 @@ use crate::{
 };
 
 mod calls;
-mod image;
+mod container;
+pub(super) mod image;
 mod policy;
 mod process;
+mod publish;
 mod runtime;
 mod update;
 
@@ -116,6 +118,7 @@ impl Check {
         let app = self.name(&document.api_version, &document.kind, &document.metadata)?;
         let spec = &document.spec;
         let services = self.services(spec);
+        self.count_published(spec, &services);
         let declared: BTreeSet<&str> = spec
             .services
             .iter()
@@ -170,7 +173,8 @@ impl Check {
 
     fn service(&mut self, path: &str, document: &ServiceDoc) -> Option<Service> {
         let line = document.name.referenced.line();
-        if document.image.is_none() && document.command.is_empty() {
+        if document.image.is_none() && document.command.is_empty() && document.entrypoint.is_none()
+        {
             self.error(
                 path,
                 line,
@@ -204,11 +208,12 @@ impl Check {
         let env = self.env(&format!("{path}.env"), document);
         let image = document.image.as_ref();
         let image = image.map(|text| self.image(&format!("{path}.image"), text));
-        let command = self.command(&format!("{path}.command"), &document.command, &env);
+        let command = self.program(path, document, &env);
         // All are evaluated before the first `?`, so that one error does not hide another.
         let policies = self.policies(path, document);
         let vips = self.vips(path, document, &policies);
         let ports = self.ports(path, &document.ports);
+        let published = self.published(path, (&document.ports, &ports), &policies);
         let requests = self.requests(path, document);
         let constraints =
             self.constraints(&format!("{path}.constraints"), line, &document.constraints);
@@ -235,6 +240,7 @@ impl Check {
             runtime,
             update,
             spread,
+            published,
         })
     }
 
@@ -331,6 +337,7 @@ impl Check {
             ("labels", document.labels.len(), "entries", MAX_LABELS),
             ("labels", labels.sum(), "bytes", MAX_CONSTRAINT_BYTES),
             ("residency", regions.sum(), "bytes", MAX_CONSTRAINT_BYTES),
+            ("cluster", document.cluster.0.len(), "entries", MAX_LABELS),
         ] {
             if amount > most {
                 let message = format!(
@@ -353,6 +360,9 @@ impl Check {
                 .filter_map(|(i, text)| self.word(&format!("{path}.tier[{i}]"), text, &tiers))
                 .collect(),
             residency: document.residency.iter().map(|t| t.value.clone()).collect(),
+            clusters: (document.cluster.0.iter())
+                .filter_map(|text| self.parse(&format!("{path}.cluster"), text))
+                .collect(),
         }
     }
 

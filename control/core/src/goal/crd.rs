@@ -125,11 +125,16 @@ fn schema<T: JsonSchema>() -> Value {
 /// A JSON Schema as a structural one: each node has one type and no alternatives.
 fn structural(schema: &Value) -> Value {
     let alternatives = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
-    let first = alternatives
-        .into_iter()
-        .flatten()
-        .find(|it| it["type"] != "null");
-    let mut node = first.map_or_else(|| json!({}), structural);
+    let alternatives = alternatives.into_iter().flatten();
+    let mut alternatives = alternatives.filter(|it| it["type"] != "null");
+    let mut node = match alternatives.next() {
+        // A structural schema can admit two types only by naming none.
+        Some(first) if alternatives.any(|it| it["type"] != first["type"]) => {
+            json!({ "x-kubernetes-preserve-unknown-fields": true })
+        }
+        Some(first) => structural(first),
+        None => json!({}),
+    };
     for key in ["description", "required", "type"] {
         if let Some(value) = schema.get(key) {
             node[key] = value.clone();
@@ -157,13 +162,11 @@ fn loosen(schema: &mut Value, field: &str) {
     let Some(node) = schema.as_object_mut() else {
         return;
     };
-    if field == "env" && node.remove("additionalProperties").is_some() {
-        // A mapping or a list, which a structural schema can only say by naming no type.
+    if field == "publish" {
+        // A boolean, a number or a mapping.
         node.remove("type");
-        node.insert(
-            "x-kubernetes-preserve-unknown-fields".to_owned(),
-            json!(true),
-        );
+        let extension = "x-kubernetes-preserve-unknown-fields";
+        node.insert(extension.to_owned(), json!(true));
     }
     if node.get("type").is_some_and(|it| it == "string") {
         node.remove("type");
@@ -209,6 +212,12 @@ mod tests {
             let mut node = service[field].as_object().unwrap().clone();
             node.remove("description");
             assert_eq!(Value::from(node), json!({ extension: true }), "{field}");
+        }
+        let constraints = &service["constraints"]["properties"];
+        let logins = &service["imagePullSecrets"]["items"];
+        for node in [&constraints["arch"], &constraints["cluster"], logins] {
+            assert_eq!(node["x-kubernetes-preserve-unknown-fields"], true);
+            assert_eq!(node["type"], Value::Null);
         }
     }
 

@@ -9,12 +9,15 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 pub(super) use self::{
+    lists::{SecretName, Words},
     runtime::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, VolumeDoc},
     variables::{Value, Variable, Variables},
 };
 
 use super::yaml::Numeral;
 
+mod lists;
+mod publish;
 mod runtime;
 mod variables;
 
@@ -113,6 +116,28 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub(super) command: Vec<Text>,
+    /// Like `command`, but always a program of the image, in place of its entrypoint.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>")]
+    pub(super) entrypoint: Option<Vec<Text>>,
+    /// Arguments of the image's entrypoint, in place of the image's own.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub(super) args: Vec<Text>,
+    /// Secrets of the namespace with logins to the image's registry.
+    #[serde(default)]
+    #[schemars(with = "Vec<SecretName>")]
+    pub(super) image_pull_secrets: Vec<Spanned<SecretName>>,
+    /// The container may write only to its volumes.
+    #[serde(default)]
+    pub(super) read_only_root: bool,
+    /// `none`: instances reach only their links; `host` when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<super::runtime::Egress>")]
+    pub(super) egress: Option<Text>,
+    /// Labels that the node must have.
+    #[serde(default)]
+    pub(super) node_selector: BTreeMap<String, String>,
     /// The ports that its addresses answer.
     #[serde(default)]
     pub(super) ports: Vec<PortDoc>,
@@ -232,6 +257,10 @@ pub(super) struct PortDoc {
     #[serde(default)]
     #[schemars(with = "bool", extend("default" = false))]
     pub(super) follow: Option<Spanned<bool>>,
+    /// Opens a port on nodes that leads to this one: `true`, a number, or `port` and `clusters`. Without `clusters`, in those where the service runs.
+    #[serde(default)]
+    #[schemars(with = "Option<publish::Publish>")]
+    pub(super) publish: Option<Spanned<publish::Publish>>,
 }
 
 /// Resources that one instance needs.
@@ -267,6 +296,12 @@ pub(super) struct ConstraintsDoc {
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub(super) residency: Vec<Text>,
+    /// Any of these clusters: one name, or a list.
+    #[serde(default)]
+    pub(super) cluster: Words,
+    /// Any of these architectures of the node, such as `amd64` or `arm64`: one name, or a list.
+    #[serde(default)]
+    pub(super) arch: Words,
     /// GPUs that one instance needs; the same as `requests.gpu`.
     #[serde(default)]
     #[schemars(with = "Option<u32>")]

@@ -120,6 +120,33 @@ impl Runtime {
         *self == Self::default()
     }
 
+    /// The first field of [`Feature::Containers`](crate::feature::Feature::Containers) that is set, by its name in goal files.
+    #[must_use]
+    pub fn container_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("args", !self.args.is_empty()),
+            ("readOnlyRoot", self.read_only_root),
+            ("imagePullSecrets", !self.image_pull_secrets.is_empty()),
+            ("entrypoint", self.in_image),
+            ("egress", !self.egress.is_host()),
+        ];
+        let mut fields = fields.into_iter();
+        fields.find_map(|(field, is_set)| is_set.then_some(field))
+    }
+
+    /// The first field that is set and restricts the nodes, likewise.
+    #[must_use]
+    pub fn node_field(&self) -> Option<&'static str> {
+        let arch = (!self.arch.is_empty()).then_some("constraints.arch");
+        arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
+    }
+
+    /// The secrets that an instance needs, for itself or for its image. One may come twice.
+    pub fn secret_names(&self) -> impl Iterator<Item = &Name> {
+        let own = self.secrets.iter().map(|it| &it.name);
+        own.chain(&self.image_pull_secrets)
+    }
+
     /// The volumes whose data is in one cluster only.
     pub fn local_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.iter().filter(|volume| volume.is_local())

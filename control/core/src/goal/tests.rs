@@ -1,5 +1,6 @@
 use super::*;
 
+mod containers;
 mod limits;
 mod process;
 mod runtime;

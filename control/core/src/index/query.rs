@@ -103,6 +103,8 @@ impl Index {
             .flat_map(|caller| self.nodes_with(caller))
             .cloned()
             .collect();
+        let publishing = self.publishing(service);
+        nodes.extend(publishing.flat_map(|cluster| peers::nodes_of(kb, cluster)));
         if self.granting.is_empty() {
             return nodes;
         }
@@ -147,6 +149,15 @@ impl Index {
     pub(crate) fn on(&self, cluster: &Name, node: &str) -> impl Iterator<Item = &ServiceName> {
         let services = self.hosted.get(cluster).and_then(|nodes| nodes.get(node));
         services.into_iter().flatten()
+    }
+
+    /// The label keys that any node selector names.
+    pub(crate) fn selected_labels(&self) -> BTreeSet<&str> {
+        self.selected
+            .values()
+            .flatten()
+            .map(String::as_str)
+            .collect()
     }
 
     /// Reserved capacity per node. The empty name holds bindings that have no node yet.

@@ -54,6 +54,22 @@ fn a_large_mesh_is_joined_by_its_landmarks_and_by_its_traffic() {
 }
 
 #[test]
+fn a_joined_host_is_a_peer_of_its_whole_cluster_in_a_large_mesh_too() {
+    let mut world = large();
+    let level = crate::feature::LEVEL;
+    world
+        .one(crate::command::Command::RaiseLevel { level })
+        .unwrap();
+    let (worker, plain) = (place("edge", "n9"), place("edge", "n7"));
+    for (managed_by, count) in [(Some(crate::host::ManagedBy::Worker), NODES - 1), (None, 1)] {
+        world.host("edge/n9").managed_by = managed_by;
+        world.step();
+        assert_eq!(peers(&world, &worker).len(), count);
+        assert_eq!(peers(&world, &plain).contains(&worker), count > 1);
+    }
+}
+
+#[test]
 fn a_node_with_another_key_concerns_its_peers_alone() {
     let mut world = large();
     let mut changed = |cluster: &str, node: &str| {

@@ -1,11 +1,12 @@
 //! Hard constraints: why a slot cannot run in a cluster, each reason with its numbers.
 
-use super::{ReportAge, Site, View};
+use super::{ReportAge, Site, View, hosts::Usable};
 use crate::{
     feature::Feature,
     goal::{self, Bytes, Cpu, Latency, PolicyName, Spread},
     name::{Atom, Name, ServiceName, Slot},
     report::{PathCause, Phase, Tier},
+    text::listed,
     volume::Objection,
 };
 
@@ -53,6 +54,11 @@ pub enum Unfit {
     },
     #[error("data: {0}")]
     Volume(Objection),
+    #[error("cluster: needs {0}")]
+    Cluster(String),
+    /// No ready and undrained node has the architecture, the labels or a container runtime.
+    #[error("{0}")]
+    NoNode(String),
     #[error("tier: needs {need}, is {is}")]
     Tier { need: String, is: &'static str },
     #[error("label: needs {key}={need}, has {}", has.as_deref().map_or_else(|| "none".to_owned(), |v| format!("{key}={v}")))]
@@ -138,11 +144,16 @@ fn tier_name(tier: Tier) -> &'static str {
 impl Site {
     /// The number of a service's replicas that the cluster may hold; `None` before the feature's level. A running
     /// replica counts the nodes that are away too, since they hold the replicas that must leave.
-    pub(super) fn most_replicas(&self, spread: Spread, held: Reservation) -> Option<usize> {
+    pub(super) fn most_replicas(
+        &self,
+        spread: Spread,
+        held: Reservation,
+        usable: &Usable,
+    ) -> Option<usize> {
         let nodes = self.nodes?;
         Some(match (spread, held) {
             (Spread::Cluster, _) => 1,
-            (Spread::Node, Reservation::New) => nodes.ready,
+            (Spread::Node, Reservation::New) => usable.nodes,
             (Spread::Node, Reservation::Already) => nodes.all,
         })
     }
@@ -166,10 +177,15 @@ impl View<'_> {
         reasons.retain(|it| *it != Unfit::Drained || !self.kb.is_tied(slot, name));
         reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
         self.constraints(goal, name, &mut reasons);
-        if held == Reservation::New {
-            self.capacity(goal, name, &mut reasons);
+        // The same on a drained node, whose capacity only the agent counts.
+        if self.kb.is_tied_to_drained_node(slot, name) {
+            reasons.retain(|it| !matches!(it, Unfit::NoNode(_)));
+        } else {
+            if held == Reservation::New {
+                self.capacity((slot, goal), name, &mut reasons);
+            }
+            reasons.extend(self.spread(slot, name, held));
         }
-        reasons.extend(self.spread(slot, name, held));
         reasons.extend(self.breaks(slot, name));
         reasons.extend(self.stranded_users(slot, name));
         self.latency(slot, name, &mut reasons);
@@ -181,13 +197,15 @@ impl View<'_> {
         let spread = self.goal(slot)?.spread?;
         let live = self.kb.live(slot);
         let serves_here =
-            live.is_some_and(|(_, it)| it.cluster == *name && it.phase == Phase::Ready);
+            live.is_some_and(|(_, it)| it.phase == Phase::Ready) && self.kb.frees_room(slot, name);
         let held = if serves_here {
             Reservation::Already
         } else {
             held
         };
-        let nodes = self.site(name)?.most_replicas(spread, held)?;
+        let nodes =
+            self.site(name)?
+                .most_replicas(spread, held, &self.usable(&slot.service, name))?;
         let replicas = self.slots_of(&slot.service);
         let others = replicas.filter(|(instance, at)| *instance != slot.instance && *at == name);
         let others = others.count();
@@ -222,6 +240,9 @@ impl View<'_> {
                 reasons.push(Unfit::Refused(refused.reason.clone()));
             }
             reasons.extend(self.missing_secrets(slot));
+            if site.report != ReportAge::Never {
+                reasons.extend(self.missing_node(&slot.service, site));
+            }
         }
         reasons
     }
@@ -230,11 +251,11 @@ impl View<'_> {
     fn missing_secrets(&self, slot: &Slot) -> impl Iterator<Item = Unfit> {
         let namespace = &slot.service.namespace;
         let named = self.goal(slot).into_iter();
-        let named = named.flat_map(|goal| &goal.runtime.secrets);
-        let missing = named.filter(|it| self.kb.secrets.get(namespace, &it.name).is_none());
+        let named = named.flat_map(|goal| goal.runtime.secret_names());
+        let missing = named.filter(|it| self.kb.secrets.get(namespace, it).is_none());
         missing.map(|it| Unfit::Secret {
             namespace: namespace.clone(),
-            name: it.name.clone(),
+            name: it.clone(),
         })
     }
 
@@ -244,6 +265,13 @@ impl View<'_> {
             return;
         };
         let want = &goal.constraints;
+        if !want.clusters.is_empty() && !want.clusters.contains(name) {
+            let names = listed(want.clusters.iter().map(Name::as_str));
+            reasons.push(Unfit::Cluster(match want.clusters.len() {
+                1 => names,
+                _ => format!("one of {names}"),
+            }));
+        }
         if !want.tiers.is_empty() && !want.tiers.contains(&site.tier) {
             let need: Vec<&str> = want.tiers.iter().map(|tier| tier_name(*tier)).collect();
             reasons.push(Unfit::Tier {
@@ -275,8 +303,13 @@ impl View<'_> {
         }
     }
 
-    fn capacity(&self, goal: &goal::Service, name: &Name, reasons: &mut Vec<Unfit>) {
-        let room = self.room(name);
+    fn capacity(
+        &self,
+        (slot, goal): (&Slot, &goal::Service),
+        name: &Name,
+        reasons: &mut Vec<Unfit>,
+    ) {
+        let room = self.room(&slot.service, name);
         let needs = &goal.requests;
         let cpu = |milli: u64| Cpu::milli(milli).to_string();
         let memory = |bytes: u64| Bytes::new(bytes).to_string();

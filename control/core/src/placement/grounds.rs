@@ -17,11 +17,16 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::STALE_MS;
+use super::{
+    STALE_MS,
+    hosts::{self, GroupRoom, HostGroup},
+};
 use crate::{
     base::{Cluster, ClusterState, KnowledgeBase},
+    command::Reason,
     feature::Feature,
     goal::Requests,
+    migration::State,
     name::{Name, Slot},
     paths::ClusterPaths,
     report::Tier,
@@ -39,9 +44,9 @@ pub struct Grounds {
 /// A cluster as placement sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// Reserved capacity.
+    /// Reserved capacity, except on drained nodes.
     pub booked: Load,
-    /// The total of its ready nodes.
+    /// The total of its ready nodes that are not drained.
     pub capacity: Load,
     /// Carbon intensity of its power, grams of CO2 equivalent per kWh.
     pub carbon_g_kwh: u64,
@@ -53,6 +58,9 @@ pub struct Site {
     pub egress_price_ueur_gib: u64,
     /// The most that one node has free, in each dimension.
     pub freest: Load,
+    /// Those nodes by their kinds; empty if nothing is known of any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostGroup>,
     pub is_drained: bool,
     pub is_lost: bool,
     pub labels: BTreeMap<String, String>,
@@ -70,7 +78,14 @@ pub struct Site {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCount {
     pub all: usize,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub drained: usize,
+    /// Without the drained ones.
     pub ready: usize,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// The age of a cluster's last report.
@@ -127,7 +142,7 @@ impl Load {
     }
 
     /// The larger of both in each dimension.
-    fn or_more(self, other: Self) -> Self {
+    pub(super) fn or_more(self, other: Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.max(other.cpu_milli),
             memory: self.memory.max(other.memory),
@@ -142,16 +157,19 @@ impl Site {
         kb: &KnowledgeBase,
         cluster: &Cluster,
         (promised, planned): (impl Iterator<Item = (&'a str, Load)>, Load),
+        selected: &BTreeSet<&str>,
         now_ms: u64,
     ) -> Self {
-        let promised: BTreeMap<&str, Load> = promised.collect();
+        let is_drained = |node: &str| cluster.drained_nodes.contains_key(node);
+        let promised: BTreeMap<&str, Load> =
+            promised.filter(|(node, _)| !is_drained(node)).collect();
         let booked = promised.values().copied().fold(planned, Load::plus);
         let facts = &cluster.facts;
-        let [mut capacity, mut freest] = [Load::default(); 2];
-        for (name, node) in &cluster.nodes {
-            if !node.report.ready {
-                continue;
-            }
+        let usable = cluster
+            .nodes
+            .iter()
+            .filter(|(name, node)| node.report.ready && !is_drained(name));
+        let usable = usable.map(|(name, node)| {
             let has = Load {
                 cpu_milli: node.report.cpu_milli,
                 memory: node.report.memory_bytes,
@@ -159,12 +177,20 @@ impl Site {
             };
             // The empty name holds bindings that have no node yet.
             let taken = promised.get(name.as_str()).filter(|_| !name.is_empty());
-            capacity = capacity.plus(has);
-            freest = freest.or_more(has.minus(taken.copied().unwrap_or_default()));
-        }
+            (
+                &node.report.host,
+                GroupRoom::of_node(has, taken.copied().unwrap_or_default()),
+            )
+        });
+        let usable: Vec<_> = usable.collect();
+        let rooms = usable.iter().map(|(_, room)| *room);
+        let GroupRoom {
+            capacity, freest, ..
+        } = rooms.fold(GroupRoom::default(), GroupRoom::plus);
         let nodes = NodeCount {
             all: cluster.nodes.len(),
-            ready: cluster.nodes.values().filter(|it| it.report.ready).count(),
+            drained: cluster.drained_nodes.len(),
+            ready: usable.len(),
         };
         let age_ms = now_ms.saturating_sub(cluster.reported_ms);
         Self {
@@ -186,6 +212,7 @@ impl Site {
             capacity,
             booked,
             freest,
+            hosts: hosts::groups(usable.into_iter(), selected),
             nodes: kb.supports(Feature::Spread).then_some(nodes),
         }
     }
@@ -198,19 +225,45 @@ fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
         .unwrap_or_default()
 }
 
+/// The slots that have stopped first to leave a drained node, each with its target. They hold no capacity there yet.
+fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
+    let has_drains = kb.clusters.values().any(|it| !it.drained_nodes.is_empty());
+    let migrations = kb.migrations.iter().take_while(move |_| has_drains);
+    let stopping = migrations.filter(|(slot, it)| {
+        let is_beside_drain = || {
+            kb.clusters
+                .get(&it.from)
+                .is_some_and(|it| !it.drained_nodes.is_empty())
+        };
+        it.state == State::Stopping
+            && it.reason == Reason::Constraint
+            && is_beside_drain()
+            && kb.live(slot).is_none()
+    });
+    stopping.map(|(slot, it)| (slot, &it.to))
+}
+
 impl Grounds {
     /// Captures all clusters at `now_ms`.
     #[must_use]
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let index = kb.index();
         let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
-        for (slot, it) in &kb.moves {
-            let booked = planned.entry(&it.to).or_default();
+        let moves = kb.moves.iter().map(|(slot, it)| (slot, &it.to));
+        for (slot, to) in moves.chain(evicted(kb)) {
+            let booked = planned.entry(to).or_default();
             *booked = booked.plus(needs(kb, slot));
         }
+        let selected = index.selected_labels();
         let site = |(name, cluster): (&Name, &Cluster)| {
             let planned = planned.get(name).copied().unwrap_or_default();
-            let site = Site::of(kb, cluster, (index.promised(name), planned), now_ms);
+            let site = Site::of(
+                kb,
+                cluster,
+                (index.promised(name), planned),
+                &selected,
+                now_ms,
+            );
             (name.clone(), site)
         };
         Self {
@@ -220,10 +273,11 @@ impl Grounds {
         }
     }
 
-    /// Captures one cluster, and only the round-trip times between `near`.
+    /// Captures one cluster for `slot`, and only the round-trip times between `near`.
     pub(super) fn around(
         kb: &KnowledgeBase,
         now_ms: u64,
+        slot: &Slot,
         (cluster, near): (&Name, &BTreeSet<Name>),
     ) -> Self {
         let index = kb.index();
@@ -232,10 +286,18 @@ impl Grounds {
             ..Self::default()
         };
         if let Some(known) = kb.clusters.get(cluster) {
-            let planned = kb.moves.iter().filter(|(_, it)| it.to == *cluster);
+            let moves = kb.moves.iter().map(|(slot, it)| (slot, &it.to));
+            let others = evicted(kb).filter(|(other, _)| *other != slot);
+            let planned = moves.chain(others).filter(|(_, to)| *to == cluster);
             let planned = planned.map(|(slot, _)| needs(kb, slot));
             let planned = planned.fold(Load::default(), Load::plus);
-            let site = Site::of(kb, known, (index.promised(cluster), planned), now_ms);
+            let site = Site::of(
+                kb,
+                known,
+                (index.promised(cluster), planned),
+                &index.selected_labels(),
+                now_ms,
+            );
             grounds.clusters.insert(cluster.clone(), site);
         }
         for a in near {

@@ -68,7 +68,7 @@ impl<'p> Layout<'p> {
     pub(super) fn place(&mut self, slot: SlotNumber, cluster: usize) {
         self.put(slot, cluster);
         if let Some(booked) = self.booked.get_mut(cluster) {
-            *booked = booked.plus(self.problem.services[slot.service].needs);
+            *booked = booked.plus(self.problem.load(slot, cluster));
         }
     }
 
@@ -84,7 +84,7 @@ impl<'p> Layout<'p> {
             }
         }
         if let Some(booked) = self.booked.get_mut(cluster) {
-            *booked = booked.minus(self.problem.services[slot.service].needs);
+            *booked = booked.minus(self.problem.load(slot, cluster));
         }
         Some(cluster)
     }
@@ -157,18 +157,16 @@ impl<'p> Layout<'p> {
 
     /// Whether a demanded spread allows one more of the service's slots in the cluster.
     fn is_apart(&self, service: usize, cluster: usize, held: Reservation) -> bool {
-        let spread = self.problem.services[service].goal.and_then(|it| it.spread);
-        let most = spread.and_then(|it| self.problem.sites[cluster].most_replicas(it, held));
+        let (site, own) = (self.problem.sites[cluster], &self.problem.services[service]);
+        let spread = own.goal.and_then(|it| it.spread);
+        let most = spread.and_then(|it| site.most_replicas(it, held, &own.usable[cluster]));
         most.is_none_or(|most| (self.count(service, cluster) as usize) < most)
     }
 
     fn has_room(&self, service: usize, cluster: usize) -> bool {
-        let (site, needs) = (
-            self.problem.sites[cluster],
-            self.problem.services[service].needs,
-        );
-        let free = site.capacity.minus(self.booked[cluster]);
-        free.covers(needs) && site.freest.covers(needs)
+        let (site, own) = (self.problem.sites[cluster], &self.problem.services[service]);
+        let usable = &own.usable[cluster];
+        usable.free(site, self.booked[cluster]).covers(own.needs) && usable.freest.covers(own.needs)
     }
 
     /// Whether no link with a limit would be too long, as far as its other end is placed.

@@ -17,6 +17,7 @@ use super::{
     Parts, Reservation, View,
     breaks::{Origin, Role, Users},
     grounds::{Grounds, Load, Site},
+    hosts::Usable,
     layout::Layout,
     objective::{Rates, Traffic, alone, joining},
     reach::Reach,
@@ -64,6 +65,10 @@ pub(super) struct Service<'v> {
     pub(super) users: Users<usize>,
     /// Per cluster; independent of trial placements.
     fits: Vec<Fit>,
+    /// Per cluster: the nodes that can run it.
+    pub(super) usable: Vec<Usable>,
+    /// The clusters of its slots on drained nodes, by instance.
+    drained: BTreeMap<u32, usize>,
     /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
     homes: BTreeMap<u32, Vec<usize>>,
     /// An instance's own cost per cluster, without crowding.
@@ -274,8 +279,23 @@ impl<'v> Problem<'v> {
             let homes = (0..self.sites.len()).filter(is_home);
             (slot.instance, homes.collect())
         };
+        let node_needs = self.view.node_needs(&name);
+        let has_drains = self
+            .sites
+            .iter()
+            .any(|it| it.nodes.is_some_and(|it| it.drained > 0));
+        let slots = kb.slots.range(name.slots()).take_while(|_| has_drains);
+        let drained = slots.filter_map(|(slot, _)| {
+            Some((slot.instance, self.cluster(self.view.drained_place(slot)?)?))
+        });
         Service {
             goal: Some(goal),
+            usable: self
+                .sites
+                .iter()
+                .map(|it| it.usable(node_needs.as_ref()))
+                .collect(),
+            drained: drained.collect(),
             homes: kb.volumes.range(name.slots()).map(homes).collect(),
             needs,
             joining: match kb.supports(Feature::Spread) {
@@ -307,6 +327,8 @@ impl<'v> Problem<'v> {
                 origins: Vec::new(),
                 users: Users::default(),
                 fits: Vec::new(),
+                usable: Vec::new(),
+                drained: BTreeMap::new(),
                 homes: BTreeMap::new(),
                 alone: Vec::new(),
             });
@@ -348,6 +370,15 @@ impl<'v> Problem<'v> {
 
     pub(super) fn name(&self, cluster: usize) -> &'v Name {
         self.names[cluster]
+    }
+
+    /// The capacity that a slot holds in a cluster: none while it is on a drained node there.
+    pub(super) fn load(&self, slot: SlotNumber, cluster: usize) -> Load {
+        let service = &self.services[slot.service];
+        match service.drained.get(&slot.instance) == Some(&cluster) {
+            true => Load::default(),
+            false => service.needs,
+        }
     }
 
     pub(super) fn fit(&self, service: usize, cluster: usize) -> Fit {

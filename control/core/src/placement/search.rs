@@ -39,8 +39,15 @@ pub struct Task {
     pub movable: BTreeSet<Slot>,
     /// Bound slots that move only where they may not stay.
     pub settled: BTreeSet<Slot>,
-    /// Clusters that a slot must not go to.
+    /// Clusters that a slot must not go to, or stay in.
     pub avoid: BTreeMap<Slot, Name>,
+}
+
+impl Task {
+    /// True if a bound slot may not stay in its cluster.
+    pub(crate) fn must_leave(&self, view: &View<'_>, slot: &Slot) -> bool {
+        self.avoid.contains_key(slot) || !view.fits_where_it_is(slot)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -167,7 +174,7 @@ pub fn place(view: &View<'_>, app: &AppName, task: &Task) -> Answer {
     }
     let problem = Problem::of(&now, app);
     let numbered = NumberedTask::of(task, &problem);
-    let is_misplaced = |slot: &SlotNumber| !now.fits_where_it_is(&problem.slot(*slot));
+    let is_misplaced = |slot: &SlotNumber| task.must_leave(&now, &problem.slot(*slot));
     let movable = numbered.movable.iter();
     let misplaced = movable.filter(|(slot, _)| is_misplaced(slot));
     let must = NumberedTask {
@@ -411,8 +418,11 @@ fn answer(
         let mut decide = || {
             let mut others = others(&mut scratch, &mut named, number, &slot);
             if let Some(left) = task.avoid.get(&slot) {
-                let why = "it is lost, or did not become ready, there".to_owned();
-                others.insert(left.clone(), Lost::Refused(vec![why]));
+                let why = match task.pending.contains(&slot) {
+                    true => "it is lost, or did not become ready, there",
+                    false => "its node there is drained, and no other takes it",
+                };
+                others.insert(left.clone(), Lost::Refused(vec![why.to_owned()]));
             }
             Decision {
                 cluster: cluster.clone(),
@@ -426,10 +436,10 @@ fn answer(
         if task.pending.contains(&slot) {
             answer.binds.push((slot.clone(), decide()));
         } else if now.at(&slot) != Some(cluster) {
-            let reason = if now.fits_where_it_is(&slot) {
-                Reason::Goal
-            } else {
+            let reason = if task.must_leave(now, &slot) {
                 Reason::Constraint
+            } else {
+                Reason::Goal
             };
             answer.moves.push((slot.clone(), reason, decide()));
         }

@@ -126,7 +126,7 @@ impl<'a> View<'a> {
             near.extend(is.placed.values().flat_map(BTreeMap::values).cloned());
             near.insert(cluster.clone());
         }
-        is.grounds = Arc::new(Grounds::around(kb, now_ms, (cluster, &near)));
+        is.grounds = Arc::new(Grounds::around(kb, now_ms, slot, (cluster, &near)));
         if is.has_breaks() {
             let calls = Call::around(kb, &slot.service);
             is.note_ends(kb, &calls);
@@ -289,8 +289,23 @@ impl<'a> View<'a> {
 
     /// Takes a slot out that is to be bound anew, wherever it was.
     pub(super) fn forget(&mut self, slot: &Slot) {
+        let uncounted = self.drained_place(slot).cloned();
+        let uncounted = uncounted.map(|cluster| (self.booked(&cluster), cluster));
         self.unplace(slot);
+        if let Some((booked, cluster)) = uncounted {
+            self.booked.insert(cluster, booked);
+        }
         self.forgotten.insert(slot.clone());
+    }
+
+    /// The slot's cluster if it is on a drained node there, where it holds none of the cluster's capacity.
+    pub(super) fn drained_place(&self, slot: &Slot) -> Option<&Name> {
+        let (_, live) = self
+            .kb
+            .live(slot)
+            .filter(|(_, it)| self.kb.is_on_drained_node(it))?;
+        self.bound(slot)
+            .filter(|it| **it == live.cluster && self.kb.migrating(slot).is_none())
     }
 
     /// A cluster's reserved capacity, including trials.
@@ -299,14 +314,16 @@ impl<'a> View<'a> {
         tried.unwrap_or_else(|| self.site(name).map(|site| site.booked).unwrap_or_default())
     }
 
-    pub(super) fn room(&self, name: &Name) -> ClusterCapacity {
+    /// The capacity of the cluster's nodes that can run the service.
+    pub(super) fn room(&self, service: &ServiceName, name: &Name) -> ClusterCapacity {
         let Some(site) = self.site(name) else {
             return ClusterCapacity::default();
         };
+        let usable = self.usable(service, name);
         ClusterCapacity {
-            capacity: site.capacity,
-            free: site.capacity.minus(self.booked(name)),
-            freest: site.freest,
+            capacity: usable.capacity,
+            free: usable.free(site, self.booked(name)),
+            freest: usable.freest,
         }
     }
 

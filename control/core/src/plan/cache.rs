@@ -53,7 +53,7 @@ enum PlanResult {
     /// It could move but is best where it is. Its needs may change at this time (ms).
     Best(u64),
     /// Its needs cannot be met.
-    Nothing(PlacementNeeds),
+    Nothing(Box<PlacementNeeds>),
 }
 
 impl InputVersions {
@@ -111,7 +111,7 @@ impl PlanCache {
         let until_ms = until_ms.max(when.now_ms.saturating_add(self.lasts_ms));
         let found = match wants.is_choice() {
             true => PlanResult::Best(until_ms),
-            false => PlanResult::Nothing(wants),
+            false => PlanResult::Nothing(Box::new(wants)),
         };
         self.looks.insert(app, PlanCacheEntry { when, found });
     }
@@ -124,7 +124,7 @@ impl PlanCache {
         wants: &PlacementNeeds,
     ) -> bool {
         let last = self.last(app, when);
-        last.is_some_and(|it| matches!(&it.found, PlanResult::Nothing(last) if last == wants))
+        last.is_some_and(|it| matches!(&it.found, PlanResult::Nothing(last) if **last == *wants))
     }
 
     /// The same check without computing its needs.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Inputs, updates,
+    Inputs, evictions, updates,
     wants::{PlacementNeeds, are_joined, drained_since},
 };
 use crate::{
@@ -41,6 +41,7 @@ pub(super) fn place_application(
         .task
         .pending
         .retain(|slot| !orders.bind_in_drained_home(slot));
+    let evicted = evictions::split(orders.view, kb, &mut wants, orders.budget);
     let FeasiblePlan {
         answer, is_group, ..
     } = orders.decide(app, &wants);
@@ -81,6 +82,14 @@ pub(super) fn place_application(
         to: planned.to.clone(),
         decision: Some(planned.decision.clone()),
         is_planned: true,
+        way: None,
+    }));
+    moves.extend(evicted.into_iter().map(|(slot, to)| Move {
+        slot,
+        reason: Reason::Constraint,
+        to,
+        decision: None,
+        is_planned: false,
         way: None,
     }));
     let has_planned = !wants.planned.is_empty();
@@ -207,10 +216,13 @@ impl<'o> CommandBuilder<'o, '_> {
         pace.or_insert_with(|| Pace::of(kb, service, now_ms))
     }
 
-    /// Binds a slot whose data is in a drained cluster, which the search never chooses. Returns true for such a slot.
+    /// Binds a slot whose data is in a drained cluster or node, which the search never chooses. Returns true for such a slot.
     fn bind_in_drained_home(&mut self, slot: &Slot) -> bool {
         let home = self.kb.data_of(slot).map(|it| &it.cluster);
-        let Some(home) = home.filter(|home| drained_since(self.kb, home).is_some()) else {
+        let is_drained = |home: &&Name| {
+            drained_since(self.kb, home).is_some() || self.kb.is_tied_to_drained_node(slot, home)
+        };
+        let Some(home) = home.filter(is_drained) else {
             return false;
         };
         let decision = Decision {
@@ -271,7 +283,7 @@ impl<'o> CommandBuilder<'o, '_> {
         }
         // If the group cannot move together, try its slots one by one.
         let leaving = task.movable.iter().chain(&task.settled);
-        let leaving = leaving.filter(|slot| !self.view.fits_where_it_is(slot));
+        let leaving = leaving.filter(|slot| task.must_leave(self.view, slot));
         let alone = task.pending.iter().chain(leaving).take(JOINED).map(|slot| {
             let only = |all: &BTreeSet<Slot>| all.get(slot).cloned().into_iter().collect();
             let avoid = task.avoid.get_key_value(slot);
@@ -434,7 +446,7 @@ impl<'o> CommandBuilder<'o, '_> {
             let count = left.len();
             for it in left {
                 let kb = self.kb;
-                let Some((source, binding)) = kb.live(&it.slot).filter(|_| self.has_turn(&it.slot))
+                let Some((source, _)) = kb.live(&it.slot).filter(|_| self.has_turn(&it.slot))
                 else {
                     waiting.push(it);
                     continue;
@@ -450,7 +462,7 @@ impl<'o> CommandBuilder<'o, '_> {
                         continue;
                     }
                 };
-                let is_in_place = way == Way::StopFirst && binding.cluster == it.to;
+                let is_in_place = way == Way::StopFirst && kb.frees_room(&it.slot, &it.to);
                 let held = match is_in_place && kb.supports(Feature::Rollouts) {
                     true => Reservation::Already,
                     false => kb.held_by_move(&it.slot, &it.to),

@@ -9,7 +9,10 @@ use crate::{
 };
 
 mod data;
+mod drains;
 mod footprint;
+mod hosts;
+mod images;
 mod jobs;
 mod limits;
 mod lost;
@@ -48,6 +51,21 @@ fn newest() -> World {
     let level = crate::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world
+}
+
+/// The same on joined hosts, with a registry that has `web:1` and `web:2`.
+fn on_workers() -> World {
+    let mut world = newest();
+    world.use_workers();
+    world.registry.push("web:1", '1', &["amd64", "arm64"]);
+    world.registry.push("web:2", '2', &["amd64", "arm64"]);
+    world
+}
+
+/// Applies [`single`] and waits until nothing is planned.
+fn deploy(world: &mut World, fields: &str) {
+    world.apply(&single(fields)).unwrap();
+    world.settle();
 }
 
 /// The reasons of a verdict, as users see them; empty if the cluster is eligible.

@@ -99,7 +99,10 @@ pub(super) fn target(
 
 /// Whether the slot's new version has room once its instance has stopped.
 fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
-    let Some(goal) = kb.goal(&slot.service) else {
+    let Some(goal) = kb
+        .goal(&slot.service)
+        .filter(|_| !kb.is_on_drained_node(binding))
+    else {
         return false;
     };
     let (has, needs) = (
@@ -157,7 +160,7 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
                 let waited_ms = if was_ready {
                     overdue_after_ready((kb, inputs, now_ms), binding)
                 } else {
-                    overdue_at_start(inputs, binding, now_ms)
+                    overdue_at_start((kb, inputs, now_ms), binding)
                 };
                 if let Some(waited_ms) = waited_ms {
                     let (cluster, reason, seconds) =
@@ -174,9 +177,13 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
     kb.updates.iter().filter_map(verdict).collect()
 }
 
-/// The age of an instance that has never been ready, if that is too long.
-fn overdue_at_start(inputs: &Inputs, binding: &Binding, now_ms: u64) -> Option<u64> {
+/// The age of an instance that has never been ready, without its pulls, if that is too long.
+fn overdue_at_start(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    binding: &Binding,
+) -> Option<u64> {
     let age_ms = now_ms.saturating_sub(binding.since_ms);
+    let age_ms = age_ms.saturating_sub(kb.pulled_ms(binding, now_ms));
     let limit_ms = match (binding.phase, binding.template.runtime.startup_s) {
         (Phase::NotReady, None) => CRASH_LOOP_MS,
         _ => start_limit_ms(inputs, binding),
@@ -194,7 +201,8 @@ fn overdue_after_ready(
         Phase::Starting => start_limit_ms(inputs, binding),
         _ => return None,
     };
-    Some(binding.phase_age_ms(now_ms)).filter(|age_ms| *age_ms >= limit_ms)
+    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    (age_ms >= limit_ms).then_some(age_ms)
 }
 
 /// Fails an update whose version leaves `slot` without an instance, where the one before may have a place.
@@ -211,11 +219,12 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
         .is_some_and(|it| it.reason == Reason::Update);
     let had_instance = was_updated || kb.live(slot).is_some_and(|(_, it)| it.template != *new);
     let needs_more = !Load::of(&old.requests).covers(Load::of(&new.requests))
+        || (&old.runtime.arch, &old.runtime.node_selector)
+            != (&new.runtime.arch, &new.runtime.node_selector)
         || new
             .runtime
-            .secrets
-            .iter()
-            .any(|it| kb.secrets.get(&name.namespace, &it.name).is_none());
+            .secret_names()
+            .any(|it| kb.secrets.get(&name.namespace, it).is_none());
     let refusal = service.refused_by.values().find(|it| it.counts(now_ms));
     let why = match refusal {
         Some(refusal) if update.was_ready.is_empty() => &refusal.reason,

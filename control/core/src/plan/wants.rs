@@ -30,6 +30,8 @@ pub(super) struct PlacementNeeds {
     pub(super) neighbours: BTreeSet<Slot>,
     /// Slots that run an old version.
     pub(super) outdated: Vec<Slot>,
+    /// Ready slots that must leave a drained node.
+    pub(super) evicted: Vec<Slot>,
     /// Slots whose move is planned and may begin.
     pub(super) planned: BTreeSet<Slot>,
     /// Whether some move is planned, also of a slot that cannot begin it any more.
@@ -51,7 +53,10 @@ impl PlacementNeeds {
     pub(super) fn len(&self) -> usize {
         let task = &self.task;
         let task = task.pending.len() + task.movable.len() + task.settled.len();
-        task + self.outdated.len() + self.planned.len() + usize::from(self.is_planned)
+        task + self.outdated.len()
+            + self.evicted.len()
+            + self.planned.len()
+            + usize::from(self.is_planned)
     }
 
     /// Whether only optional moves are asked for.
@@ -162,8 +167,13 @@ impl PlacementNeeds {
             return;
         }
         let is_drained = is_drained(kb, binding);
-        self.must_move |= is_drained;
+        let is_evicted = !is_drained && kb.must_leave_node(&slot, binding);
+        self.must_move |= is_drained || is_evicted;
         if binding.phase != Phase::Ready || just_rolled_back {
+            return;
+        }
+        if is_evicted {
+            self.evicted.push(slot);
             return;
         }
         let is_cut = exposure.is_cut && !stays;
@@ -200,6 +210,13 @@ fn broken(
     slot: &Slot,
     binding: &Binding,
 ) -> Option<RebindScope> {
+    // It does not serve, so its replacement need not wait for it.
+    if matches!(binding.phase, Phase::Starting | Phase::NotReady)
+        && kb.must_leave_node(slot, binding)
+        && !kb.is_lost(&binding.cluster)
+    {
+        return Some(RebindScope::Anywhere);
+    }
     // Its data is here, or it must not run a second time: it is waited for.
     let must_stay = kb.is_tied(slot, &binding.cluster)
         || binding.runs_once() && !binding.has_ended() && kb.is_current(&slot.service, binding);
@@ -210,7 +227,7 @@ fn broken(
         return is_given_up(kb, inputs.failover, &binding.cluster)
             .then_some(RebindScope::Elsewhere);
     }
-    let since_ms = now_ms.saturating_sub(binding.phase_since_ms);
+    let since_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
     match binding.phase {
         Phase::Ready => None,
         // A job that completed with an earlier template runs again.
@@ -288,11 +305,11 @@ fn calm_until(
         _ if is_lost => u64::MAX,
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
-            binding.phase_since_ms.saturating_add(limit_ms)
+            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
         }
         Phase::Starting => {
             let limit_ms = start_limit_ms(inputs, binding);
-            binding.phase_since_ms.saturating_add(limit_ms)
+            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
         }
         Phase::Stopped | Phase::Refused | Phase::Completed => return now_ms,
     };
@@ -329,9 +346,16 @@ fn is_drained(kb: &KnowledgeBase, binding: &Binding) -> bool {
 
 /// Whether the slot's last move was rolled back recently, with no change by its owner or its cluster's operator since.
 /// Losing the target cluster does not count against the slot.
-fn just_rolled_back(kb: &KnowledgeBase, slot: &Slot, state: &AppState, now_ms: u64) -> bool {
-    let here = kb.live(slot).map(|(_, binding)| &binding.cluster);
-    let drained_ms = here.and_then(|here| drained_since(kb, here));
+pub(super) fn just_rolled_back(
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    state: &AppState,
+    now_ms: u64,
+) -> bool {
+    let drained_ms = kb.live(slot).and_then(|(_, it)| {
+        let of_node = kb.node_drain(&it.cluster, &it.node).map(|it| it.since_ms);
+        drained_since(kb, &it.cluster).max(of_node)
+    });
     let refused_by = kb.services.get(&slot.service).map(|it| &it.refused_by);
     // A slot that must leave tries again after a refusal, or after a failure that was only its partner's.
     let goes_on = |migration: &Migration| {

@@ -162,6 +162,13 @@ impl Refusal {
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances go on meanwhile")
     }
 
+    pub fn no_port_forwards(cluster: &str, version: &str) -> Self {
+        let error = format!(
+            "the agent of cluster {cluster} has version {version}, which forwards no ports"
+        );
+        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade that cluster's agent")
+    }
+
     pub fn old_lead(lead: &str, cluster: &str) -> Self {
         let error = format!(
             "the agent of cluster {cluster} is at another lead, and lead {lead} is of a version that passes no calls on"
@@ -326,11 +333,12 @@ impl From<command::Refusal> for Refusal {
         use command::Refusal as Why;
         let status = match &refusal {
             Why::UnknownCluster(_)
+            | Why::UnknownNode(_)
             | Why::UnknownApplication(_)
             | Why::UnknownService(_)
             | Why::UnknownSlot { .. } => StatusCode::NOT_FOUND,
             Why::NoMesh => StatusCode::SERVICE_UNAVAILABLE,
-            Why::OverQuota { .. } => StatusCode::FORBIDDEN,
+            Why::OverQuota { .. } | Why::MayNotPublish { .. } => StatusCode::FORBIDDEN,
             Why::Invalid { .. } | Why::Vip { .. } | Why::OtherBackup(_) => StatusCode::BAD_REQUEST,
             _ => StatusCode::CONFLICT,
         };

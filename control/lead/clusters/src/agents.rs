@@ -54,9 +54,9 @@ use crate::{Clusters, tables::SentState};
 mod conditions;
 mod declared;
 mod facts;
-pub(crate) mod jobs;
 mod report;
 mod volumes;
+pub(crate) mod withheld;
 
 /// Timeout for an agent's first message.
 const HELLO: Duration = Duration::from_secs(10);
@@ -163,11 +163,11 @@ async fn session(
             hello.cluster
         )));
     }
-    let knows = (hello.takes_calls, hello.version.clone());
+    let knows = crate::calls::Abilities::of(&hello);
     let takes_jobs = hello.takes_jobs;
     let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
-    sent.withholds_jobs = !takes_jobs;
+    sent.is_old_agent = !takes_jobs;
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
@@ -207,7 +207,7 @@ async fn session(
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
         ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
-        () = jobs::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),
+        () = withheld::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),
         ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
         ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
         ended = push(clusters, cluster, &outbound, sent, &reached) => ended,

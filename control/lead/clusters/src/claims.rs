@@ -14,10 +14,13 @@ use control_core::{
     base::{KnowledgeBase, Mesh},
     declared::ExportedPod,
     feature::Feature,
+    host::HostFacts,
+    image::ImageStatus,
     name::Name,
     report::Report,
 };
 
+mod host;
 mod paths;
 
 /// The most nodes of one cluster: each gets a number and an IPv4 block that others cannot have.
@@ -138,7 +141,11 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         if !base.supports(Feature::Paths) {
             node.clear_paths();
         }
+        if !base.supports(Feature::Hosts) {
+            node.host = HostFacts::default();
+        }
         let refused = paths::confine(node).into_iter();
+        let refused = refused.chain(host::confine(&mut node.host));
         left_out.extend(refused.map(|claim| format!("node {name} reports {claim}")));
         node.used4.retain(|addr4| {
             let claim = claims.addr4(name, *addr4).err();
@@ -148,6 +155,12 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         });
     }
     for instance in &mut report.instances {
+        if !base.supports(Feature::Containers) {
+            instance.image = ImageStatus::default();
+        }
+        if host::confine_image(&mut instance.image) {
+            left_out.push(format!("{} has a malformed digest", instance.id.service));
+        }
         let Some(endpoint) = &mut instance.endpoint else {
             continue;
         };
@@ -242,12 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_not_logged_before_their_level() {
+    fn paths_and_hosts_are_not_logged_before_their_level() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
         let plain = base.clusters[&edge()].nodes["n1"].report.clone();
         let mut node = plain.clone();
         (node.tunnel_mtu, node.version) = (1_420, "0.2.0".to_owned());
+        node.host.arch = "arm64".to_owned();
         for (level, want) in [(11, &plain), (12, &node)] {
             base.level = level;
             let mut said = Report::default();

@@ -17,6 +17,7 @@ use control_core::{
 pub use self::callers::warnings;
 
 mod callers;
+mod ports;
 #[cfg(test)]
 mod tests;
 
@@ -69,10 +70,22 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
         waiting: waiting.into_iter().map(|(wait, _)| wait).collect(),
         completed,
         blocked_links: links.blocked,
+        is_pulling: is_pulling(base, (name, app)),
         notes: links.relayed,
         warnings: Vec::new(),
         index: base.index,
     })
+}
+
+fn is_pulling(base: &KnowledgeBase, (name, app): (&AppName, &AppState)) -> bool {
+    let images = app
+        .spec
+        .services
+        .iter()
+        .filter(|(_, it)| it.image.is_some());
+    let slots = images.flat_map(|(service, _)| base.slots.range(name.service(service).slots()));
+    let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
+    bindings.any(|it| it.is_pulling() && base.is_in_touch(it))
 }
 
 /// The links of an application that are not known to be direct, and the faults of its `ingress`.
@@ -107,6 +120,7 @@ impl LinkReport {
         }
         for service in services() {
             report.add_ingress(base, &service, waiting);
+            report.add_ports(base, &service);
         }
         // This reads every pair of hosts, so it comes last.
         if waiting.is_empty() && report.blocked.is_empty() {
@@ -256,6 +270,11 @@ fn wait(
                 )
             },
         });
+    }
+    if live.is_some_and(|it| it.phase != Phase::Ready && !base.is_in_touch(it))
+        && let Some(reason) = base.node_data_wait(slot)
+    {
+        return Some(stuck(SlotState::NotReady, reason));
     }
     let migration = base.migrations.get(slot);
     // Once every node has repointed, the source only finishes its connections.

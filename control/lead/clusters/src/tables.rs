@@ -21,7 +21,7 @@ use control_core::{
     table::{self, Revision, Table},
 };
 
-use crate::{agents::jobs::is_job, revoked::RevocationFilter};
+use crate::{agents::withheld, revoked::RevocationFilter};
 
 /// Tables projected per hold of the replica's lock.
 const AT_ONCE: usize = 8;
@@ -37,8 +37,8 @@ const SOURCE_HASH: &str = env!("WEFT_TABLES");
 /// Updates go in rounds: first the tables that may have changed, then the assignments.
 #[derive(Debug, Default)]
 pub(crate) struct SentState {
-    /// The agent does not know `restart`.
-    pub(crate) withholds_jobs: bool,
+    /// The agent is older than 0.2.0.
+    pub(crate) is_old_agent: bool,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
     told: Option<String>,
@@ -173,9 +173,14 @@ impl SentState {
             return None;
         }
         let mut list = assignment::project(base, cluster);
-        list.retain(|order| !(self.withholds_jobs && is_job(order)));
+        list.retain(|order| !self.is_old_agent || withheld::reason(order).is_none());
         let delete_volumes = base.volumes_to_delete(cluster);
-        let hash = Some(self.keys.hash_one((&list, &delete_volumes)));
+        let nodes = base.node_orders(cluster);
+        let published = control_core::publish::project(base, cluster);
+        let hash = Some(
+            self.keys
+                .hash_one((&published, &list, &nodes, &delete_volumes)),
+        );
         if let Some(last) = &mut self.orders
             && knows
             && last.hash == hash
@@ -193,8 +198,8 @@ impl SentState {
             list,
             revoked: revoked.revoked.clone(),
             delete_volumes,
-            nodes: Default::default(),
-            published: Vec::new(),
+            nodes,
+            published,
         })
     }
 

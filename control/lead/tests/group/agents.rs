@@ -162,6 +162,7 @@ impl TestAgent {
             // The agent of cluster fog is of an older version.
             takes_calls: cluster != "fog",
             takes_jobs: cluster != "fog",
+            takes_port_forwards: cluster != "fog",
         };
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
         let credentials = match cluster {

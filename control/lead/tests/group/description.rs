@@ -195,6 +195,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     for (request, body) in [
         ("GET /v1/logs/shop/one/web/0", ""),
         ("POST /v1/exec/shop/one/web/0", "{\"command\":[\"id\"]}\n"),
+        ("POST /v1/port-forward/shop/one/web/80", ""),
     ] {
         let answered = answer(api.mesh, "a", agent, vec![Frame::Taken, Frame::Ended(0)]);
         tokio::join!(api.ok(request, body), answered).1?;
@@ -255,7 +256,11 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("GET /v1/history/shop/two/web", "").await;
     api.ok("DELETE /v1/applications/shop/two", "").await;
     let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
-    let volumes = vec![VolumeReport { id, bytes: 4096 }];
+    let volumes = vec![VolumeReport {
+        id,
+        bytes: 4096,
+        node: String::new(),
+    }];
     agent.say(FromAgent::Volumes(volumes)).await?;
     wait_for("the volume", LIMIT, async || {
         api.ok("GET /v1/volumes", "").await.contains("unused")
@@ -265,6 +270,32 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
         .await;
     api.ok("DELETE /v1/volumes/shop/two/web/0?name=data", "")
         .await;
+    Ok(())
+}
+
+/// Exercises the routes for nodes on a further host of `agent`.
+async fn remove_node(api: &Checker<'_>, agent: &TestAgent) -> Result<(), String> {
+    agent
+        .say(crate::hosts::workers(
+            &["n1", "n2"],
+            agent.to_run().iter().map(running).collect(),
+        ))
+        .await?;
+    wait_for("the host", LIMIT, async || {
+        api.ok("GET /v1/nodes", "").await.contains("\"n2\"")
+    })
+    .await;
+    for (status, request) in [
+        (200, "POST /v1/nodes/edge/n2/drain"),
+        (200, "GET /v1/nodes/edge/n1/drain"),
+        (200, "DELETE /v1/nodes/edge/n2/drain"),
+        (200, "DELETE /v1/nodes/edge/n2?abandon_data=true"),
+        (409, "DELETE /v1/nodes/edge/n2/drain"),
+        (404, "GET /v1/nodes/edge/n9/drain"),
+        (400, "POST /v1/nodes/edge/N_1/drain"),
+    ] {
+        api.expect(status, request, "").await;
+    }
     Ok(())
 }
 
@@ -281,6 +312,9 @@ async fn administer(api: &Checker<'_>) {
         ("POST /v1/quotas/shop", r#"{"cpu":"2"}"#),
         ("GET /v1/quotas", ""),
         ("DELETE /v1/quotas/shop", ""),
+        ("POST /v1/publishers/shop", ""),
+        ("GET /v1/publishers", ""),
+        ("DELETE /v1/publishers/shop", ""),
         ("POST /v1/secrets/shop/password", "text"),
         ("GET /v1/secrets", ""),
         ("DELETE /v1/secrets/shop/password", ""),
@@ -292,6 +326,9 @@ async fn administer(api: &Checker<'_>) {
         ("GET /v1/audit", ""),
         ("POST /v1/clusters/dune/invitation", &invitation),
         ("DELETE /v1/clusters/dune/invitation", ""),
+        ("GET /v1/clusters/edge/agent", ""),
+        ("POST /v1/clusters/edge/node-invitations", &invitation),
+        ("DELETE /v1/clusters/edge/node-invitations", ""),
         ("POST /v1/clusters/fog/drain", ""),
         ("POST /v1/clusters/fog/drain?abandon_data=true", ""),
         ("DELETE /v1/clusters/fog/drain", ""),
@@ -319,6 +356,7 @@ async fn every_route_answers_as_described() {
         let api = Checker::of(&mesh).await;
         let mut agent = serving(&mesh, "a", "edge").await?;
         use_application(&api, &mut agent).await?;
+        remove_node(&api, &agent).await?;
         administer(&api).await;
         api.ok("GET /v1/leads", "").await;
         api.eventually(("POST", "/v1/leads/drain")).await;

@@ -46,7 +46,11 @@ async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
             instance: 0,
             name: "data".parse().unwrap(),
         };
-        let list = vec![VolumeReport { id, bytes: 4096 }];
+        let list = vec![VolumeReport {
+            id,
+            bytes: 4096,
+            node: String::new(),
+        }];
         agent.say(FromAgent::Volumes(list)).await?;
         agent.is_renewed("a renewal").await?;
         mesh.start_lead("c").await;

@@ -75,7 +75,7 @@ fn is_tag(tag: &str) -> bool {
 }
 
 /// The algorithms are those that container runtimes know.
-fn is_digest(digest: &str) -> bool {
+pub(crate) fn is_digest(digest: &str) -> bool {
     let Some((algorithm, hex)) = digest.split_once(':') else {
         return false;
     };

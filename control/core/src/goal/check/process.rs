@@ -27,26 +27,46 @@ impl Check {
         words: &[Text],
         env: &BTreeMap<String, String>,
     ) -> Vec<String> {
+        let command = self.words(path, words);
+        self.exec_size(path, words.iter(), env);
+        command
+    }
+
+    /// A program and its arguments, each checked alone.
+    pub(super) fn words(&mut self, path: &str, words: &[Text]) -> Vec<String> {
         if let Some(program) = words.first().filter(|it| it.value.is_empty()) {
             let message = "\"\" is not a program: name the one to run";
             self.error(&format!("{path}[0]"), program.referenced.line(), message);
         }
+        self.arguments(path, words);
+        words.iter().map(|word| word.value.clone()).collect()
+    }
+
+    pub(super) fn arguments(&mut self, path: &str, words: &[Text]) {
         for (i, word) in words.iter().enumerate() {
             if let Some(message) = objection(&word.value, MAX_ARGUMENT_BYTES) {
                 self.error(&format!("{path}[{i}]"), word.referenced.line(), message);
             }
         }
+    }
+
+    /// Checks the size of all that a program is started with.
+    pub(super) fn exec_size<'a>(
+        &mut self,
+        path: &str,
+        mut words: impl Iterator<Item = &'a Text> + Clone,
+        env: &BTreeMap<String, String>,
+    ) {
         let variables = env.iter().map(|(name, value)| name.len() + 1 + value.len());
-        let sizes = words.iter().map(|word| word.value.len()).chain(variables);
+        let sizes = words.clone().map(|word| word.value.len()).chain(variables);
         let total: usize = sizes.map(|size| size + OVERHEAD).sum();
         if total > MAX_EXEC_BYTES {
             let message = format!(
                 "has {total} bytes together with env, and the limit for starting a program is {MAX_EXEC_BYTES}: put large values in files"
             );
-            let line = words.first().map_or(0, |word| word.referenced.line());
+            let line = words.next().map_or(0, |word| word.referenced.line());
             self.error(path, line, message);
         }
-        words.iter().map(|word| word.value.clone()).collect()
     }
 
     pub(super) fn env(&mut self, path: &str, service: &ServiceDoc) -> BTreeMap<String, String> {

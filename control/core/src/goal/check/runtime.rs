@@ -85,7 +85,7 @@ impl Check {
                 .as_ref()
                 .and_then(|text| self.word(&format!("{path}.restart"), text, &RESTARTS))
                 .unwrap_or_default(),
-            ..Runtime::default()
+            ..self.container(path, document)
         }
     }
 

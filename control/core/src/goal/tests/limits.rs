@@ -158,9 +158,16 @@ fn the_page_states_the_limits() {
         ("services", MAX_SERVICES.to_string()),
         ("links", MAX_LINKS.to_string()),
         ("replicas of all services", MAX_SLOTS.to_string()),
-        ("labels of a service", size::MAX_LABELS.to_string()),
         (
-            "a service's labels or its regions",
+            "entries of `constraints.labels` `constraints.cluster` or `nodeSelector`",
+            size::MAX_LABELS.to_string(),
+        ),
+        (
+            "entries of `imagePullSecrets`",
+            size::MAX_PULL_SECRETS.to_string(),
+        ),
+        (
+            "a service's `constraints.labels` `nodeSelector` or regions",
             format!("{} KiB", size::MAX_CONSTRAINT_BYTES >> 10),
         ),
         (
@@ -168,7 +175,7 @@ fn the_page_states_the_limits() {
             format!("{} bytes", size::MAX_ARGUMENT_BYTES),
         ),
         (
-            "a command with its `env`",
+            "a command with its `args` and `env`",
             format!("{} KiB", size::MAX_EXEC_BYTES >> 10),
         ),
         ("a path", format!("{} bytes", size::MAX_PATH_BYTES)),

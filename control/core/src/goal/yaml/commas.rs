@@ -101,7 +101,7 @@ pub fn split_arguments(text: &str) -> Vec<GoalError> {
     let (mut last, mut is_spaced, mut split) = (None::<(Range<usize>, bool)>, false, None);
     walk(text, |step| {
         let is_argument = matches!(step.event, Event::Scalar(..))
-            && matches!(step.levels, [.., owner, list] if owner.key == "command" && list.is_flow && !list.is_mapping);
+            && matches!(step.levels, [.., owner, list] if matches!(&*owner.key, "command" | "entrypoint" | "args") && list.is_flow && !list.is_mapping);
         if !is_argument {
             warnings.extend(split.take().filter(|_| is_spaced));
             (last, is_spaced) = (None, false);

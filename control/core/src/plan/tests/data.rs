@@ -27,7 +27,11 @@ fn find_data(world: &mut World, cluster: &str, instance: u32) {
     let command = Command::ReportVolumes {
         cluster: name(cluster),
         session: world.agent(cluster).session,
-        volumes: vec![VolumeReport { id, bytes: 4096 }],
+        volumes: vec![VolumeReport {
+            id,
+            bytes: 4096,
+            node: String::new(),
+        }],
     };
     world.one(command).unwrap();
 }

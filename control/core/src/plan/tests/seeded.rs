@@ -8,8 +8,9 @@ use std::{collections::BTreeMap, fmt::Write};
 use super::*;
 use crate::{
     assignment,
-    command::Batch,
+    command::{Batch, NodeData},
     feature::Feature,
+    host::{ManagedBy, NodePath},
     model::{Cluster, Node, Schedule},
     name::ServiceName,
     placement::Load,
@@ -102,6 +103,7 @@ impl Mesh {
         mesh.entry(vec![Command::RaiseLevel { level }]);
         let mut capacity = 0;
         let mut node = Node::default();
+        node.report.host.managed_by = Some(ManagedBy::Worker);
         (node.report.cpu_milli, node.report.memory_bytes) = (NODE.cpu_milli, NODE.memory);
         for number in 0..CLUSTERS {
             let tier = *random.pick(&[Tier::Cloud, Tier::Fog, Tier::Edge]);
@@ -211,9 +213,11 @@ impl Mesh {
             return;
         }
         let orders = assignment::project(&self.kb, name);
+        let drained = self.kb.node_orders(name);
         self.sites[at].seen = self.kb.index;
         self.sites[at].cluster.follow(&orders, |cluster, _, needs| {
-            match room(cluster).max_by_key(|(_, free)| free.cpu_milli) {
+            let usable = room(cluster).filter(|(node, _)| !drained.contains_key(*node));
+            match usable.max_by_key(|(_, free)| free.cpu_milli) {
                 Some((node, free)) if free.covers(needs) => Schedule::On(node.to_owned()),
                 _ => Schedule::Refuse,
             }
@@ -276,7 +280,21 @@ impl Mesh {
         self.entry(vec![Command::DrainCluster { cluster }]);
     }
 
-    /// The slots that run nowhere, or in a cluster that is to be empty.
+    fn drain_node(&mut self, at: usize) {
+        let node = NodePath {
+            cluster: self.sites[at].name.clone(),
+            node: "n0".into(),
+        };
+        assert_eq!(
+            self.entry(vec![Command::DrainNode {
+                node,
+                data: NodeData::Keep
+            }]),
+            [true]
+        );
+    }
+
+    /// The slots that run nowhere, or in a cluster or on a node that is to be empty.
     fn homeless(&self) -> Vec<Slot> {
         let slots = self.kb.applications.iter().flat_map(|(app, state)| {
             let services = state.spec.services.iter();
@@ -290,7 +308,7 @@ impl Mesh {
                 let live = self
                     .kb
                     .live(slot)
-                    .filter(|(_, it)| it.phase == Phase::Ready);
+                    .filter(|(_, it)| it.phase == Phase::Ready && !self.kb.is_on_drained_node(it));
                 let cluster = live.and_then(|(_, it)| self.kb.clusters.get(&it.cluster));
                 cluster.is_none_or(|it| {
                     it.state != ClusterState::Ready || it.drained_since_ms.is_some()
@@ -307,7 +325,9 @@ impl Mesh {
             if !site.is_there || known.drained_since_ms.is_some() {
                 continue;
             }
-            free.extend(room(&site.cluster).map(|(node, left)| ((at, node), left)));
+            let usable =
+                room(&site.cluster).filter(|(node, _)| !known.drained_nodes.contains_key(*node));
+            free.extend(usable.map(|(node, left)| ((at, node), left)));
         }
         let mut found = Vec::new();
         self.try_next(slots, &mut free, &mut found).then(|| {
@@ -503,14 +523,18 @@ fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
                 Err(_) => 11,
             };
             for at in (0..CLUSTERS).step_by(step) {
-                for is_lost in [true, false] {
-                    let mut mesh = mesh.clone();
-                    match is_lost {
-                        true => mesh.lose(at),
-                        false => mesh.drain(at),
+                for (what, fault) in [
+                    ("loss", Mesh::lose as fn(&mut Mesh, usize)),
+                    ("drain", Mesh::drain),
+                    ("drain of a node", Mesh::drain_node),
+                ] {
+                    // By default only the fuller mesh has a node drained, which keeps the test short.
+                    if what == "drain of a node" && load == 50 && step > 1 {
+                        continue;
                     }
+                    let mut mesh = mesh.clone();
+                    fault(&mut mesh, at);
                     mesh.run(5 * MINUTE_MS, 2_000);
-                    let what = if is_lost { "loss" } else { "drain" };
                     mesh.check_nothing_waits(&format!("seed {seed}, load {load}, {what} of {at}"));
                 }
             }

@@ -32,7 +32,11 @@ fn list(world: &mut World, cluster: &str, bytes: Option<u64>) {
         cluster: name(cluster),
         session: world.agent(cluster).session,
         volumes: bytes
-            .map(|bytes| VolumeReport { id, bytes })
+            .map(|bytes| VolumeReport {
+                id,
+                bytes,
+                node: String::new(),
+            })
             .into_iter()
             .collect(),
     };

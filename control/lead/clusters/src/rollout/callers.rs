@@ -3,7 +3,10 @@
 //! Only an `ingress` cluster without a path to any instance holds up a rollout. Every other caller that is cut off
 //! gives a warning, so that one stranded caller does not fail each update of a service with many.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use control_api::rollout::NAMED;
 use control_core::{
@@ -140,9 +143,14 @@ fn unreachable<'a>(reporters: &Nodes<'a>, peers: &Nodes<'a>) -> impl Iterator<It
     pairs.filter(|it| it.is_unreachable() && it.reporter.node.number != it.peer.node.number)
 }
 
+/// The clusters that users call from: those of `ingress`, and those that a published port names.
 fn ingress<'a>(base: &'a KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = &'a Name> {
     let entries = base.goal(service).into_iter().flat_map(|it| &it.ingress);
-    entries.map(|it| &it.cluster)
+    let mut clusters: Vec<_> = entries.map(|it| &it.cluster).collect();
+    let ports = base.goal(service).into_iter().flat_map(|it| &it.published);
+    let named: BTreeSet<_> = ports.flat_map(|it| &it.clusters).collect();
+    clusters.retain(|it| !named.contains(it));
+    clusters.into_iter().chain(named)
 }
 
 pub(super) fn slots<'a>(

@@ -261,7 +261,12 @@ fn applied(
         result,
         generation,
         slots,
-        warnings: [goal.warnings(), omissions].concat(),
+        warnings: [
+            goal.warnings(),
+            goal.program_warnings().collect(),
+            omissions,
+        ]
+        .concat(),
     }
 }
 

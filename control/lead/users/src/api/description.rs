@@ -13,7 +13,7 @@ use weft_lead_access::roles::Permission;
 use super::routes;
 
 /// Changes that take no idempotency key: membership changes and interactive streams.
-const WITHOUT_KEY: [&str; 2] = ["/v1/leads", "/v1/exec"];
+const WITHOUT_KEY: [&str; 3] = ["/v1/leads", "/v1/exec", "/v1/port-forward"];
 /// The operation's field that names the least access that it takes.
 const ACCESS: &str = "x-weft-access";
 

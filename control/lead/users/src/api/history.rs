@@ -77,7 +77,8 @@ fn revisions(base: &KnowledgeBase, name: &ServiceName) -> Vec<ServiceRevision> {
                 state: state.to_owned(),
                 since_ms: Some(since_ms).filter(|ms| *ms > 0),
                 image: template.image.clone(),
-                command: template.command.clone(),
+                digest: service.pinned_image(template).map(|it| it.digest.clone()),
+                command: [&template.command[..], &template.runtime.args].concat(),
                 changes: before
                     .replace(template)
                     .map_or_else(Vec::new, |before| changes(before, template)),
@@ -93,6 +94,19 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
     let fields = [
         ("image", a.image != b.image),
         ("command", a.command != b.command),
+        (
+            "entrypoint",
+            x.in_image != y.in_image && !b.command.is_empty(),
+        ),
+        ("args", x.args != y.args),
+        (
+            "imagePullSecrets",
+            x.image_pull_secrets != y.image_pull_secrets,
+        ),
+        ("readOnlyRoot", x.read_only_root != y.read_only_root),
+        ("egress", x.egress != y.egress),
+        ("constraints.arch", x.arch != y.arch),
+        ("nodeSelector", x.node_selector != y.node_selector),
         ("env", a.env != b.env),
         ("ports", a.ports != b.ports),
         ("requests", a.requests != b.requests),

@@ -13,7 +13,7 @@ use crate::idempotency::Key;
 
 const WHAT: &str = "quotas";
 
-fn namespace(text: &str) -> Result<Name, Refusal> {
+pub(super) fn namespace(text: &str) -> Result<Name, Refusal> {
     text.parse()
         .map_err(|error| Refusal::name("namespace", text, &error))
 }

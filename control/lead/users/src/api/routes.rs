@@ -21,7 +21,7 @@ use weft_lead_access::{
 
 use super::{
     Users, applications, backup, calls, clusters, description, explain, history, leads, lists,
-    migrations, quotas, rollouts, secrets, security, volumes, watch,
+    migrations, nodes, publish, quotas, rollouts, secrets, security, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -41,6 +41,13 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Administration, routes!(clusters::invite)),
         (Administration, routes!(clusters::withdraw)),
         (Administration, routes!(clusters::leave)),
+        (Reading, routes!(nodes::progress)),
+        (Administration, routes!(nodes::drain)),
+        (Administration, routes!(nodes::undrain)),
+        (Administration, routes!(nodes::remove)),
+        (Reading, routes!(super::node_invitations::agent)),
+        (Administration, routes!(super::node_invitations::invite)),
+        (Administration, routes!(super::node_invitations::withdraw)),
         (Reading, routes!(migrations::migrations)),
         (DeployingByBody, routes!(migrations::migrate)),
         (Reading, routes!(watch::watch)),
@@ -55,6 +62,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(calls::instances)),
         (Reading, routes!(calls::logs)),
         (Deploying, routes!(calls::exec)),
+        (Deploying, routes!(calls::port_forward::port_forward)),
         (Reading, routes!(leads::list)),
         (Administration, routes!(leads::add)),
         (Administration, routes!(leads::remove)),
@@ -71,6 +79,9 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(quotas::list_all)),
         (Administration, routes!(quotas::set)),
         (Administration, routes!(quotas::remove)),
+        (Reading, routes!(publish::publishers)),
+        (Administration, routes!(publish::allow_publishing)),
+        (Administration, routes!(publish::deny_publishing)),
         (Reading, routes!(secrets::list_all)),
         (Deploying, routes!(secrets::set)),
         (Deploying, routes!(secrets::remove)),

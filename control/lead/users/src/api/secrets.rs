@@ -32,8 +32,8 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Se
         let secrets = base.secrets.iter();
         let show = |(namespace, name, secret): (&Name, &Name, &control_core::secret::Secret)| {
             let services = base.services.iter().filter(|(service, state)| {
-                let mut named = state.template.runtime.secrets.iter();
-                service.namespace == *namespace && named.any(|it| it.name == *name)
+                let mut named = state.template.runtime.secret_names();
+                service.namespace == *namespace && named.any(|it| it == name)
             });
             Secret {
                 namespace: namespace.to_string(),

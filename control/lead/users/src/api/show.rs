@@ -9,7 +9,8 @@ use control_api::{
     watch::{Item, Kind},
 };
 use control_core::{
-    base::{self, AppState, BindingState, ClusterState, KnowledgeBase},
+    assignment::ProgramSource,
+    base::{self, AppState, BindingState, ClusterState, KnowledgeBase, Template},
     command::Reason,
     goal::Protocol,
     index::ObjectKey,
@@ -25,12 +26,17 @@ use weft_lead_leader::{Lead, leases::failover};
 use super::paths;
 
 /// A plain variant's name as JSON writes it.
-fn word<T: Serialize>(value: T) -> String {
+pub(super) fn word<T: Serialize>(value: T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         Ok(other) => other.to_string(),
         Err(error) => error.to_string(),
     }
+}
+
+/// `None` for the empty text, which stands for an unknown value.
+pub(super) fn known(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 /// The keys of all objects of a kind.
@@ -126,7 +132,7 @@ fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
     u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
 }
 
-/// A service's undone update, failed jobs, slots that wait for their data, and broken links.
+/// A service's undone update, failed jobs, slots that wait for their data or image, and broken links.
 fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     let failed = base
         .applications
@@ -145,8 +151,31 @@ fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
         .map(|reason| format!("{name}: {reason}"))
         .into_iter()
         .chain(slots)
+        .chain(pull(base, name))
         .chain(paths::broken_links(base, name))
         .collect()
+}
+
+/// The progress or failure of the first live instance that waits for its image.
+fn pull(base: &KnowledgeBase, name: &ServiceName) -> Option<String> {
+    base.services.get(name)?.template.image.as_ref()?;
+    let mut slots = base.slots.range(name.slots());
+    slots.find_map(|(slot, _)| {
+        let (_, it) = base
+            .live(slot)
+            .filter(|(_, it)| !base.is_lost(&it.cluster))?;
+        let Template {
+            image,
+            command,
+            runtime,
+            ..
+        } = &*it.template;
+        let is_image =
+            ProgramSource::of(image.as_deref(), command, runtime) == ProgramSource::Image;
+        let is_unstarted = is_image && it.phase == Phase::Starting && it.endpoint.is_none();
+        ((it.is_pulling() || is_unstarted) && !it.reason.is_empty())
+            .then(|| format!("{slot}: {}", it.reason))
+    })
 }
 
 /// The reasons that slots of a service still run an old version.
@@ -252,6 +281,7 @@ fn service(base: &KnowledgeBase, name: &ServiceName, service: &base::Service) ->
                 addr4: vip.addr4,
             })
             .collect(),
+        published: super::publish::ports(base, name),
     }
 }
 
@@ -305,6 +335,9 @@ fn binding(base: &KnowledgeBase, slot: &Slot, epoch: u64, life: &base::Binding) 
         addr6: life.endpoint.as_ref().map(|endpoint| endpoint.addr6),
         addr4: life.endpoint.as_ref().and_then(|endpoint| endpoint.addr4),
         since_ms: life.since_ms,
+        image: life.template.image.clone(),
+        digest: known(&life.digest),
+        is_pulling: life.is_pulling() && !is_unknown,
     }
 }
 
@@ -356,6 +389,7 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
 }
 
 fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
+    let (host, drain) = (&node.report.host, base.node_drain(cluster, name));
     Node {
         cluster: cluster.to_string(),
         name: name.to_owned(),
@@ -371,6 +405,12 @@ fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> 
         paths: paths::of_node(base, node),
         version: Some(node.report.version.clone()).filter(|it| !it.is_empty()),
         tunnel_mtu: Some(node.report.tunnel_mtu).filter(|mtu| *mtu > 0),
+        arch: known(&host.arch),
+        runtime: known(&host.runtime),
+        labels: host.labels.clone(),
+        managed_by: host.managed_by,
+        drained_since_ms: drain.map(|it| it.since_ms),
+        is_leaving: drain.is_some_and(|it| it.removal.is_some()),
     }
 }
 

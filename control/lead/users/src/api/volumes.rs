@@ -14,7 +14,7 @@ use control_core::{
 };
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, list};
+use super::{Answer, Read, Shared, bad_query, change, check_level, list, show};
 use crate::idempotency::Key;
 
 /// Every copy of a slot's volume, with its cluster and size.
@@ -47,6 +47,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         slot: slot.to_string(),
         name: record.name.to_string(),
         cluster: record.cluster.to_string(),
+        node: show::known(&record.node),
         bytes: record.bytes,
         state: state.to_owned(),
         keeps_slot: is_in_use && is_wanted && record.state == VolumeState::Current,

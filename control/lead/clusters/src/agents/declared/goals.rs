@@ -113,6 +113,9 @@ fn parse(name: &AppName, document: &str) -> Result<Application, String> {
 fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase, String)>, String> {
     let (base, name) = (round.base, &spec.name);
     round.admit(&name.namespace)?;
+    if base.level < spec.level() {
+        return Err("some leads are too old for its fields: upgrade all of them".to_owned());
+    }
     base.may_keep(round.cluster, spec)
         .map_err(|why| why.to_string())?;
     if base.declared.owners.get(name) == Some(round.cluster)

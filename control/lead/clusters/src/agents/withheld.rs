@@ -1,8 +1,9 @@
-//! Keeps jobs from an agent that does not know `restart` and would start them again after every exit.
+//! Keeps instances from an agent before 0.2.0 that would ignore one of their fields, and so run a job for ever, start
+//! an image without its arguments or leave its way out open.
 //!
 //! Its assignments leave them out, and the lead refuses them in its name, so that they are placed elsewhere.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use control_core::{
     assignment::{self, Assignment, Want},
@@ -14,12 +15,25 @@ use weft_lead_leader::Lead;
 
 use super::orders_change;
 
-const REASON: &str =
-    "restart: the agent of this cluster is too old to let a command complete: upgrade the agent";
+/// The reason for withholding each instance.
+type Refusals = BTreeMap<InstanceId, String>;
 
-/// Whether the order is to run a job.
-pub(crate) fn is_job(order: &Assignment) -> bool {
-    matches!(&order.want, Want::Run(run) if !run.runtime.restart.is_always())
+/// The reason why an old agent must not get the order, if there is one.
+pub(crate) fn reason(order: &Assignment) -> Option<String> {
+    let Want::Run(run) = &order.want else {
+        return None;
+    };
+    let runtime = &run.runtime;
+    let (field, ability) = match runtime.restart.is_always() {
+        true => (
+            runtime.container_field().or(runtime.node_field())?,
+            "know this field",
+        ),
+        false => ("restart", "let a command complete"),
+    };
+    Some(format!(
+        "{field}: the agent of this cluster is too old to {ability}: upgrade the agent"
+    ))
 }
 
 /// Passes the agent's reports on with the refusals added, until there are no more.
@@ -29,7 +43,7 @@ pub(super) async fn refuse(
     mut said: watch::Receiver<Option<Arc<Report>>>,
     amended: watch::Sender<Option<Arc<Report>>>,
 ) {
-    let mut jobs = BTreeSet::new();
+    let mut refusals = Refusals::new();
     // No Knowledge Base is at this level, so the first wait ends at once.
     let mut seen = (u32::MAX, 0);
     loop {
@@ -40,29 +54,29 @@ pub(super) async fn refuse(
                     seen = (base.level, base.index);
                     assignment::project(base, cluster)
                 });
-                let newer = orders.into_iter().filter(is_job).map(|order| order.id).collect();
-                if std::mem::replace(&mut jobs, newer) == jobs {
+                let newer = orders.iter().filter_map(|it| Some((it.id.clone(), reason(it)?)));
+                if std::mem::replace(&mut refusals, newer.collect()) == refusals {
                     continue;
                 }
             }
         }
         let report = said.borrow_and_update().clone();
-        amended.send_replace(report.map(|report| with_refusals(report, &jobs)));
+        amended.send_replace(report.map(|report| with_refusals(report, &refusals)));
     }
 }
 
-fn with_refusals(mut report: Arc<Report>, jobs: &BTreeSet<InstanceId>) -> Arc<Report> {
-    if jobs.is_empty() {
+fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
+    if refusals.is_empty() {
         return report;
     }
     let instances = &mut Arc::make_mut(&mut report).instances;
-    instances.retain(|it| !jobs.contains(&it.id));
-    instances.extend(jobs.iter().map(|id| InstanceReport {
+    instances.retain(|it| !refusals.contains_key(&it.id));
+    instances.extend(refusals.iter().map(|(id, reason)| InstanceReport {
         id: id.clone(),
         node: String::new(),
         phase: Phase::Refused,
         endpoint: None,
-        reason: REASON.to_owned(),
+        reason: reason.clone(),
         exit_code: None,
         image: Default::default(),
     }));

@@ -1,0 +1,109 @@
+//! Nodes, and draining and removing them.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+use control_core::host::ManagedBy;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::NodePath;
+
+/// One node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Node {
+    /// Its cluster.
+    pub cluster: String,
+    /// Its name.
+    pub name: String,
+    /// Its number in endpoint addresses.
+    pub number: u32,
+    /// Whether its NetManager is connected and its tunnel is up.
+    pub ready: bool,
+    /// Allocatable processing power, thousandths of a vCPU.
+    pub cpu_milli: u64,
+    /// Allocatable memory, bytes.
+    pub memory_bytes: u64,
+    /// Allocatable GPUs.
+    pub gpus: u32,
+    /// Its tunnel's address for other nodes.
+    #[schema(value_type = Option<String>)]
+    pub tunnel: Option<SocketAddr>,
+    /// Its addresses in the underlay.
+    #[schema(value_type = Vec<String>)]
+    pub underlay: Vec<IpAddr>,
+    /// The revision that its kernel matches: incarnation and log index.
+    pub applied: [u64; 2],
+    /// Round-trip time to other nodes by number, microseconds.
+    #[schema(value_type = BTreeMap<String, u32>)]
+    pub rtt_us: BTreeMap<u32, u32>,
+    /// The path to each peer whose state is known. Empty while the node is not ready, and below feature level 12.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<NodePath>,
+    /// The version of its NetManager. Left out below feature level 12, and if its agent is older than 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The MTU of its tunnel device, if it reports one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel_mtu: Option<u32>,
+    /// Its architecture, such as `amd64` or `arm64`. Left out if its agent is older than 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch: Option<String>,
+    /// Its container runtime and that one's version, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<String>,
+    /// Its labels, for `nodeSelector`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// `agent` for a node of the agent's own file, `worker` for a host that has joined; left out on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub managed_by: Option<ManagedBy>,
+    /// The time at which draining began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained_since_ms: Option<u64>,
+    /// True while it is being removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
+}
+
+/// The progress of a node's drain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeDrain {
+    /// `CLUSTER/NODE`.
+    pub node: String,
+    /// False for a node that is in use.
+    pub is_drained: bool,
+    /// The number of instances that have not ended there, and of other slots that their volumes keep there.
+    pub remaining: u32,
+    /// The first 16 of them, those that will leave before those that are stuck.
+    pub instances: Vec<RemainingInstance>,
+    /// Index of the last log entry that the answer shows.
+    pub index: u64,
+}
+
+/// An instance that is still on a drained node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RemainingInstance {
+    /// `namespace/application/service#instance`.
+    pub slot: String,
+    /// The reason why it is still there.
+    pub reason: String,
+    /// True if it stays unless somebody changes something.
+    pub is_stuck: bool,
+    /// True if its volumes keep it there.
+    pub has_data: bool,
+    /// True while its replacement waits for its image.
+    pub is_pulling: bool,
+}
+
+/// Options for removing a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct NodeRemovalQuery {
+    /// Give up its volumes, and stop the instances that are still there.
+    pub abandon_data: bool,
+}

@@ -1,0 +1,254 @@
+//! Digests, pulls, and draining and removing nodes, from the agent's stream to the API.
+
+use control_api::{
+    http::{ApplyResponse, AuditEntry, Binding, List, Node, NodeDrain, Service},
+    rollout::{Rollout, ServiceRevision},
+    stream::FromAgent,
+};
+use control_core::{
+    assignment::Want,
+    feature::LEVEL,
+    host::{HostFacts, ManagedBy, NodeOrder},
+    image::{ImageStatus, ResolvedImage},
+    report::{InstanceReport, Phase},
+};
+use http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use crate::{
+    agents::{TestAgent, report_of, running},
+    backup::status,
+    clusters::join,
+    goal,
+    mesh::{LIMIT, TestMesh, wait_for},
+    stopwatch::undisturbed,
+};
+
+/// A report of joined arm64 hosts.
+pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAgent {
+    let mut said = report_of(nodes, instances);
+    if let FromAgent::Report(report) = &mut said {
+        for (name, node) in report.nodes.iter_mut() {
+            if name != "n1" {
+                node.public_key = format!("key of {name}");
+            }
+            node.host = HostFacts {
+                arch: "arm64".to_owned(),
+                runtime: "runc 1.1".to_owned(),
+                managed_by: Some(ManagedBy::Worker),
+                ..HostFacts::default()
+            };
+        }
+    }
+    said
+}
+
+async fn start() -> TestMesh {
+    let mesh = TestMesh::start(&["a"]).await;
+    mesh.leader().await;
+    wait_for("the level", LIMIT, async || {
+        status(&mesh, "a").await.level == LEVEL
+    })
+    .await;
+    mesh
+}
+
+async fn get<T: DeserializeOwned>(mesh: &TestMesh, path: &str) -> T {
+    mesh.get("a", path).await.1
+}
+
+async fn items<T: DeserializeOwned>(mesh: &TestMesh, path: &str) -> Vec<T> {
+    get::<List<T>>(mesh, path).await.items
+}
+
+/// Applies `shop/one` with other fields in place of its command.
+async fn deploy(mesh: &TestMesh, fields: &str) -> Vec<String> {
+    let goal = goal("one").replace("command: [/bin/true]", fields);
+    let (_, mut answer): (_, ApplyResponse) = mesh.post("a", "/v1/applications", &goal).await;
+    answer.applications.remove(0).warnings
+}
+
+fn pinned(agent: &TestAgent) -> Option<&ResolvedImage> {
+    match &agent.assignments.list.first()?.want {
+        Want::Run(run) => run.pinned_image.as_ref(),
+        Want::Stop => None,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
+    undisturbed(async || {
+        let mesh = start().await;
+        let mut agent = join(&mesh, "edge").await?;
+        agent.say(workers(&["n1"], Vec::new())).await?;
+        let warnings = deploy(&mesh, "image: web:1\n      command: [web]").await;
+        assert!(warnings[0].contains("write entrypoint"), "{warnings:?}");
+        agent.hear("a run", |it| it.to_run().len() == 1).await?;
+        let id = agent.to_run().remove(0);
+        let image = |digest: &str| ResolvedImage {
+            digest: digest.to_owned(),
+            architectures: ["arm64".to_owned()].into(),
+            is_loaded: false,
+        };
+        let pulling = |digest: &str| InstanceReport {
+            phase: Phase::Starting,
+            endpoint: None,
+            reason: "pulling web:1: 40%".to_owned(),
+            image: ImageStatus {
+                resolved: Some(image(digest)),
+                is_pulling: true,
+            },
+            ..running(&id)
+        };
+        agent
+            .say(workers(&["n1"], vec![pulling("../../etc")]))
+            .await?;
+        wait_for("the pull", LIMIT, async || {
+            get::<Rollout>(&mesh, "/v1/rollouts/shop/one")
+                .await
+                .is_pulling
+        })
+        .await;
+        assert_eq!(
+            items::<Binding>(&mesh, "/v1/bindings").await[0].digest,
+            None
+        );
+        let notes = items::<Service>(&mesh, "/v1/services")
+            .await
+            .remove(0)
+            .notes;
+        assert_eq!(notes, ["shop/one/web#0: pulling web:1: 40%"]);
+
+        let digest = format!("sha256:{}", "a".repeat(64));
+        agent.say(workers(&["n1"], vec![pulling(&digest)])).await?;
+        agent
+            .hear("the pin", |it| pinned(it) == Some(&image(&digest)))
+            .await?;
+        let binding = items::<Binding>(&mesh, "/v1/bindings").await.remove(0);
+        let revision = items::<ServiceRevision>(&mesh, "/v1/history/shop/one/web")
+            .await
+            .remove(0);
+        assert_eq!(
+            [binding.digest, revision.digest],
+            [Some(digest.clone()), Some(digest)]
+        );
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_agent_gets_no_instance_whose_field_it_would_ignore() {
+    undisturbed(async || {
+        let mesh = start().await;
+        let mut old = join(&mesh, "fog").await?;
+        assert_eq!(
+            deploy(&mesh, "image: web:1\n      egress: none").await,
+            [""; 0]
+        );
+        wait_for("the refusal", LIMIT, async || {
+            let bindings = items::<Binding>(&mesh, "/v1/bindings").await;
+            bindings
+                .iter()
+                .any(|it| it.phase == "refused" && it.reason.starts_with("egress: the agent"))
+        })
+        .await;
+        old.is_renewed("a renewal").await?;
+        assert_eq!(old.to_run(), []);
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_admin_drains_and_removes_a_node() {
+    undisturbed(async || {
+        let mesh = start().await;
+        let mut agent = join(&mesh, "edge").await?;
+        deploy(&mesh, "command: [web]").await;
+        agent.hear("a run", |it| it.to_run().len() == 1).await?;
+        let first = running(&agent.to_run()[0]);
+        agent.say(workers(&["n1"], vec![first.clone()])).await?;
+        wait_for("the host", LIMIT, async || {
+            items::<Node>(&mesh, "/v1/nodes").await[0].arch.is_some()
+        })
+        .await;
+
+        let (drain, node) = ("/v1/nodes/edge/n1/drain", "/v1/nodes/edge/n1");
+        for ask in [("POST", drain), ("DELETE", drain), ("DELETE", node)] {
+            assert_eq!(
+                mesh.ask_with("viewer", "a", ask, "").await.0,
+                StatusCode::FORBIDDEN
+            );
+        }
+        let once = mesh.ask_once("a", ("POST", drain), "", "k").await;
+        assert_eq!(mesh.ask_once("a", ("POST", drain), "", "k").await, once);
+        let order = |it: &TestAgent| it.assignments.nodes.get("n1").copied();
+        agent
+            .hear("the drain", |it| order(it) == Some(NodeOrder::Drain))
+            .await?;
+        let left = get::<NodeDrain>(&mesh, drain).await.instances.remove(0);
+        assert!(
+            left.is_stuck
+                && left
+                    .reason
+                    .starts_with("it fits nowhere else (edge: node: "),
+            "{left:?}"
+        );
+        assert_eq!(
+            mesh.ask("a", "DELETE", node, "").await.0,
+            StatusCode::CONFLICT
+        );
+
+        agent
+            .say(workers(&["n1", "n2"], vec![first.clone()]))
+            .await?;
+        agent
+            .hear("the replacement", |it| it.to_run().len() == 2)
+            .await?;
+        let second = InstanceReport {
+            node: "n2".to_owned(),
+            ..running(&agent.to_run()[1])
+        };
+        agent
+            .say(workers(&["n1", "n2"], vec![first.clone(), second.clone()]))
+            .await?;
+        agent.hear("the stop", |it| it.to_run().len() == 1).await?;
+        let stopped = InstanceReport {
+            phase: Phase::Stopped,
+            ..first
+        };
+        agent
+            .say(workers(&["n1", "n2"], vec![stopped, second.clone()]))
+            .await?;
+        wait_for("an empty node", LIMIT, async || {
+            get::<NodeDrain>(&mesh, drain).await.remaining == 0
+        })
+        .await;
+
+        assert_eq!(mesh.ask("a", "DELETE", node, "").await.0, StatusCode::OK);
+        agent
+            .hear("the removal", |it| order(it) == Some(NodeOrder::Remove))
+            .await?;
+        let mut revoked = agent.assignments.revoked.holders.keys();
+        assert!(revoked.any(|it| it.ends_with("/node/edge/n1")));
+        agent.say(workers(&["n2"], vec![second])).await?;
+        agent
+            .hear("the end of the order", |it| order(it).is_none())
+            .await?;
+        assert_eq!(items::<Node>(&mesh, "/v1/nodes").await.len(), 1);
+        let audit = items::<AuditEntry>(&mesh, "/v1/audit").await;
+        for what in ["drain node edge/n1", "remove node edge/n1"] {
+            assert_eq!(
+                audit.iter().filter(|it| it.what == what).count(),
+                1,
+                "{audit:?}"
+            );
+        }
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}

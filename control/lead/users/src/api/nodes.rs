@@ -1,0 +1,192 @@
+//! Routes that drain a node, use it again, and take it out of its cluster.
+
+use std::{cell::LazyCell, collections::BTreeMap};
+
+use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use control_api::{
+    http::{Changed, NodeDrain, NodeRemovalQuery, Problem, ReadQuery, RemainingInstance},
+    rollout::NAMED,
+    volume::DrainQuery,
+};
+use control_core::{
+    base::{Binding, BindingState, KnowledgeBase},
+    command::{self, Command, NodeData},
+    feature::Feature,
+    host::NodePath,
+    name::Slot,
+    placement::View,
+    plan::drain_obstacle,
+    update::Pace,
+    volume::VolumeState,
+};
+use weft_lead_access::problem::Refusal;
+use weft_lead_leader::Lead;
+
+use super::{Answer, Read, Shared, bad_query, change, check_level, read};
+use crate::idempotency::Key;
+
+type NodeParts = Path<(String, String)>;
+
+/// Parses a node's name, if the leads know these routes' commands.
+fn node_path(lead: &Lead, Path((cluster, node)): NodeParts) -> Result<NodePath, Refusal> {
+    check_level(lead, "draining and removing nodes", Feature::Hosts.level())?;
+    let text = format!("{cluster}/{node}");
+    let path = text.parse::<NodePath>();
+    path.map_err(|error| Refusal::field("node", &text, error.to_string()))
+}
+
+fn data(is_abandoned: bool) -> NodeData {
+    match is_abandoned {
+        true => NodeData::Abandon,
+        false => NodeData::Keep,
+    }
+}
+
+/// Empties a node: it gets nothing new, and its instances are replaced, except jobs and slots with volumes there.
+#[utoipa::path(post, path = "/v1/nodes/{cluster}/{node}/drain", operation_id = "drain_node",
+    params(("cluster" = String, Path), ("node" = String, Path), DrainQuery),
+    responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn drain(
+    State(lead): Shared,
+    key: Key,
+    parts: NodeParts,
+    query: Result<Query<DrainQuery>, QueryRejection>,
+) -> Answer<Changed> {
+    let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let (node, data) = (node_path(&lead, parts)?, data(query.abandon_data));
+    let request = key.request(format!("{data:?}").as_bytes());
+    change(&lead, &request, Command::DrainNode { node, data }).await
+}
+
+/// Uses a drained node again.
+#[utoipa::path(delete, path = "/v1/nodes/{cluster}/{node}/drain", operation_id = "undrain_node",
+    params(("cluster" = String, Path), ("node" = String, Path)),
+    responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn undrain(State(lead): Shared, key: Key, parts: NodeParts) -> Answer<Changed> {
+    let node = node_path(&lead, parts)?;
+    change(&lead, &key.request(b""), Command::UndrainNode { node }).await
+}
+
+/// Takes a joined host that is empty or dead out of its cluster, and revokes its certificates. It is listed until its
+/// agent has forgotten it.
+#[utoipa::path(delete, path = "/v1/nodes/{cluster}/{node}", operation_id = "remove_node",
+    params(("cluster" = String, Path), ("node" = String, Path), NodeRemovalQuery),
+    responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn remove(
+    State(lead): Shared,
+    key: Key,
+    parts: NodeParts,
+    query: Result<Query<NodeRemovalQuery>, QueryRejection>,
+) -> Answer<Changed> {
+    let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let (node, data) = (node_path(&lead, parts)?, data(query.abandon_data));
+    let request = key.request(format!("{data:?}").as_bytes());
+    change(&lead, &request, Command::RemoveNode { node, data }).await
+}
+
+/// The instances that are still on a node, and why.
+#[utoipa::path(get, path = "/v1/nodes/{cluster}/{node}/drain", operation_id = "node_drain",
+    params(("cluster" = String, Path), ("node" = String, Path), ReadQuery),
+    responses((status = 200, body = NodeDrain), (status = 404, body = Problem)))]
+pub(super) async fn progress(
+    State(lead): Shared,
+    parts: NodeParts,
+    query: Read,
+) -> Answer<NodeDrain> {
+    let (path, now_ms) = (node_path(&lead, parts)?, lead.log_now_ms());
+    let found = read(&lead, query, |base, _| node_drain(base, &path, now_ms)).await?;
+    Ok(axum::Json(found.0?))
+}
+
+fn node_drain(
+    base: &KnowledgeBase,
+    path: &NodePath,
+    now_ms: u64,
+) -> Result<NodeDrain, command::Refusal> {
+    base.reported_node(path)?;
+    let is_drained = base.node_drain(&path.cluster, &path.node).is_some();
+    let mut tied = BTreeMap::new();
+    for (slot, record) in base.volumes_on(path) {
+        let is_wanted = base
+            .goal(&slot.service)
+            .is_some_and(|it| slot.instance < it.replicas);
+        if is_wanted && record.state == VolumeState::Current && base.is_tied(slot, &path.cluster) {
+            tied.insert(slot, &record.name);
+        }
+    }
+    let mut others = base.bindings_on(path);
+    others.retain(|(slot, _, it)| !it.has_ended() && !tied.contains_key(slot));
+    let remaining = u32::try_from(others.len() + tied.len()).unwrap_or(u32::MAX);
+    // Those that are under way come first and need no placement, which bounds the work while a drain goes on.
+    others.sort_by_key(|(slot, _, it)| {
+        it.state == BindingState::Active && base.migrating(slot).is_none()
+    });
+    let view = LazyCell::new(|| View::new(base, now_ms));
+    let others = others.iter().take(NAMED).map(|(slot, _, binding)| {
+        let obstacle = (binding.state == BindingState::Active && is_drained)
+            .then(|| drain_obstacle(base, &view, slot));
+        match obstacle.flatten() {
+            Some(reason) => RemainingInstance {
+                is_stuck: base.planned(&slot.service.app()).next().is_none(),
+                ..instance(slot, reason)
+            },
+            None => leaving(base, slot, binding, now_ms),
+        }
+    });
+    let tied = tied
+        .into_iter()
+        .take(NAMED)
+        .map(|(slot, volume)| RemainingInstance {
+            is_stuck: true,
+            has_data: true,
+            ..instance(slot, format!("it stays with its volume {volume}"))
+        });
+    let mut instances: Vec<_> = others.chain(tied).collect();
+    instances.sort_by_key(|it| it.is_stuck);
+    instances.truncate(NAMED);
+    Ok(NodeDrain {
+        node: path.to_string(),
+        is_drained,
+        remaining,
+        instances,
+        index: base.index,
+    })
+}
+
+fn instance(slot: &Slot, reason: String) -> RemainingInstance {
+    RemainingInstance {
+        slot: slot.to_string(),
+        reason,
+        is_stuck: false,
+        has_data: false,
+        is_pulling: false,
+    }
+}
+
+/// An instance that nothing keeps on its node for good.
+fn leaving(base: &KnowledgeBase, slot: &Slot, binding: &Binding, now_ms: u64) -> RemainingInstance {
+    let migration = base.migrating(slot);
+    let target = migration.and_then(|it| base.slots.get(slot)?.get(&it.target));
+    let reason = match (binding.state, target) {
+        _ if base.is_lost(&binding.cluster) => format!("cluster {} is lost", binding.cluster),
+        (BindingState::Stopping, _) => "it stops".to_owned(),
+        (BindingState::Draining { .. }, _) => "it finishes its connections".to_owned(),
+        (_, Some(target)) if target.reason.is_empty() => {
+            format!("its replacement starts in {}", target.cluster)
+        }
+        (_, Some(target)) => format!(
+            "its replacement starts in {}: {}",
+            target.cluster, target.reason
+        ),
+        _ if binding.is_job() => "it is a job, and runs to its end".to_owned(),
+        _ if !base.is_on_drained_node(binding) => "its node is not drained".to_owned(),
+        _ => match Pace::of(base, &slot.service, now_ms).way(slot) {
+            Ok(_) => "it waits for its turn".to_owned(),
+            Err(hold) => format!("it waits for its turn: {hold}"),
+        },
+    };
+    RemainingInstance {
+        is_pulling: target.is_some_and(|it| it.is_pulling()),
+        ..instance(slot, reason)
+    }
+}
