@@ -6,7 +6,7 @@ use ebpf_common::{
         ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_LIVE, BACKEND_TARGETS, Backend, CallerKey,
         Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED,
         FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS,
-        VIP_FOLLOW, VIP_ITSELF_PORT, Vip, VipKey,
+        VIP_FOLLOW, VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip, VipKey,
     },
     pick,
     reason::Reason,
@@ -332,7 +332,8 @@ fn admit_caller(packet: &mut Packet, vip: &Vip) -> Result<(), Reason> {
         endpoint: packet.key.endpoint,
         service: vip.service,
     };
-    if vip.flags & VIP_CALLERS == 0 || maps::is_caller(&key) {
+    let is_barred = vip.flags & VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
+    if !is_barred && (vip.flags & VIP_CALLERS == 0 || maps::is_caller(&key)) {
         return Ok(());
     }
     packet.counter = vip.counter;

@@ -250,6 +250,8 @@ pub struct VipKey {
 pub const VIP_FOLLOW: u8 = 1;
 /// Only the endpoints that `CALLERS` names may call it; without this bit every endpoint of the node may.
 pub const VIP_CALLERS: u8 = 2;
+/// The node endpoint may not call it, although `CALLERS` names it: it may call only the service's published ports.
+pub const VIP_NO_HOSTS: u8 = 4;
 
 /// An endpoint of this node that may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

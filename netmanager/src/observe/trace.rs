@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use ebpf_common::{
-    addr::{Mesh4, Mesh6, Name4, Name6, Policy},
+    addr::{Mesh4, Mesh6, NODE_ENDPOINT, Name4, Name6, Policy},
     layout::{
         self, Addr, BACKEND_LIVE, BACKEND_TARGETS, CallerKey, Config, Endpoint, FLOW_FIN_BACKEND,
         FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_RST, Flow, FlowKey, PATH_FLOOR, PROTO_ICMP,
@@ -279,7 +279,9 @@ impl<M: Maps> Tracer<'_, M> {
             endpoint: key.endpoint,
             service: vip.service,
         };
-        vip.flags & VIP_CALLERS == 0 || self.maps.word(Word::Caller(caller)).is_some()
+        let is_barred = vip.flags & layout::VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
+        !is_barred
+            && (vip.flags & VIP_CALLERS == 0 || self.maps.word(Word::Caller(caller)).is_some())
     }
 
     /// The declared port, or why the sender gets none.

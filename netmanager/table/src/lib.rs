@@ -126,6 +126,20 @@ pub struct Callers {
     /// Whether the host's processes may, and pods that are not attached.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hosts: bool,
+    /// Narrows `hosts` to the published ports; empty means every port of every VIP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_ports: Vec<HostPort>,
+}
+
+/// A port of the VIP of one policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HostPort {
+    /// The VIP's policy.
+    pub policy: PolicyName,
+    /// TCP or UDP.
+    pub protocol: Protocol,
+    /// The VIP's port.
+    pub port: u16,
 }
 
 /// Transport protocol of a port.

@@ -8,7 +8,7 @@ use std::{
 
 use netmanager_api::{
     stream::InstanceRef,
-    table::{BackendState::Ready, Callers},
+    table::{BackendState::Ready, Callers, HostPort, Protocol},
 };
 use weft_tests::{
     Netns,
@@ -162,6 +162,39 @@ fn a_link_and_a_grant_hold_for_one_endpoint_and_not_for_its_neighbours() {
                 assert_eq!(counted.get("not_linked"), Some(&5), "{story}: {counted:?}");
             }
         }
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_host_calls_only_a_published_port_and_a_linked_pod_all() {
+    let mut mesh = Mesh::start("publish", 1);
+    let linked = instance(1, 0);
+    let caller = mesh.instance(1, "caller", &linked);
+    let server = mesh.instance(1, "server", &instance(5, 0));
+    server.serve("server");
+    let mut called = service(5, vec![server.backend(0, Ready)]);
+    let mut private = called.ports[0].clone();
+    private.port = 9090;
+    called.ports.push(private);
+    called.callers = Some(Callers {
+        services: vec![linked.service],
+        hosts: true,
+        host_ports: vec![HostPort {
+            policy: called.vips[0].policy,
+            protocol: Protocol::Tcp,
+            port: HTTP,
+        }],
+        ..Callers::default()
+    });
+    mesh.follow(std::slice::from_ref(&called));
+    let host = &mesh.node(1).netns;
+    for to in balanced(5) {
+        assert_eq!(call(host, to).unwrap().1, "server");
+        let private = SocketAddr::new(to, 9090);
+        assert_eq!(call_at(&caller.netns, private).unwrap().1, "server");
+        let (_, error) = failure(|| call_at(host, private));
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     }
 }
 

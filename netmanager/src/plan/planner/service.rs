@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use ebpf_common::layout::{self, Addr, BACKEND_TARGETS, VIP_CALLERS, VipKey};
+use ebpf_common::layout::{self, Addr, BACKEND_TARGETS, VIP_CALLERS, VIP_NO_HOSTS, VipKey};
 use netmanager_api::table::{self, Protocol, Service};
 
 use super::{
@@ -28,6 +28,24 @@ struct Entries {
 fn balances_datagrams(service: &Service) -> bool {
     service.ports.iter().any(|it| it.protocol == Protocol::Udp)
         && service.vips.iter().any(|it| it.instance.is_none())
+}
+
+/// True for an entry of a published service that is not a published port.
+fn is_barred_to_hosts(service: &Service, vip: &table::Vip, key: &VipKey) -> bool {
+    let published = service
+        .callers
+        .as_ref()
+        .map_or(&[][..], |it| &it.host_ports);
+    let is_it = |it: &table::HostPort| {
+        let is_udp = it.protocol == Protocol::Udp;
+        let proto = if is_udp {
+            layout::PROTO_UDP
+        } else {
+            layout::PROTO_TCP
+        };
+        (it.policy, proto, it.port.to_be()) == (vip.policy, key.proto, key.port_be)
+    };
+    !published.is_empty() && !published.iter().any(is_it)
 }
 
 impl Planner {
@@ -119,7 +137,10 @@ impl Planner {
         let ports = served.ports.iter();
         let declared = ports.map(|port| desired::declared(address, itself, port));
         let mut shortage = None;
-        for (key, entry) in own.into_iter().chain(declared) {
+        for (key, mut entry) in own.into_iter().chain(declared) {
+            if is_barred_to_hosts(service, vip, &key) {
+                entry.flags |= VIP_NO_HOSTS;
+            }
             if self.put_vip(key, entry) {
                 wanted.vips.insert(key);
             } else {

@@ -1,6 +1,36 @@
 //! Tests of callers' permissions and backends' target ports.
 
+use ebpf_common::layout::VIP_NO_HOSTS;
+
 use super::*;
+
+#[test]
+fn hosts_are_barred_from_all_but_the_published_port() {
+    let mut table = table(vec![backend(0, BackendState::Ready)]);
+    let service = &mut table.services[0];
+    let published = table::HostPort {
+        policy: service.vips[0].policy,
+        protocol: service.ports[0].protocol,
+        port: service.ports[0].port,
+    };
+    service.ports.push(table::Port {
+        port: 9090,
+        ..service.ports[0].clone()
+    });
+    service.callers = Some(table::Callers {
+        hosts: true,
+        host_ports: vec![published],
+        ..table::Callers::default()
+    });
+    let mut planner = planner(CAPACITY);
+    plan_for(&table, &[], &NetworkView::default(), &mut planner, NOW).unwrap();
+    let writes = planner.writes();
+    planner.wrote(&writes);
+    let vips = planner.have().vips.iter();
+    let open = vips.filter(|(_, vip)| vip.flags & VIP_NO_HOSTS == 0);
+    let open: Vec<_> = open.map(|(key, _)| u16::from_be(key.port_be)).collect();
+    assert_eq!(open, [published.port; 2], "one for each family");
+}
 
 #[test]
 fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
@@ -32,6 +62,7 @@ fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
             services: owned(services),
             namespaces: owned(namespaces),
             hosts,
+            host_ports: Vec::new(),
         })
     };
     assert_eq!(called_by(None, &pods), [1, 101, 102, 103, 104]);
