@@ -26,7 +26,10 @@ use tokio::{
 };
 use weft_lead::dial::{DialError, Lines, dial_by, talk};
 
+pub(crate) use self::port_forward::PortForward;
 use crate::client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, runtime};
+
+mod port_forward;
 
 /// Chunks buffered for a slow lead.
 const QUEUE: usize = 8;

@@ -1,4 +1,4 @@
-//! Serves `weft logs` and `weft exec`. Each call uses its own connection to the lead that forwarded it.
+//! Serves `weft logs`, `weft exec` and `weft port-forward`. Each call uses its own connection to the lead that forwarded it.
 
 use std::sync::Arc;
 
@@ -7,19 +7,25 @@ use control_api::{
     http::Problem,
     stream::Call,
 };
+use control_core::report::InstanceId;
 use netmanager_api::dial::HostPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 
 use crate::{
-    driver::{CallChannels, InstanceAccess},
+    driver::{CallChannels, CallFuture, InstanceAccess},
     lead::{LeadConnector, connect},
 };
 
 /// Limit of concurrent calls; equal to a lead's limit.
-const CALLS: usize = 64;
+pub(crate) const CALLS: usize = 64;
 /// Frames that wait for a slow reader.
-const QUEUE: usize = 8;
+pub(crate) const QUEUE: usize = 8;
+/// The HTTP/2 window of one call between a worker and its agent, bytes.
+pub(crate) const CALL_WINDOW: u32 = 256 << 10;
+/// The window of their shared connection. It outlasts all calls' own, so a stalled call blocks no other.
+pub(crate) const CALLS_WINDOW: u32 = 2 * CALLS as u32 * CALL_WINDOW;
 
 #[derive(Clone, Debug)]
 pub struct CallHandler {
@@ -38,18 +44,47 @@ impl CallHandler {
 
     /// Serves a call from `lead` in a background task.
     pub(crate) fn answer(&self, lead: HostPort, lines: Arc<dyn LeadConnector>, call: Call) {
+        let to = lead.clone();
+        let channel = async move { connect(&to, lines).await.map_err(|it| it.to_string()) };
+        self.spawn(lead, channel, call);
+    }
+
+    /// Serves a worker's call on its connection to `agent`.
+    pub(crate) fn answer_on(&self, agent: HostPort, channel: Channel, call: Call) {
+        self.spawn(agent, std::future::ready(Ok(channel)), call);
+    }
+
+    fn spawn(
+        &self,
+        lead: HostPort,
+        channel: impl Future<Output = Result<Channel, String>> + Send + 'static,
+        call: Call,
+    ) {
         // The lead enforces the same limit and has already answered its caller.
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             tracing::warn!(%lead, "too many calls at once: one is not answered");
             return;
         };
-        tokio::spawn(talk(self.inside.clone(), (lead, lines), call, place));
+        tokio::spawn(talk(self.inside.clone(), (lead, channel), call, place));
+    }
+}
+
+pub(crate) fn perform(
+    inside: &dyn InstanceAccess,
+    id: &InstanceId,
+    wish: CallOperation,
+    ends: CallChannels,
+) -> CallFuture {
+    match wish {
+        CallOperation::Logs(query) => inside.logs(id, query, ends),
+        CallOperation::Exec(query) => inside.exec(id, query, ends),
+        CallOperation::PortForward(query) => inside.port_forward(id, query, ends),
     }
 }
 
 async fn talk(
     inside: Arc<dyn InstanceAccess>,
-    (lead, lines): (HostPort, Arc<dyn LeadConnector>),
+    (lead, channel): (HostPort, impl Future<Output = Result<Channel, String>>),
     call: Call,
     _place: OwnedSemaphorePermit,
 ) {
@@ -58,8 +93,7 @@ async fn talk(
     to.try_send(first)
         .expect("the channel is new and has room for eight");
     let answered = async {
-        let channel = connect(&lead, lines).await.map_err(|it| it.to_string())?;
-        let mut client = CallDoorClient::new(channel);
+        let mut client = CallDoorClient::new(channel.await?);
         let answer = client.answer(ReceiverStream::new(frames)).await;
         let answer = answer.map_err(|it| it.message().to_owned())?;
         Ok::<_, String>(answer.into_inner())
@@ -76,12 +110,7 @@ async fn talk(
         from,
         to: to.clone(),
     };
-    let done = async {
-        match call.wish {
-            CallOperation::Logs(query) => inside.logs(&call.instance, query, ends).await,
-            CallOperation::Exec(query) => inside.exec(&call.instance, query, ends).await,
-        }
-    };
+    let done = perform(&*inside, &call.instance, call.wish, ends);
     let listen = async {
         while let Ok(Some(frame)) = heard.message().await {
             // A call that takes no input does not read this channel.

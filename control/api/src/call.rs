@@ -1,11 +1,11 @@
-//! Calls: live streams to one instance, for its logs or a command inside it.
+//! Calls: live streams to one instance, for its logs, a command inside it or a connection to one of its ports.
 //!
 //! ```text
 //!  user --HTTP--> lead --[RelayDoor]--> lead that has the agent's stream --ToAgent::Call--> agent
 //!                                        ^------------ CallDoor, a connection of its own ------'
 //!
 //!  caller -> instance   Input ... InputEnds, Size
-//!  instance -> caller   Taken or Refused, Output and Errors ..., Ended
+//!  instance -> caller   Taken or Refused, Output and Errors ..., OutputEnds, Ended
 //! ```
 //!
 //! Each call has its own connection, so a stalled reader blocks neither tables nor leases. It ends when either side
@@ -36,6 +36,15 @@ const HEAD: usize = 5;
 pub enum CallOperation {
     Logs(LogsQuery),
     Exec(ExecQuery),
+    /// Leads and agents of 0.1.0 cannot read it.
+    PortForward(PortForwardQuery),
+}
+
+/// A TCP connection to an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortForwardQuery {
+    /// The instance's own port.
+    pub port: u16,
 }
 
 /// Selects an instance's output.
@@ -93,6 +102,8 @@ pub enum Frame {
     Size(u16, u16),
     /// There is no more input.
     InputEnds,
+    /// The instance has closed its half of a forwarded connection.
+    OutputEnds,
     /// From lead to lead: the call's target.
     Open(Box<Opening>),
     /// From agent to lead: the call that it answers.
@@ -116,6 +127,7 @@ impl Frame {
             Self::Ended(_) => 3,
             Self::Size(..) => 4,
             Self::InputEnds => 5,
+            Self::OutputEnds => 6,
             Self::Open(_) => 16,
             Self::Answer(_) => 17,
             Self::Taken => 18,
@@ -132,7 +144,7 @@ impl Frame {
             Self::Input(bytes) | Self::Output(bytes) | Self::Errors(bytes) => bytes.clone(),
             Self::Ended(code) => json(code),
             Self::Size(rows, columns) => json(&(rows, columns)),
-            Self::InputEnds | Self::Taken => Bytes::new(),
+            Self::InputEnds | Self::OutputEnds | Self::Taken => Bytes::new(),
             Self::Open(opening) => json(opening),
             Self::Answer(number) => json(number),
             Self::Refused(problem) => json(problem),
@@ -150,6 +162,7 @@ impl Frame {
             3 => Self::Ended(json(&rest)?),
             4 => json(&rest).map(|(rows, columns)| Self::Size(rows, columns))?,
             5 => Self::InputEnds,
+            6 => Self::OutputEnds,
             16 => Self::Open(json(&rest)?),
             17 => Self::Answer(json(&rest)?),
             18 => Self::Taken,
@@ -294,6 +307,7 @@ mod tests {
             Frame::Ended(-1),
             Frame::Size(24, 80),
             Frame::InputEnds,
+            Frame::OutputEnds,
             Frame::Open(Box::new(opening)),
             Frame::Answer("7".to_owned()),
             Frame::Taken,

@@ -2,8 +2,8 @@
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
 //! probing. An unready or stopping one counts as draining, and so does a starting one on the nodes of the replicas that
-//! call it. A node's table holds the services that its instances link to, or that are granted to it, and no other; and
-//! for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
+//! call it. A node's table holds the services that its instances link to, that are granted to it or
+//! published in its cluster, and no other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
 //! neighbour.
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 use ipnet::Ipv4Net;
 pub use netmanager_table::{Backend, BackendState, Revision, Table};
-use netmanager_table::{Callers, Mesh, Peer, Port, Protocol, Service, Vip};
+use netmanager_table::{Callers, HostPort, Mesh, Peer, Port, Protocol, Service, Vip};
 
 pub use self::amend::{LocalPods, LocalState, amend};
 pub(crate) use self::ports::unnamed_ports;
@@ -23,7 +23,7 @@ use crate::{
     goal::Grantee,
     index::{Index, NodeKey},
     name::{Atom, Name, ServiceName},
-    peers,
+    peers, publish,
     report::Phase,
 };
 
@@ -38,6 +38,8 @@ struct Access<'a> {
     services: BTreeSet<&'a ServiceName>,
     namespaces: BTreeSet<&'a Name>,
     hosts: bool,
+    /// Without a grant, the hosts may call only these.
+    published: Vec<HostPort>,
 }
 
 /// The table of one node; `None` while it has no number.
@@ -117,6 +119,12 @@ fn callable<'a>(
     for service in index.granted(kb, |grantee| *grantee == hosts) {
         callable.entry(service).or_default().hosts = true;
     }
+    for service in index.published_in(cluster) {
+        let access = callable.entry(service.clone()).or_default();
+        if !access.hosts {
+            access.published = publish::host_ports(kb, index, (service, cluster));
+        }
+    }
     let mut namespaces = BTreeSet::new();
     for caller in callers {
         for service in index.linked_from(kb, caller) {
@@ -169,7 +177,8 @@ fn service(
         callers: Some(Callers {
             services: access.services.iter().map(ToString::to_string).collect(),
             namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
-            hosts: access.hosts,
+            hosts: access.hosts || !access.published.is_empty(),
+            host_ports: access.published.clone(),
         }),
     })
 }

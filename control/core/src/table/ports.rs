@@ -6,17 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use netmanager_table::{Backend, BackendState, Port, Protocol};
+use netmanager_table::{Backend, BackendState, Port};
 
 use crate::goal;
 
 /// Declared ports without their names, which nodes do not need.
 pub(crate) fn unnamed_ports(ports: &[goal::Port]) -> Vec<Port> {
     let unnamed = |port: &goal::Port| Port {
-        protocol: match port.protocol {
-            goal::Protocol::Tcp => Protocol::Tcp,
-            goal::Protocol::Udp => Protocol::Udp,
-        },
+        protocol: port.protocol.into(),
         port: port.port,
         target_port: port.target_port,
         follow: port.follow,

@@ -1,4 +1,4 @@
-//! Routes calls to instances (logs, exec) through the lead that holds the agent's stream.
+//! Routes calls to instances (logs, exec, port forwarding) through the lead that holds the agent's stream.
 //!
 //! ```text
 //!        call --> own streams --ToAgent::Call--> agent --CallDoor--> Line
@@ -16,11 +16,12 @@ use std::{
 
 use control_api::{
     call::{
-        Frame, Opening, RelayDoorClient, call_door_server::CallDoor, relay_door_server::RelayDoor,
+        CallOperation, Frame, Opening, RelayDoorClient, call_door_server::CallDoor,
+        relay_door_server::RelayDoor,
     },
     http::Problem,
     permits::{KeyedPermit, KeyedSemaphore},
-    stream::{Call, ToAgent},
+    stream::{Call, Hello, ToAgent},
 };
 use control_core::name::Name;
 use netmanager_api::identity::{Credentials, Identity, Role};
@@ -59,8 +60,35 @@ pub struct CallChannel {
 #[derive(Clone, Debug)]
 struct Agent {
     stream: Sender,
+    abilities: Abilities,
+}
+
+/// The calls that an agent knows.
+#[derive(Clone, Debug)]
+pub(crate) struct Abilities {
     takes_calls: bool,
+    takes_port_forwards: bool,
     version: String,
+}
+
+impl Abilities {
+    pub(crate) fn of(hello: &Hello) -> Self {
+        Self {
+            takes_calls: hello.takes_calls,
+            takes_port_forwards: hello.takes_port_forwards,
+            version: hello.version.clone(),
+        }
+    }
+
+    fn check(&self, cluster: &str, operation: &CallOperation) -> Result<(), Refusal> {
+        match operation {
+            CallOperation::PortForward(_) if !self.takes_port_forwards => {
+                Err(Refusal::no_port_forwards(cluster, &self.version))
+            }
+            _ if !self.takes_calls => Err(Refusal::old_agent(cluster, &self.version)),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -121,12 +149,11 @@ impl Calls {
         &'a self,
         cluster: &'a Name,
         stream: &Sender,
-        (takes_calls, version): (bool, String),
+        abilities: Abilities,
     ) -> AgentRegistration<'a> {
         let agent = Agent {
             stream: stream.clone(),
-            takes_calls,
-            version,
+            abilities,
         };
         lock(&self.agents).insert(cluster.clone(), agent);
         AgentRegistration {
@@ -149,9 +176,7 @@ impl Calls {
         cluster: Name,
         opening: &Opening,
     ) -> Result<CallChannel, Refusal> {
-        if !agent.takes_calls {
-            return Err(Refusal::old_agent(cluster.as_str(), &agent.version));
-        }
+        agent.abilities.check(cluster.as_str(), &opening.wish)?;
         let place = self.places.take(cluster.clone());
         let place = place.ok_or_else(|| Refusal::too_many_calls(cluster.as_str(), CALLS))?;
         let silent = || Refusal::silent_agent(cluster.as_str());

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension,
-    body::Body,
+    body::{Body, BodyDataStream},
     extract::{Path, Query, State, rejection::QueryRejection},
     http::header::CONTENT_TYPE,
     response::{IntoResponse, Response},
@@ -31,6 +31,8 @@ use weft_lead_leader::Lead;
 
 use super::{Answer, Read, Shared, Users, bad_query, list, rollouts::no_service, show};
 use crate::idempotency::note;
+
+pub(super) mod port_forward;
 
 /// Interval at which the caller's token is revalidated.
 const LOOK: Duration = Duration::from_secs(1);
@@ -156,29 +158,7 @@ pub(super) async fn exec(
     let line = clusters.call(opening).await?;
     let mut frames = Frames::default();
     frames.push(&read[end + 1..]);
-    let to = line.to.clone();
-    let listening = async move {
-        loop {
-            while let Ok(Some(frame)) = frames.take() {
-                if to.send(frame).await.is_err() {
-                    return;
-                }
-            }
-            match body.next().await {
-                Some(Ok(more)) => frames.push(&more),
-                // The end of the body is that of the input.
-                _ => return to.send(Frame::InputEnds).await.unwrap_or_default(),
-            }
-        }
-    };
-    let call = Call::new(lead, standing, line, place);
-    let heard = call.heard(listening);
-    let answer = stream::unfold(heard, |mut call| async {
-        let frame = call.next().await?;
-        Some((frame.map(|frame| frame.to_bytes()), call))
-    });
-    let body = Body::from_stream(answer);
-    Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())
+    Ok(Call::new(lead, standing, line, place).exchange(frames, body))
 }
 
 fn take_place(
@@ -198,6 +178,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     let epoch = match &wish {
         CallOperation::Logs(query) => query.epoch,
         CallOperation::Exec(query) => query.epoch,
+        CallOperation::PortForward(_) => None,
     };
     let lives = base.slots.get(slot);
     let found = match epoch {
@@ -287,9 +268,33 @@ impl Call {
         }
     }
 
-    fn heard(mut self, listening: impl Future<Output = ()> + Send + 'static) -> Self {
-        self.listening = Some(tokio::spawn(listening));
-        self
+    /// Passes on `frames` and then those of `body`, and responds with the instance's.
+    fn exchange(mut self, mut frames: Frames, mut body: BodyDataStream) -> Response {
+        let to = self.line.to.clone();
+        self.listening = Some(tokio::spawn(async move {
+            loop {
+                match frames.take() {
+                    Ok(Some(frame)) => {
+                        if to.send(frame).await.is_err() {
+                            return;
+                        }
+                    }
+                    Ok(None) => match body.next().await {
+                        Some(Ok(more)) => frames.push(&more),
+                        _ => break,
+                    },
+                    Err(_) => break,
+                }
+            }
+            // The input ends with the body, or at a malformed frame.
+            let _ = to.send(Frame::InputEnds).await;
+        }));
+        let answer = stream::unfold(self, |mut call| async {
+            let frame = call.next().await?;
+            Some((frame.map(|frame| frame.to_bytes()), call))
+        });
+        let body = Body::from_stream(answer);
+        ([(CONTENT_TYPE, "application/octet-stream")], body).into_response()
     }
 
     /// The next frame. An error aborts the response, so that it is not mistaken for complete.
@@ -298,7 +303,10 @@ impl Call {
             return None;
         }
         let frame = self.frame().await;
-        self.is_over = !matches!(frame, Ok(Frame::Output(_) | Frame::Errors(_)));
+        self.is_over = !matches!(
+            frame,
+            Ok(Frame::Output(_) | Frame::Errors(_) | Frame::OutputEnds)
+        );
         Some(frame)
     }
 
