@@ -61,6 +61,11 @@ impl<'a> Endpoint<'a> {
         reference: &'a Reference,
         logins: &[Login],
     ) -> Result<Vec<Self>, Error> {
+        // The client panics without the host's authorities, even for plain HTTP.
+        if rustls_native_certs::load_native_certs().certs.is_empty() {
+            let message = "this host has no certificate authorities: install ca-certificates";
+            return Err(Error::new(ErrorKind::Io, message));
+        }
         let mirrors = settings.mirrors_of(&reference.registry);
         let mirrors = mirrors.map_err(|message| Error::new(ErrorKind::Io, message))?;
         let mirrors = mirrors.into_iter().map(|mirror| (Some(mirror), None));
@@ -181,31 +186,20 @@ impl<'a> Endpoint<'a> {
     /// Tries HTTPS, then plain HTTP where that is allowed. A bad certificate never leads to plain HTTP.
     async fn connect(&self) -> Result<Client, Error> {
         let (target, auth) = (self.target(None), self.auth());
-        let log_in = async |client: Client| {
+        let log_in = async |protocol| {
+            let client = Client::try_from(self.config(protocol)?).map_err(|it| no_client(&it))?;
             let token = bounded(client.auth(&target, &auth, RegistryOperation::Pull)).await;
-            token.map(|_| client)
+            Ok::<_, Error>(token.map(|_| client))
         };
         let allows_plain = is_loopback(self.host()) || self.settings.is_insecure(self.host());
         if !self.mirror.as_ref().is_some_and(|mirror| mirror.is_plain) {
-            match Client::try_from(self.config(ClientProtocol::Https)?) {
-                Ok(client) => match log_in(client).await {
-                    Ok(client) => return Ok(client),
-                    Err(error) if allows_plain && self.has_no_tls(&error) => {}
-                    Err(error) => return Err(self.classify(&error)),
-                },
-                Err(_) if allows_plain => {}
-                Err(error) => return Err(no_client(&error)),
+            match log_in(ClientProtocol::Https).await? {
+                Err(error) if allows_plain && self.has_no_tls(&error) => {}
+                session => return session.map_err(|error| self.classify(&error)),
             }
         }
-        // The client insists on authorities even for plain HTTP, and a small host may have none.
-        let unverified = ClientConfig {
-            accept_invalid_certificates: true,
-            ..self.config(ClientProtocol::Http)?
-        };
-        let client = Client::try_from(self.config(ClientProtocol::Http)?)
-            .or_else(|_| Client::try_from(unverified))
-            .map_err(|error| no_client(&error))?;
-        log_in(client).await.map_err(|error| self.classify(&error))
+        let session = log_in(ClientProtocol::Http).await?;
+        session.map_err(|error| self.classify(&error))
     }
 
     /// True if the first request, not that for a token, found no TLS server.
@@ -352,7 +346,7 @@ impl<'a> Endpoint<'a> {
 
 fn no_client(error: &OciError) -> Error {
     let message = format!(
-        "failed to set up HTTPS: {}: check the package ca-certificates, images.ca_files and HTTPS_PROXY",
+        "failed to set up HTTPS: {}: check images.ca_files and HTTPS_PROXY",
         root_cause(error)
     );
     Error::new(ErrorKind::Io, message)

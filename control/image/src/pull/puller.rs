@@ -89,21 +89,20 @@ impl Puller<'_> {
             return Ok(image);
         }
         let PullJob { store, holder, .. } = self.job;
-        // The configuration needs room too.
-        if self.disk.require(0).is_err() {
-            store.prune(&Prune::Pulled)?;
-        }
         let source = Documents {
             puller: self,
             digest: &digest,
         };
-        let manifest = Manifest::resolve(&root, &source)?;
+        let manifest = self.with_room(|| Manifest::resolve(&root, &source))?;
         let record = || {
             let origin = Origin::Registry(self.registry.accepted_login());
             Record::new(self.reference, &digest, &manifest, &origin)
         };
-        store.lease(holder, &record())?;
-        if let Err(error) = self.fetch_layers_with_room(&manifest.layers) {
+        self.with_room(|| store.lease(holder, &record()))?;
+        if let Err(error) = store.collect(&self.job.settings) {
+            tracing::warn!(%error, "failed to collect images");
+        }
+        if let Err(error) = self.with_room(|| self.fetch_layers(&manifest.layers)) {
             if !is_resumable(&error) {
                 for layer in &manifest.layers {
                     drop(LockedDir::try_open(&store.download_dir(&layer.diff_id)));
@@ -127,17 +126,13 @@ impl Puller<'_> {
         store.acquire_digest(holder, self.reference, digest, self.logins)
     }
 
-    /// If regular collection leaves too little room, all unused pulled images go.
-    fn fetch_layers_with_room(&self, layers: &[Layer]) -> Result<(), Error> {
-        let store = &self.job.store;
-        if let Err(error) = store.collect(&self.job.settings) {
-            tracing::warn!(%error, "failed to collect images");
-        }
-        match self.fetch_layers(layers) {
+    /// On a full disk, removes all unused pulled images and repeats the step.
+    fn with_room<T>(&self, step: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        match step() {
             Err(error) if error.kind == ErrorKind::DiskFull => {
-                match store.prune(&Prune::Pulled)?.layers {
+                match self.job.store.prune(&Prune::Pulled)?.layers {
                     0 => Err(error),
-                    _ => self.fetch_layers(layers),
+                    _ => step(),
                 }
             }
             result => result,

@@ -130,9 +130,10 @@ fn a_short_name_goes_to_docker_hub_through_the_proxy() {
 }
 
 #[test]
-fn a_host_without_authorities_still_pulls_on_loopback() {
+fn a_host_without_authorities_is_told_to_install_them() {
     let (mut host, registry) = (Host::new(), Mock::start());
     let nothing = host.dir.path().join("empty").display().to_string();
     host.environment = vec![("SSL_CERT_DIR", nothing)];
-    host.pull(&registry.push("1", &[])).unwrap();
+    let outcome = host.pull(&registry.push("1", &[]));
+    assert_fails(outcome, ErrorKind::Io, "install ca-certificates");
 }
