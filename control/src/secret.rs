@@ -78,6 +78,12 @@ pub(crate) struct Set {
     /// The file with the value, taken as it is; standard input without it.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Makes a secret for imagePullSecrets: the value that is read is the password or token for this registry.
+    #[arg(long, value_name = "HOST[:PORT]", requires = "docker_username")]
+    docker_server: Option<String>,
+    /// The user at that registry.
+    #[arg(long, value_name = "USER", requires = "docker_server")]
+    docker_username: Option<String>,
     #[command(flatten)]
     common: Common,
 }
@@ -91,6 +97,10 @@ impl Set {
             None => read().context("failed to read standard input")?,
         };
         ensure!(!value.is_empty(), "the value is empty: nothing is set");
+        let value = match (&self.docker_server, &self.docker_username) {
+            (Some(server), Some(user)) => registry_login(server, user, &value)?.into_bytes(),
+            _ => value,
+        };
         let path = format!("/v1/secrets/{}", self.name);
         let ask = ApiRequest {
             method: Method::POST,
@@ -105,6 +115,17 @@ impl Set {
         };
         self.common.answer(&ask, text)
     }
+}
+
+/// Docker's `config.json`. The password loses its final line break, as with `docker login --password-stdin`.
+fn registry_login(server: &str, user: &str, password: &[u8]) -> anyhow::Result<String> {
+    let password = str::from_utf8(password).context("the password is not UTF-8")?;
+    let password = password.trim_end_matches(['\r', '\n']);
+    ensure!(
+        !password.is_empty(),
+        "the password is empty: nothing is set"
+    );
+    Ok(weft_image::login_config(server, user, password)?)
 }
 
 /// Reads all of standard input, or one line without echo from a terminal.
