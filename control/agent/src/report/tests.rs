@@ -157,6 +157,7 @@ fn an_instance_that_listens_on_ipv6_alone_is_no_ipv4_backend_and_says_so() {
         (false, true, false, "it listens on IPv6 alone"),
     ] {
         let status = scene.statuses.get_mut(&id("s", 1)).unwrap();
+        status.reason.clear();
         status.families = Families { v4, v6 };
         let report = report(&scene.view());
         let instance = &report.instances[0];
