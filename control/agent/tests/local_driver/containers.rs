@@ -11,6 +11,7 @@ use serde_json::{from_value, json};
 use super::{
     health::probe,
     image::{TestImage, exec, in_image, of_image, refusal, remove, serve},
+    jobs::reboot,
     sandbox::lease,
     *,
 };
@@ -324,6 +325,23 @@ fn a_container_is_adopted_and_its_exit_is_explained() {
     wait_for_state(&second, &id(2), State::Completed(3));
     remove(&second, &id(1));
     remove(&second, &id(2));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_reboot_leaves_no_writable_layer_and_the_container_starts_again() {
+    let (site, driver) = site_with(&TestImage::new());
+    serve(&driver, &id(1), &of_image("app:1"));
+    exec(&driver, &id(1), "touch /written");
+    let layers = site.path("state/instances/pods");
+    let written = || ok("find", &[layers.to_str().unwrap(), "-name", "written"]);
+    drop(driver);
+    reboot(&site, &id(1), "-KILL");
+    assert_ne!(written(), "");
+    let driver = site.open();
+    assert_eq!(written(), "");
+    serve(&driver, &id(1), &of_image("app:1"));
+    remove(&driver, &id(1));
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn stop(driver: &LocalDriver, id: &InstanceId) {
 }
 
 /// Signals an instance's first process, waits for its end, and empties the run directory.
-fn reboot(site: &Site, id: &InstanceId, signal: &str) {
+pub(super) fn reboot(site: &Site, id: &InstanceId, signal: &str) {
     let pid = site.pid(id);
     ok("kill", &[signal, &pid.to_string()]);
     waitpid(Pid::from_raw(pid.try_into().unwrap()), None).unwrap();

@@ -182,6 +182,7 @@ fn a_recorder_without_an_agent_ends_with_the_last_instance() {
     let driver = site.open();
     driver.run(&id(1), "edge-1", &printing("true"));
     wait_for("an end", || site.log(&id(1)).contains("end\n"));
+    wait_for_status(&driver, &id(1), |status| status.life == 1);
     let pid = site.pid(&id(1));
     drop(driver);
     ok("kill", &["-9", &pid.to_string()]);

@@ -65,10 +65,12 @@ pub(super) fn signal(process: Process, signal: Signal) {
 pub(super) fn kill_command(pid: Pid) {
     // In a container the command is a child of `pid`, in a group and a PID namespace of its own.
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let is_child = |it: &i32| stat(*it).is_some_and(|stat| stat.parent == pid.as_raw());
-    let children = all_pids().filter(is_child);
-    let contained = children.filter(|child| namespace(*child) != namespace(pid.as_raw()));
-    for group in contained.map(Pid::from_raw).chain([pid]) {
+    let groups = all_pids().filter_map(|child| {
+        let stat = stat(child).filter(|stat| stat.parent == pid.as_raw() && stat.group > 1)?;
+        // Under crun it does not lead its group.
+        (namespace(child) != namespace(pid.as_raw())).then_some(Pid::from_raw(stat.group))
+    });
+    for group in groups.chain([pid]) {
         // It may have ended just now.
         let _ = killpg(group, Signal::SIGKILL);
     }

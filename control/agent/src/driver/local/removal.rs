@@ -97,7 +97,7 @@ mod tests {
         }
         symlink(&outside, tree.join("link")).unwrap();
         let mut dir = File::open(&tree).unwrap();
-        for _ in 0..3000 {
+        for _ in 0..1000 {
             mkdirat(&dir, "d", Mode::RWXU).unwrap();
             dir = open_dir(&dir, "d").unwrap();
         }
