@@ -25,18 +25,23 @@ use netmanager_api::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::hosts::OwnHost;
 use crate::{
     admission::Admissions,
     driver::{AttachedPods, Capacity, Driver, ExternalIps, NodePods, State, Statuses},
     lease::Lease,
     load::{CpuSample, Loads},
+    node_allocator::NodeStrategy,
     nodes::{LastNodeState, Node, NodeAvailability, Nodes},
     policy::Policy,
     reconcile::{Action, Contact, Ledger, Orders, Verdict, View, may_start, reconcile},
     relays::Relays,
     report::report,
     tables::{NodeTables, known_state},
+    workers::{Roster, Workers},
 };
+
+mod hosts;
 
 /// Time that an agent without stored state waits for its nodes before its first report. Its lead stream is up
 /// meanwhile. A node backs off for up to 10 s, and its first attempt may still reach the agent's previous pod.
@@ -66,6 +71,7 @@ pub struct RestoredState {
     pub lease_ends: Option<Instant>,
     /// The time at which each unavailable node went away.
     pub away: BTreeMap<String, Instant>,
+    pub roster: Roster,
 }
 
 #[derive(Debug)]
@@ -73,6 +79,9 @@ pub struct Cluster {
     pub nodes: Nodes,
     pub tables: NodeTables,
     pub policy: Policy,
+    pub strategy: NodeStrategy,
+    pub own_host: OwnHost,
+    pub workers: Workers,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
     pub external_ips: ExternalIps,
@@ -90,6 +99,12 @@ pub struct Cluster {
     lease_ends: Option<Instant>,
     hurried: BTreeSet<InstanceId>,
     started: Instant,
+    /// The time of the last [`Cluster::look`].
+    looked: Instant,
+    /// True while an agent that started without orders learns the cluster's nodes from the leads.
+    is_blank: bool,
+    /// The time and the highest epoch of that agent's first orders.
+    first_orders: Option<(Instant, u64)>,
 }
 
 impl Cluster {
@@ -99,7 +114,7 @@ impl Cluster {
         mut kept: RestoredState,
         now: Instant,
     ) -> Self {
-        let nodes = capacity
+        let mut nodes: Nodes = capacity
             .into_iter()
             .map(|(name, capacity)| {
                 let known = kept.known.remove(&name).unwrap_or_default();
@@ -108,6 +123,17 @@ impl Cluster {
                 (name, node)
             })
             .collect();
+        // A host may have become the agent's own.
+        let roster = &mut kept.roster;
+        roster.workers.retain(|name, _| !nodes.contains_key(name));
+        let placements = &mut roster.placements;
+        placements.retain(|_, it| !nodes.contains_key(&it.status.node));
+        for (name, worker) in &roster.workers {
+            let known = kept.known.remove(name).unwrap_or_default();
+            let mut node = Node::of_worker(worker, known, now);
+            node.unready = kept.away.remove(name);
+            nodes.insert(name.clone(), node);
+        }
         let orders = kept.charge.orders.as_ref().map(by_id);
         // Stops that were pending before the restart still come first.
         if !kept.charge.cut_off {
@@ -123,6 +149,12 @@ impl Cluster {
             heard: None,
             nodes,
             policy: Policy::default(),
+            strategy: NodeStrategy::default(),
+            own_host: OwnHost::default(),
+            workers: Workers::new(kept.roster, now),
+            looked: now,
+            is_blank: orders.is_none(),
+            first_orders: None,
             has_scheduler: false,
             external_ips: ExternalIps::new(),
             relays: Relays::default(),
@@ -208,6 +240,8 @@ impl Cluster {
 
     /// Refreshes node availability; call before any decision. `slept` is the time spent suspended since the last call.
     pub fn look(&mut self, slept: Duration, now: Instant) {
+        self.discount_stall(now);
+        self.expect_unheard(now);
         for node in self.nodes.values_mut() {
             node.slept(slept, now);
             node.note(now);
@@ -235,7 +269,7 @@ impl Cluster {
     }
 
     /// Accepts orders; returns `false` if they are stale.
-    pub fn ordered(&mut self, assignments: Assignments) -> bool {
+    pub fn ordered(&mut self, assignments: Assignments, now: Instant) -> bool {
         if self.charge.contact == Contact::AwaitsOrders {
             self.charge.contact = Contact::StopsFirst;
         }
@@ -245,6 +279,7 @@ impl Cluster {
         }
         let orders = by_id(&assignments);
         self.ledger.verdicts.retain(|id, _| orders.contains_key(id));
+        self.ledger.refusals.retain(|id, _| orders.contains_key(id));
         if self.orders.is_none() {
             // A previous agent started the instances that already run.
             self.renewed.extend(orders.keys().cloned());
@@ -260,6 +295,7 @@ impl Cluster {
         self.orders = Some(orders);
         self.charge.orders = Some(assignments);
         self.tables.invalidate();
+        self.expect_unheard(now);
         true
     }
 
@@ -312,6 +348,7 @@ impl Cluster {
         let used: BTreeMap<InstanceId, CpuSample> = driver
             .used()
             .into_iter()
+            .chain(self.workers.used(now))
             .filter_map(|(id, time)| {
                 let cpu_milli = asked(&id)?;
                 Some((id, CpuSample { time, cpu_milli }))
@@ -394,6 +431,9 @@ impl Cluster {
             statuses,
             nodes: &self.nodes,
             policy: &self.policy,
+            strategy: self.strategy,
+            roster: self.workers.roster(),
+            node_orders: self.charge.orders.as_ref().map(|orders| &orders.nodes),
             has_scheduler: self.has_scheduler,
             ledger: &self.ledger,
             seen: &self.seen,
@@ -407,23 +447,33 @@ impl Cluster {
         }
     }
 
-    /// Reconciles through `driver`, amends the tables and returns the report to send.
+    /// The statuses of the instances on all hosts.
+    pub fn statuses(&mut self, driver: &impl Driver, now: Instant) -> Statuses {
+        self.workers.expire(&mut self.nodes, self.charge.lease, now);
+        self.workers.merge(driver.statuses().borrow().clone())
+    }
+
+    /// Reconciles through `driver` and the workers, amends the tables and returns the report to send.
     pub fn step(&mut self, driver: &impl Driver, now: Instant) -> Report {
-        let receiver = driver.statuses();
-        let statuses = receiver.borrow().clone();
+        let mut statuses = self.statuses(driver, now);
         self.renew(driver, &statuses);
         loop {
-            let statuses = receiver.borrow().clone();
+            if !self.has_scheduler {
+                let volumes = driver.volumes().and_then(|it| it.borrow().clone());
+                let orders = self.orders.as_ref();
+                self.workers.observe(orders, &statuses, volumes.as_deref());
+            }
             self.observe(&statuses, now);
             let actions = reconcile(&self.view(&statuses, now));
             let verdict = actions
                 .iter()
                 .any(|action| matches!(action, Action::GiveUp { .. }));
             for action in &actions {
-                self.act(driver, action);
+                self.act(driver, action, &statuses);
             }
+            let before = std::mem::replace(&mut statuses, self.statuses(driver, now));
             // Every action shows in the statuses or the ledger; when none did, the next change wakes the engine.
-            if !verdict && *receiver.borrow() == statuses {
+            if !verdict && before == statuses {
                 let mut report = report(&self.view(&statuses, now));
                 self.await_links(&mut report, now);
                 let state = known_state(&report, &statuses, &self.nodes);
@@ -466,8 +516,9 @@ impl Cluster {
             else {
                 continue;
             };
-            if !matches!(status.state, State::Stopping | State::Gone | State::Refused) {
-                driver.run(&id, &status.node, run);
+            // A worker's orders carry the change.
+            if !status.is_over() && status.state != State::Stopping && !self.workers.has(&id) {
+                driver.run(&id, &status.node, &self.policy.adapt(run));
             }
         }
     }
@@ -479,6 +530,18 @@ impl Cluster {
             let ready = node.is_some_and(|node| node.standing(now) == NodeAvailability::Ready);
             if ready && status.state == State::Serving {
                 self.seen.insert(id.clone(), status.life);
+            }
+            let order = self.orders.as_ref().and_then(|orders| orders.get(id));
+            let Some(Want::Run(run)) = order.map(|order| &order.want) else {
+                continue;
+            };
+            if !status.is_over() && !self.ledger.booked.contains_key(id) {
+                // An agent without this ledger started it.
+                self.ledger.booked.insert(id.clone(), run.requests);
+            }
+            if status.state == State::Refused && !self.workers.roster().workers.is_empty() {
+                let refusals = self.ledger.refusals.entry(id.clone()).or_default();
+                refusals.insert(status.node.clone(), status.reason.clone());
             }
         }
         let orders = self.orders.as_ref();
@@ -499,17 +562,21 @@ impl Cluster {
         }
     }
 
-    fn act(&mut self, driver: &impl Driver, action: &Action) {
+    fn act(&mut self, driver: &impl Driver, action: &Action, statuses: &Statuses) {
         match action {
             Action::Stop { id, grace } => {
                 tracing::info!(instance = %show(id), ?grace, "stopping an instance");
-                driver.stop(id, *grace);
+                match self.workers.has(id) {
+                    true => self.workers.stop(id, *grace),
+                    false => driver.stop(id, *grace),
+                }
                 if self.charge.cut_off {
                     self.hurried.insert(id.clone());
                 }
             }
             Action::Forget { id } => {
                 tracing::info!(instance = %show(id), "forgetting an instance");
+                self.workers.forget(id);
                 driver.forget(id);
             }
             Action::GiveUp { id, verdict } => {
@@ -529,8 +596,20 @@ impl Cluster {
                     return; // Only what the orders ask for is ever run.
                 };
                 tracing::info!(instance = %show(id), node, "running an instance");
-                driver.run(id, node, run);
-                self.admissions.started(id);
+                let previous = statuses.get(id);
+                if self.workers.roster().worker_of(node).is_some() {
+                    if previous.is_some() && !self.workers.has(id) {
+                        driver.forget(id);
+                    }
+                    self.workers.run(id, node, run);
+                } else {
+                    self.workers.forget(id);
+                    driver.run(id, node, &self.policy.adapt(run));
+                }
+                // The amended tables carry the links of an instance that changes nodes, with or without the leads.
+                if previous.is_none_or(|it| it.life == 0 || it.node == *node) {
+                    self.admissions.started(id);
+                }
                 self.ledger.booked.insert(id.clone(), run.requests);
             }
         }
@@ -544,7 +623,7 @@ fn by_id(assignments: &Assignments) -> Orders {
 }
 
 /// Formats an instance ID for messages.
-fn show(id: &InstanceId) -> String {
+pub(crate) fn show(id: &InstanceId) -> String {
     format!("{}#{}@{}", id.service, id.instance, id.epoch)
 }
 
@@ -621,7 +700,7 @@ mod tests {
         let (before, cut_off, mut again) = life(lost.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::StopsFirst, true));
         // No stops are pending.
-        again.ordered(Assignments::default());
+        again.ordered(Assignments::default(), now);
         again.observe(&Statuses::new(), now);
         let (before, cut_off, _) = life(again.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::Settled, false));

@@ -36,6 +36,9 @@ pub struct Args {
     /// The directory with tls.crt, tls.key and ca.crt, role agent.
     #[arg(long, value_name = "DIR")]
     pub credentials: PathBuf,
+    /// The credentials of this host's NetManager, which the agent then renews if they are from a join.
+    #[arg(long, value_name = "DIR")]
+    pub node_credentials: Option<PathBuf>,
     /// A lead's address; name all leads, by addresses that the nodes reach too: they use them as relays.
     #[arg(
         long = "lead",
@@ -44,7 +47,7 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub leads: Vec<HostPort>,
-    /// The address to listen on for this cluster's NetManagers.
+    /// The address to listen on for this cluster's NetManagers and workers.
     #[arg(long, value_name = "IP:PORT")]
     pub listen: SocketAddr,
     /// Serve Prometheus metrics on this address, without authentication; off by default.
@@ -123,6 +126,11 @@ async fn serve(
     driver: impl Driver,
 ) -> Result<(), CommandError> {
     let listener = bind(args.listen).await?;
+    let mut node_renewal = tokio::task::JoinSet::new();
+    if let Some(path) = args.node_credentials.clone() {
+        let renewal = crate::node_renewal::for_directory(&path, args.leads.clone());
+        node_renewal.spawn(renewal.map_err(|source| CommandError::Credentials { path, source })?);
+    }
     let metrics = match args.metrics {
         Some(address) => Some(bind(address).await?),
         None => None,

@@ -23,15 +23,16 @@ use std::{
 };
 
 use control_core::{
-    goal::{Bytes, Cpu, ErrorList, GoalErrors, Requests, yaml},
+    goal::{Bytes, Cpu, ErrorList, GoalErrors, Requests, runtime::Egress, yaml},
     name::NameError,
     report::ClusterFacts,
 };
 use netmanager_api::identity::is_label;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::policy::Policy;
+use crate::{node_allocator::NodeStrategy, policy::Policy};
 
+mod capacity;
 mod facts;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -44,7 +45,28 @@ pub struct Config {
     /// The operator's limits on instances in this cluster.
     #[serde(default)]
     pub accepts: Policy,
+    /// The choice among the nodes that fit an instance.
+    #[serde(default)]
+    pub placement: NodeStrategy,
     pub driver: DriverConfig,
+}
+
+/// A worker's file: the agent's `driver.local`, with one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkerConfig {
+    pub local: LocalConfig,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WorkerFile {
+    driver: WorkerDriver,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WorkerDriver {
+    local: LocalConfig,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -82,7 +104,7 @@ impl DriverConfig {
         }
     }
 
-    fn nodes(&self) -> &[LocalNode] {
+    pub(crate) fn nodes(&self) -> &[LocalNode] {
         match self {
             Self::Local(local) => &local.nodes,
             Self::Kubernetes(_) => &[],
@@ -135,6 +157,18 @@ pub struct LocalConfig {
     pub data_dir: Option<PathBuf>,
     /// The `weft-cni` binary.
     pub cni_plugin: PathBuf,
+    /// The container runtime; runc or else crun of `PATH` when left out.
+    #[serde(default)]
+    pub runtime: Option<PathBuf>,
+    /// Registries and the collection of layers.
+    #[serde(default)]
+    pub images: weft_image::Settings,
+    /// Directories of the CDI files that describe GPUs; `/etc/cdi` and `/var/run/cdi` when left out.
+    #[serde(default)]
+    pub cdi_dirs: Option<Vec<PathBuf>>,
+    /// `none` closes the egress of all instances.
+    #[serde(default)]
+    pub egress: Egress,
     pub nodes: Vec<LocalNode>,
 }
 
@@ -148,14 +182,17 @@ pub struct LocalNode {
     pub netns: Option<PathBuf>,
     /// The CNI socket of its NetManager.
     pub cni_socket: PathBuf,
-    /// Allocatable CPU.
-    #[serde(deserialize_with = "quantity")]
-    pub cpu: Cpu,
-    /// Allocatable memory.
-    #[serde(deserialize_with = "quantity")]
-    pub memory: Bytes,
+    /// Allocatable CPU; by default the machine's, less a reserve.
+    #[serde(default, deserialize_with = "some_quantity")]
+    pub cpu: Option<Cpu>,
+    /// Allocatable memory; likewise.
+    #[serde(default, deserialize_with = "some_quantity")]
+    pub memory: Option<Bytes>,
     #[serde(default)]
     pub gpus: u32,
+    /// Labels for `nodeSelector`.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -175,13 +212,16 @@ pub(crate) fn read(path: &Path) -> std::io::Result<String> {
     Ok(yaml::decode(&std::fs::read(path)?)?)
 }
 
+fn load(path: &Path) -> Result<String, ConfigError> {
+    read(path).map_err(|source| ConfigError::Read {
+        path: path.to_owned(),
+        source,
+    })
+}
+
 impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = read(path).map_err(|source| ConfigError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        Self::parse(&text, path)
+        Self::parse(&load(path)?, path)
     }
 
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
@@ -195,42 +235,80 @@ impl Config {
 
     #[must_use]
     pub fn capacity(&self) -> BTreeMap<String, Requests> {
-        let nodes = self.driver.nodes().iter();
-        nodes
-            .map(|node| {
-                let capacity = Requests {
-                    cpu: node.cpu,
-                    memory: node.memory,
-                    gpus: node.gpus,
-                };
-                (node.name.clone(), capacity)
-            })
-            .collect()
+        match &self.driver {
+            DriverConfig::Local(local) => local.capacity(),
+            DriverConfig::Kubernetes(_) => BTreeMap::new(),
+        }
     }
 
     /// Checks the names; `text` has their lines.
     fn check(&self, text: &str) -> Result<(), GoalErrors> {
-        let mut errors = ErrorList::default();
-        let mut report = |field: &str, problem: Option<String>| {
-            if let Some(problem) = problem {
-                errors.push(field, yaml::line_of(text, field), &problem);
+        collect_problems(text, |report| {
+            report("cluster", label_problem(&self.cluster));
+            if let DriverConfig::Local(local) = &self.driver {
+                local.check(report);
             }
-        };
-        report("cluster", label_problem(&self.cluster));
+        })
+    }
+}
+
+impl WorkerConfig {
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse(&load(path)?, path)
+    }
+
+    pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
+        let config = yaml::document::<WorkerFile>(text).and_then(|file| {
+            let local = file.driver.local;
+            collect_problems(text, |report| {
+                local.check(report);
+                let count = local.nodes.len();
+                let problem = format!("there are {count}: a worker has exactly one node");
+                report("driver.local.nodes", (count != 1).then_some(problem));
+            })?;
+            Ok(Self { local })
+        });
+        config.map_err(|errors| ConfigError::Invalid {
+            path: path.to_owned(),
+            errors,
+        })
+    }
+}
+
+impl LocalConfig {
+    #[must_use]
+    pub fn capacity(&self) -> BTreeMap<String, Requests> {
+        capacity::divide(&self.nodes, capacity::of_machine())
+    }
+
+    fn check(&self, report: &mut ProblemSink<'_>) {
         let mut names = BTreeSet::new();
-        for (index, LocalNode { name, .. }) in self.driver.nodes().iter().enumerate() {
+        for (index, LocalNode { name, .. }) in self.nodes.iter().enumerate() {
             let problem = match names.insert(name) {
                 true => label_problem(name),
                 false => Some(format!("{name:?} stands twice: name each node once")),
             };
             report(&format!("driver.local.nodes[{index}].name"), problem);
         }
-        if names.is_empty() && matches!(self.driver, DriverConfig::Local(_)) {
-            let problem = "there is none: a cluster needs at least one node";
-            report("driver.local.nodes", Some(problem.to_owned()));
-        }
-        errors.finish()
+        report("driver.local.images", self.images.validate().err());
     }
+}
+
+/// Takes a field's path, and its problem if it has one.
+type ProblemSink<'a> = dyn FnMut(&str, Option<String>) + 'a;
+
+/// Runs `check`, and gives each problem its line in `text`.
+fn collect_problems(
+    text: &str,
+    check: impl FnOnce(&mut ProblemSink<'_>),
+) -> Result<(), GoalErrors> {
+    let mut errors = ErrorList::default();
+    check(&mut |field, problem| {
+        if let Some(problem) = problem {
+            errors.push(field, yaml::line_of(text, field), &problem);
+        }
+    });
+    errors.finish()
 }
 
 fn label_problem(name: &str) -> Option<String> {
@@ -387,6 +465,24 @@ driver:
     }
 
     #[test]
+    fn an_agent_may_have_no_node_and_a_worker_has_one() {
+        let (head, nodes) = GOOD.split_once("nodes:").unwrap();
+        let agent = parse(&format!("{head}nodes: []")).unwrap();
+        assert_eq!(agent.capacity(), BTreeMap::new());
+        let (_, driver) = head.split_once("driver:").unwrap();
+        let worker = |nodes: &str| {
+            let text = format!("driver:{driver}nodes:{nodes}");
+            WorkerConfig::parse(&text, Path::new("worker.yaml")).map_err(|it| it.to_string())
+        };
+        let one = worker(" [{ name: pi, cni_socket: /s, labels: { room: lab } }]").unwrap();
+        assert!(one.local.capacity()["pi"].cpu > Cpu::milli(0));
+        for nodes in [nodes, " []"] {
+            let error = worker(nodes).unwrap_err();
+            assert!(error.contains("exactly one node"), "{error}");
+        }
+    }
+
+    #[test]
     fn every_fact_takes_decimals() {
         let facts = "facts: { tier: Edge, region: AT, cpu_price_ueur_h: 4e+04, memory_price_ueur_h: 1.4, \
                      egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5 }";
@@ -420,7 +516,10 @@ driver:
                     found,
                 );
             }
-            Some(Value::Object(mapping)) if !path.ends_with("labels") => {
+            // The settings of images have a page of their own.
+            Some(Value::Object(mapping))
+                if !path.ends_with("labels") && !path.ends_with("images") =>
+            {
                 *mapping = Map::from_iter([("?".to_owned(), json!(0))]);
                 let error = parse(&format!("{probe:#}")).unwrap_err();
                 let (_, known) = error.split_once("expected one of ").expect(&error);

@@ -11,27 +11,29 @@
 //!             '--> Refused       a job's last exit --> Completed
 //! ```
 
+#[cfg(test)]
+pub(crate) mod fake;
 pub mod health;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
-pub mod life;
+pub mod lifecycle;
 pub mod local;
+mod port_forward;
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, ops::BitOr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
 
-use control_api::call::{ExecQuery, Frame, LogsQuery};
+use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery};
+pub use control_api::worker::{Families, State, Status};
 use control_core::{
     assignment::Run,
     goal::Requests,
     host::HostFacts,
-    image::ImageStatus,
     publish::Publication,
     report::{EndpointFact, InstanceId},
     volume::{VolumeId, VolumeReport},
 };
 use futures::future::BoxFuture;
 use netmanager_api::stream::Pods;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use crate::declared::Declarations;
@@ -157,70 +159,12 @@ pub trait InstanceAccess: fmt::Debug + Send + Sync {
 
     /// Runs a command inside an instance.
     fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture;
-}
 
-/// The driver's view of one instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// The node it was given; empty for one that was stopped before it ran.
-    pub node: String,
-    pub state: State,
-    /// The process generation: increases with every start.
-    pub life: u64,
-    /// A readable reason for not serving; empty while it serves.
-    pub reason: String,
-    pub families: Families,
-    pub image: ImageStatus,
-}
-
-/// The address families on which an instance accepts connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Families {
-    pub v4: bool,
-    pub v6: bool,
-}
-
-impl Families {
-    pub const NONE: Self = Self {
-        v4: false,
-        v6: false,
-    };
-    pub const BOTH: Self = Self { v4: true, v6: true };
-}
-
-impl Default for Families {
-    fn default() -> Self {
-        Self::BOTH
-    }
-}
-
-impl BitOr for Families {
-    type Output = Self;
-
-    fn bitor(self, other: Self) -> Self {
-        Self {
-            v4: self.v4 || other.v4,
-            v6: self.v6 || other.v6,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
-    /// It is being attached or started, and has not answered yet.
-    Starting,
-    /// Its process runs and is ready.
-    Serving,
-    /// Its process runs, but is not ready any more.
-    Silent,
-    /// Its process has ended; another one starts after a back-off.
-    Restarting,
-    /// It cannot be run here (no such command, no such node), and nothing of it runs.
-    Refused,
-    /// A job has ended for good, with this exit code. Its logs stay until it is stopped.
-    Completed(i32),
-    /// It is being stopped.
-    Stopping,
-    /// No process of it is left, no attachment, and none will come back by itself.
-    Gone,
+    /// Carries one TCP connection to a port of an instance.
+    fn port_forward(
+        &self,
+        id: &InstanceId,
+        query: PortForwardQuery,
+        ends: CallChannels,
+    ) -> CallFuture;
 }

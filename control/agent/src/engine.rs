@@ -18,18 +18,23 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::worker_streams::WorkerStreams;
 use crate::{
     clock,
     cluster::Cluster,
-    driver::{Driver, ExternalIps, Scheduler, VolumeList, update},
+    driver::{Capacity, Driver, ExternalIps, Scheduler, VolumeList, update},
     event::{Event, TableSender},
     lead::Outbox,
     lease::Lease,
     metrics::Gauges,
+    node_server::CallRoutes,
+    nodes::LastNodeState,
     now,
     reconcile::Ledger,
     store::Store,
 };
+
+mod worker_streams;
 
 /// Interval for sampling load and publishing changed conditions.
 const CONDITIONS: Duration = Duration::from_secs(2);
@@ -122,10 +127,13 @@ pub struct Engine<D> {
     /// The revocation list from the leads.
     pub revoked: RevokedList,
     pub gauges: watch::Sender<Gauges>,
+    /// The nodes whose NetManagers may connect, unless a scheduler lists them.
+    pub members: watch::Sender<Capacity>,
+    pub routes: watch::Sender<CallRoutes>,
 }
 
 /// Waits until a value changes that only some drivers have.
-async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
+pub(crate) async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
     if let Some(receiver) = receiver
         && receiver.changed().await.is_ok()
     {
@@ -169,11 +177,20 @@ impl<D: Driver> Engine<D> {
         let mut reported = Arc::new(Report::default());
         let mut lease = Lease::default();
         let (_, mut slept) = clock();
+        let mut hosts = self.driver.hosts();
+        let mut stored = self.store.stored_starts();
+        let mut workers = WorkerStreams::new(&self.cluster);
+        if let Some(orders) = &self.cluster.charge().orders {
+            self.driver.publish(&orders.published);
+        }
         self.shut_out(&mut streams, now());
         loop {
             let (now, suspended) = clock();
+            let facts = hosts.as_mut().map(|it| it.borrow_and_update().clone());
+            self.cluster.set_hosts(&facts.unwrap_or_default());
             self.cluster.look(suspended.saturating_sub(slept), now);
             slept = slept.max(suspended);
+            self.update_members(&mut streams, now);
             self.keep_lease(&mut lease, now);
             statuses.mark_unchanged();
             let owed = self.cluster.charge().cut_off;
@@ -188,6 +205,7 @@ impl<D: Driver> Engine<D> {
                 self.store.keep_charge(self.cluster.charge());
             }
             self.keep_ledger(&mut ledger);
+            workers.flush(&mut self.cluster, &self.store, &self.routes, now);
             // A hello needs these before there is a report: without its session an agent counts as a second one.
             self.outbox.send_if_modified(|outbox| {
                 outbox.revision = self.cluster.revision();
@@ -195,7 +213,8 @@ impl<D: Driver> Engine<D> {
                 false
             });
             if let Some(volumes) = &mut volumes {
-                self.publish_volumes(volumes.borrow_and_update().clone());
+                let own = volumes.borrow_and_update().clone();
+                self.publish_volumes(self.cluster.volumes(own));
             }
             if self.cluster.knows_enough(now) {
                 self.publish(report, &mut reported);
@@ -204,7 +223,7 @@ impl<D: Driver> Engine<D> {
                 }
             }
             let wakes = {
-                let current = statuses.borrow();
+                let current = self.cluster.statuses(&self.driver, now);
                 self.cluster.view(&current, now).wakes()
             };
             let wake = async {
@@ -225,6 +244,11 @@ impl<D: Driver> Engine<D> {
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 () = changed(volumes.as_mut()) => {}
+                () = changed(hosts.as_mut()) => {}
+                Ok(()) = stored.changed() => {
+                    self.cluster.workers.stored(*stored.borrow_and_update());
+                    workers.invalidate();
+                }
                 Some(pods) = pods_changed(exports.as_mut()) => self.cluster.tables.set_pods(pods),
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
@@ -233,10 +257,10 @@ impl<D: Driver> Engine<D> {
                     if scheduler.as_ref().is_some_and(is_new) {
                         self.take_nodes(scheduler.as_mut(), &mut streams);
                     }
-                    self.take(event, &mut streams, &mut urgent);
+                    self.take(event, (&mut streams, &mut workers), &mut urgent);
                     // Drain the queue, so that many messages yield one report.
                     while let Ok(event) = self.events.try_recv() {
-                        self.take(event, &mut streams, &mut urgent);
+                        self.take(event, (&mut streams, &mut workers), &mut urgent);
                     }
                 }
             }
@@ -259,6 +283,19 @@ impl<D: Driver> Engine<D> {
             }
         }
         has_other_peers
+    }
+
+    /// Forgets the removed workers, and tells the node server which NetManagers to admit.
+    fn update_members(&mut self, streams: &mut BTreeMap<String, ToNode>, now: Instant) {
+        for node in self.cluster.remove_workers(now) {
+            tracing::info!(node, "removed a node");
+            self.store.keep_known(&node, &LastNodeState::default());
+        }
+        if !self.cluster.has_scheduler {
+            let nodes = &self.cluster.nodes;
+            streams.retain(|node, _| nodes.contains_key(node));
+            update(&self.members, self.cluster.capacity());
+        }
     }
 
     /// Adopts the scheduler's current nodes.
@@ -289,7 +326,7 @@ impl<D: Driver> Engine<D> {
     fn take(
         &mut self,
         event: Event,
-        streams: &mut BTreeMap<String, ToNode>,
+        (streams, workers): (&mut BTreeMap<String, ToNode>, &mut WorkerStreams),
         urgent: &mut UrgentConditions,
     ) {
         let now = now();
@@ -307,8 +344,11 @@ impl<D: Driver> Engine<D> {
                 let revision = assignments.revision;
                 let revoked = assignments.revoked.clone();
                 let unwanted = assignments.delete_volumes.clone();
-                if self.cluster.ordered(assignments) {
+                let published = assignments.published.clone();
+                if self.cluster.ordered(assignments, now) {
                     self.driver.delete_volumes(&unwanted);
+                    self.driver.publish(&published);
+                    workers.ordered(unwanted);
                     self.revoked.set(revoked);
                     self.store.keep_charge(self.cluster.charge());
                     self.shut_out(streams, now);
@@ -353,6 +393,9 @@ impl<D: Driver> Engine<D> {
                     state.connected(stream, hello, now);
                     state.known.marks = marks;
                     self.store.keep_known(&node, &state.known);
+                } else if !self.cluster.has_scheduler {
+                    // It must say hello again once its worker has.
+                    streams.remove(&node);
                 }
                 // The node may have connected just before its revocation arrived.
                 self.shut_out(streams, now);
@@ -368,6 +411,22 @@ impl<D: Driver> Engine<D> {
                     if state.known != before {
                         self.store.keep_known(&node, &state.known);
                     }
+                }
+            }
+            Event::WorkerConnected {
+                node,
+                stream,
+                hello,
+                senders,
+            } => workers.connected(&mut self.cluster, (node, stream, *hello), senders, now),
+            Event::WorkerSaid {
+                node,
+                stream,
+                message,
+            } => self.cluster.worker_said((&node, stream, message), now),
+            Event::WorkerBroke { node, stream } => {
+                if self.cluster.worker_broke(&node, stream, now) {
+                    tracing::warn!(node, "a worker disconnected");
                 }
             }
             Event::Broke { node, stream } => {

@@ -1,4 +1,4 @@
-//! Events that the lead stream and the node streams send to the engine.
+//! Events that the streams of leads, nodes and workers send to the engine.
 
 use std::{
     collections::BTreeMap,
@@ -6,17 +6,35 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::stream::{Assignments, Welcome};
+use control_api::{
+    stream::{Assignments, Call, Welcome},
+    worker::{self, FromWorker, Grant, Refusal, WorkerOrders},
+};
 use netmanager_api::{
     conditions::Conditions,
     identity::RevocationKey,
     stream::{FromNode, Hello},
     table::Table,
 };
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Feeds tables to a node's stream.
 pub type TableSender = watch::Sender<Option<Arc<Table>>>;
+
+/// The engine's latest word to one worker.
+#[derive(Clone, Debug, Default)]
+pub struct Downlink {
+    pub orders: Option<Arc<WorkerOrders>>,
+    pub grant: Option<Grant>,
+    pub refusal: Option<Refusal>,
+}
+
+/// Feeds a worker's stream, which ends when this is dropped.
+#[derive(Debug)]
+pub struct WorkerSenders {
+    pub downlink: watch::Sender<Downlink>,
+    pub calls: mpsc::Sender<Call>,
+}
 
 #[derive(Debug)]
 pub enum Event {
@@ -52,6 +70,22 @@ pub enum Event {
         node: String,
         stream: u64,
         message: FromNode,
+    },
+    WorkerConnected {
+        node: String,
+        /// The stream's ID, greater than all earlier ones.
+        stream: u64,
+        hello: Box<worker::Hello>,
+        senders: WorkerSenders,
+    },
+    WorkerSaid {
+        node: String,
+        stream: u64,
+        message: FromWorker,
+    },
+    WorkerBroke {
+        node: String,
+        stream: u64,
     },
     /// A node's stream ended.
     Broke {

@@ -21,7 +21,9 @@ use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
     dial::{self, HostPort},
-    identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
+    identity::{
+        CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+    },
 };
 use rustls::ClientConfig;
 use tokio::{
@@ -91,6 +93,16 @@ pub struct TlsLeadConnector {
     /// TLS that accepts leads only.
     pub tls: Arc<ClientConfig>,
     pub revoked: RevokedList,
+}
+
+impl TlsLeadConnector {
+    pub(crate) fn of(credentials: &Credentials) -> Result<Self, IdentityError> {
+        let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
+        Ok(Self {
+            tls: credentials.client(&[b"h2"], is_lead)?,
+            revoked: credentials.revoked(),
+        })
+    }
 }
 
 impl LeadConnector for TlsLeadConnector {
@@ -261,6 +273,7 @@ impl LeadClient {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             takes_calls: self.calls.is_some(),
             takes_jobs: true,
+            takes_port_forwards: true,
         });
         let greeted = now();
         sender
@@ -444,7 +457,7 @@ struct Stream {
 
 /// The send times of a stream's renewals, and the last acknowledgement.
 #[derive(Debug)]
-struct Renewals {
+pub(crate) struct Renewals {
     lease: Duration,
     sequence: u64,
     waiting: VecDeque<(u64, Instant)>,
@@ -452,7 +465,7 @@ struct Renewals {
 }
 
 impl Renewals {
-    fn new(lease: Duration, greeted: Instant) -> Self {
+    pub(crate) fn new(lease: Duration, greeted: Instant) -> Self {
         Self {
             lease,
             sequence: 0,
@@ -462,14 +475,14 @@ impl Renewals {
     }
 
     /// Records a renewal and returns its sequence number.
-    fn send(&mut self, now: Instant) -> u64 {
+    pub(crate) fn send(&mut self, now: Instant) -> u64 {
         self.sequence += 1;
         self.waiting.push_back((self.sequence, now));
         self.sequence
     }
 
     /// Records an acknowledgement. Returns the renewal's send time, unless a later one was acknowledged already.
-    fn counted(&mut self, sequence: u64) -> Option<Instant> {
+    pub(crate) fn counted(&mut self, sequence: u64) -> Option<Instant> {
         let mut found = None;
         while let Some(&(first, sent)) = self.waiting.front() {
             if first > sequence {
@@ -483,7 +496,7 @@ impl Renewals {
     }
 
     /// Whether the leader would have given this cluster up by now.
-    fn overdue(&self, now: Instant) -> bool {
+    pub(crate) fn overdue(&self, now: Instant) -> bool {
         now >= self.counted + self.lease
     }
 }
@@ -496,18 +509,28 @@ pub(crate) async fn connect(
     lead: &HostPort,
     lines: Arc<dyn LeadConnector>,
 ) -> Result<Channel, tonic::transport::Error> {
-    let (lead, limit) = (lead.clone(), lines.timeout());
-    let connector = tower::service_fn(move |_: Uri| {
-        let dialling = lines.dial(lead.clone());
-        async { io::Result::Ok(TokioIo::new(dialling.await?)) }
-    });
+    let limit = lines.timeout();
     Endpoint::from_static("http://weft.internal")
         .connect_timeout(limit)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)
-        .connect_with_connector(connector)
+        .connect_with_connector(connector(lead, lines))
         .await
+}
+
+type Dialled = io::Result<TokioIo<Box<dyn LeadConnection>>>;
+
+/// Adapts `lines` to tonic.
+pub(crate) fn connector(
+    to: &HostPort,
+    lines: Arc<dyn LeadConnector>,
+) -> tower::util::ServiceFn<impl FnMut(Uri) -> BoxFuture<'static, Dialled> + Send + use<>> {
+    let to = to.clone();
+    tower::service_fn(move |_: Uri| -> BoxFuture<'static, Dialled> {
+        let dialling = lines.dial(to.clone());
+        Box::pin(async { Ok(TokioIo::new(dialling.await?)) })
+    })
 }
 
 /// An error with all its causes, in one line.
@@ -528,7 +551,7 @@ fn longest_pause(lease: Duration) -> Duration {
 }
 
 /// Between half of `pause` and all of it.
-fn jittered(pause: Duration, random: u64) -> Duration {
+pub(crate) fn jittered(pause: Duration, random: u64) -> Duration {
     let half = pause / 2;
     half + part_of(half, random)
 }
@@ -539,7 +562,7 @@ fn part_of(time: Duration, random: u64) -> Duration {
 }
 
 /// A number that differs between agents and calls; its quality does not matter.
-fn random() -> u64 {
+pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(0)
 }
 

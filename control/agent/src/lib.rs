@@ -1,9 +1,10 @@
 //! The agent: one per cluster; carries bindings out, reports, hands tables to the nodes.
 //!
 //! ```text
-//!  leads <--- lead.rs ---.                      .--- node_server.rs <--- NetManagers
+//!  leads <--- lead.rs ---.                      .--- node_server.rs <--- NetManagers, workers
 //!                        +--> engine.rs <------'
-//!                        |    cluster.rs  state, no I/O: reconcile.rs, report.rs, nodes.rs, room.rs, load.rs, smooth.rs
+//!                        |    cluster.rs  state, no I/O: reconcile.rs, report.rs, nodes.rs, node_allocator.rs, load.rs, smooth.rs
+//!                        |    workers.rs  the instances on further hosts, each of which runs worker.rs
 //!                        |    tables.rs   the leads' tables, amended with the cluster's own instances
 //!                        |    store.rs    persistent state; lease.rs: the deadline for single-writer instances
 //!                        '--> driver.rs   runs the instances
@@ -40,14 +41,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     calls::CallHandler,
-    cluster::Cluster,
+    cluster::{Cluster, OwnHost},
     config::Config,
     driver::Driver,
     engine::Engine,
     facts::FactsFile,
     lead::{LeadClient, LeadConnector, Outbox, TlsLeadConnector},
     metrics::{Exporter, Gauges},
-    node_server::NodeServer,
+    node_server::{CallRouter, NodeServer},
     renewal::Renewal,
     store::{Folder, StateStorage, Store, StoreError},
 };
@@ -80,6 +81,8 @@ pub mod lead;
 pub mod lease;
 pub mod load;
 pub mod metrics;
+pub mod node_allocator;
+pub mod node_renewal;
 pub mod node_server;
 pub mod nodes;
 pub mod policy;
@@ -88,10 +91,11 @@ pub mod relays;
 mod renewal;
 pub mod report;
 mod report_encoder;
-pub mod room;
 pub mod smooth;
 pub mod store;
 pub mod tables;
+pub mod worker;
+pub mod workers;
 
 /// Capacity of the engine's event queue.
 const EVENTS: usize = 256;
@@ -174,9 +178,10 @@ impl<D: Driver> Agent<D> {
         folder.hold_run_dir()?;
         let scheduler = self.driver.scheduler();
         let declared = scheduler.as_ref().map(|it| it.declared.clone());
+        let members = watch::Sender::new(self.config.capacity());
         let (nodes, pods) = match scheduler {
             Some(scheduler) => (scheduler.nodes, Some(scheduler.pods)),
-            None => (watch::channel(self.config.capacity()).1, None),
+            None => (members.subscribe(), None),
         };
         let capacity = nodes.borrow().clone();
         let (event, events) = mpsc::channel(EVENTS);
@@ -188,6 +193,16 @@ impl<D: Driver> Agent<D> {
         }
         let mut door = NodeServer::new(identity, nodes, event.clone(), revoked.clone());
         door.pods = pods;
+        let routes = watch::Sender::default();
+        let router = CallRouter {
+            own: self.driver.inside(),
+            routes: routes.subscribe(),
+            pending: door.calls.clone(),
+        };
+        let access = match declared {
+            Some(_) => self.driver.inside(),
+            None => Some(Arc::new(router) as _),
+        };
         let credentials = Arc::new(self.credentials);
         let lines: Arc<dyn LeadConnector> = Arc::new(TlsLeadConnector {
             tls: client,
@@ -233,11 +248,21 @@ impl<D: Driver> Agent<D> {
             outbox: outgoing,
             conditions: telling,
             events: event,
-            calls: self.driver.inside().map(CallHandler::new),
+            calls: access.map(CallHandler::new),
             declared,
         };
         let mut state = Cluster::new(capacity, kept, now);
         state.policy = self.config.accepts;
+        state.strategy = self.config.placement;
+        let own = self.config.driver.nodes().iter();
+        let listens = self.listener.local_addr().ok();
+        let listens = listens.filter(|it| !it.ip().to_canonical().is_loopback());
+        state.own_host = OwnHost {
+            labels: own.map(|it| (it.name.clone(), it.labels.clone())).collect(),
+            agent_port: listens.map(|it| it.port()),
+        };
+        // Workers' NetManagers may connect before the engine's first turn.
+        members.send_replace(state.capacity());
         let engine = Engine {
             cluster: state,
             driver: self.driver,
@@ -247,6 +272,8 @@ impl<D: Driver> Agent<D> {
             conditions,
             revoked,
             gauges,
+            members,
+            routes,
         };
         let end = shutdown.child_token();
         let mut tasks = JoinSet::new();

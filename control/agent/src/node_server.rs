@@ -1,7 +1,8 @@
-//! The gRPC server for this cluster's NetManagers.
+//! The gRPC server for this cluster's NetManagers and workers.
 //!
-//! Mutual TLS admits only configured nodes of this cluster, identified by the name in their certificate. A connection
-//! closes when its certificate stops being valid. A node's newer stream replaces its older one.
+//! Mutual TLS admits only nodes of this cluster, identified by the name in their certificate: any worker, and the
+//! NetManager of a known node. A connection closes when its certificate stops being valid. A NetManager's newer stream
+//! replaces its older one.
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +18,18 @@ use std::{
 };
 
 use control_api::{
+    call::call_door_server::CallDoorServer,
     permits::{KeyedPermit, KeyedSemaphore, host},
     preface::PrefaceTimeout,
     rates::Rates,
+    worker::workers_server::WorkersServer,
 };
 use futures::{Stream, StreamExt};
 use netmanager_api::{
     conditions::Conditions,
-    identity::{CertificateInfo, Identity, Revoked, RevokedList, Role, VerifiedStream},
+    identity::{
+        CertificateInfo, Identity, RevocationKey, Revoked, RevokedList, Role, VerifiedStream,
+    },
     stream::{
         FromNode, Hello, Pods, ToNode,
         node_door_server::{NodeDoor, NodeDoorServer},
@@ -33,11 +38,11 @@ use netmanager_api::{
 use rustls::ServerConfig;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::{Semaphore, mpsc, watch},
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -45,7 +50,16 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-use crate::{driver::Capacity, event::Event};
+pub use self::call_router::{CallRouter, CallRoutes, PendingCalls};
+use crate::{
+    calls::{CALL_WINDOW, CALLS, CALLS_WINDOW},
+    driver::Capacity,
+    event::Event,
+    lead::LeadConnection,
+};
+
+mod call_router;
+mod workers;
 
 /// The largest message of a node, bytes: some 50,000 endpoints.
 const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
@@ -55,10 +69,10 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 const HANDSHAKES: usize = 64;
 /// Limit of concurrent handshakes per address, so that one address cannot take them all.
 const HANDSHAKES_OF_ONE: u32 = 16;
-/// Limit of connections per node. A node needs one, and a second while the first is breaking.
+/// Limit of connections per node. A NetManager needs one, a worker two, and each as many again while they break.
 const CONNECTIONS: u32 = 8;
-/// Limit of streams per connection. A node needs one.
-const STREAMS: u32 = 8;
+/// Limit of streams per connection. A worker needs one for each call.
+const STREAMS: u32 = CALLS as u32;
 /// Messages read per second from each node, with bursts of four times as many; far above a healthy node's rate.
 const MESSAGES: NonZeroU32 = NonZeroU32::new(100).unwrap();
 const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
@@ -75,6 +89,7 @@ pub struct NodeServer {
     pub pods: Option<watch::Receiver<BTreeMap<String, Pods>>>,
     pub events: mpsc::Sender<Event>,
     pub revoked: RevokedList,
+    pub calls: Arc<PendingCalls>,
     streams: AtomicU64,
     /// Message rate limits per node.
     rates: Arc<Rates<String>>,
@@ -94,6 +109,7 @@ impl NodeServer {
             pods: None,
             events,
             revoked,
+            calls: Arc::default(),
             streams: AtomicU64::new(0),
             rates: Arc::new(Rates::new(MESSAGES, FOUR_TIMES)),
         }
@@ -109,12 +125,7 @@ impl NodeServer {
         let (sender, receiver) = mpsc::channel(8);
         let revoked = self.revoked.clone();
         let accepting = accept(listener, TlsAcceptor::from(tls), revoked, sender);
-        let serving = Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE))
-            .http2_keepalive_timeout(Some(KEEPALIVE))
-            .max_concurrent_streams(Some(STREAMS))
-            .add_service(NodeDoorServer::new(self).max_decoding_message_size(MESSAGE_LIMIT))
-            .serve_with_incoming(ReceiverStream::new(receiver));
+        let serving = self.serve_connections(receiver);
         tokio::select! {
             // Streams never end by themselves, so shutdown cuts them.
             () = shutdown.cancelled() => Ok(()),
@@ -123,12 +134,50 @@ impl NodeServer {
         }
     }
 
-    /// Authorizes a request and returns the node's name.
+    /// Serves connections whose peers are authenticated.
+    pub async fn serve_connections(
+        self,
+        connections: mpsc::Receiver<Connection>,
+    ) -> Result<(), tonic::transport::Error> {
+        let server = Arc::new(self);
+        let nodes = NodeDoorServer::from_arc(server.clone());
+        let workers = WorkersServer::from_arc(server.clone());
+        Server::builder()
+            .http2_keepalive_interval(Some(KEEPALIVE))
+            .http2_keepalive_timeout(Some(KEEPALIVE))
+            .max_concurrent_streams(Some(STREAMS))
+            .initial_stream_window_size(CALL_WINDOW)
+            .initial_connection_window_size(CALLS_WINDOW)
+            .add_service(nodes.max_decoding_message_size(MESSAGE_LIMIT))
+            .add_service(workers)
+            .add_service(CallDoorServer::from_arc(server))
+            .serve_with_incoming(ReceiverStream::new(connections).map(io::Result::Ok))
+            .await
+    }
+
+    /// Authorizes a NetManager and returns its node's name.
     fn admit(&self, caller: Option<&Caller>) -> Result<String, Status> {
-        let Some(Caller(shown)) = caller else {
+        let node = self.identify(caller)?;
+        let Some(Caller { identity, .. }) =
+            caller.filter(|_| !self.nodes.borrow().contains_key(&node))
+        else {
+            return Ok(node);
+        };
+        let why = match self.pods {
+            Some(_) => "is no node of this Kubernetes cluster",
+            None => {
+                "is no node of this agent's configuration, and has no worker: start weft-worker on its host, or add it to \
+                 driver.local.nodes"
+            }
+        };
+        Err(Status::permission_denied(format!("{identity} {why}")))
+    }
+
+    /// The name of the caller, if it is a node of this cluster.
+    fn identify(&self, caller: Option<&Caller>) -> Result<String, Status> {
+        let Some(Caller { identity, .. }) = caller else {
             return Err(Status::unauthenticated("the caller showed no certificate"));
         };
-        let identity = &shown.identity;
         let own = match &self.identity.role {
             Role::Agent { cluster } => cluster,
             _ => return Err(Status::internal("this door belongs to no agent")),
@@ -137,17 +186,7 @@ impl NodeServer {
             Role::Node { cluster, node }
                 if cluster == own && identity.mesh == self.identity.mesh =>
             {
-                if self.nodes.borrow().contains_key(node) {
-                    Ok(node.clone())
-                } else {
-                    let why = match self.pods {
-                        Some(_) => "is no node of this Kubernetes cluster",
-                        None => {
-                            "is no node of this agent's configuration: add it to driver.local.nodes"
-                        }
-                    };
-                    Err(Status::permission_denied(format!("{identity} {why}")))
-                }
+                Ok(node.clone())
             }
             _ => Err(Status::permission_denied(format!(
                 "{identity} may not come in: this door is for weft://{}/node/{own}/NODE",
@@ -185,7 +224,7 @@ impl NodeDoor for NodeServer {
             node: node.clone(),
             stream,
             hello,
-            marks: caller.map_or_else(Vec::new, |Caller(shown)| shown.marks()),
+            marks: caller.map_or_else(Vec::new, |caller| caller.marks),
             tables,
             conditions,
         };
@@ -225,7 +264,7 @@ fn pods_of(
 }
 
 /// The revocations that concern nodes: those of the servers they dial, and of those servers' issuers.
-fn for_nodes(revoked: &Revoked) -> Revoked {
+pub(crate) fn for_nodes(revoked: &Revoked) -> Revoked {
     let concerns = |holder: &str| {
         let holder: Result<Identity, _> = holder.parse();
         holder.is_ok_and(|it| !matches!(it.role, Role::Node { .. } | Role::User { .. }))
@@ -292,7 +331,7 @@ async fn accept(
     listener: TcpListener,
     tls: TlsAcceptor,
     revoked: RevokedList,
-    sender: mpsc::Sender<io::Result<Connection>>,
+    sender: mpsc::Sender<Connection>,
 ) -> std::convert::Infallible {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
     let addresses = KeyedSemaphore::new(HANDSHAKES_OF_ONE);
@@ -327,16 +366,21 @@ async fn accept(
                             tracing::warn!(%peer, who = %shown.identity, "refused: it has too many connections");
                             return;
                         };
+                        let caller = Caller {
+                            identity: shown.identity.clone(),
+                            marks: shown.marks(),
+                        };
                         let stream = VerifiedStream::new(
                             PrefaceTimeout::new(stream),
                             Arc::new(shown),
                             revoked,
                         );
                         let connection = Connection {
-                            stream,
-                            _place: place,
+                            stream: Box::new(stream),
+                            caller,
+                            _place: Some(place),
                         };
-                        let _ = sender.send(Ok(connection)).await;
+                        let _ = sender.send(connection).await;
                     }
                     Err(error) => tracing::warn!(%peer, %error, "refused"),
                 },
@@ -353,20 +397,36 @@ async fn accept(
 
 /// The certificate of a connection's peer.
 #[derive(Clone, Debug)]
-struct Caller(Arc<CertificateInfo>);
+pub struct Caller {
+    identity: Identity,
+    marks: Vec<RevocationKey>,
+}
 
-/// A TLS connection with its peer's identity.
-#[derive(Debug)]
-struct Connection {
-    stream: VerifiedStream<PrefaceTimeout<TlsStream<TcpStream>>>,
-    _place: KeyedPermit<String>,
+/// A connection with its peer's identity.
+pub struct Connection {
+    stream: Box<dyn LeadConnection>,
+    caller: Caller,
+    _place: Option<KeyedPermit<String>>,
+}
+
+impl Connection {
+    /// A connection of a transport that authenticates its peer without a certificate.
+    #[must_use]
+    pub fn new(stream: Box<dyn LeadConnection>, identity: Identity) -> Self {
+        let marks = Vec::new();
+        Self {
+            stream,
+            caller: Caller { identity, marks },
+            _place: None,
+        }
+    }
 }
 
 impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        Caller(self.stream.shown().clone())
+        self.caller.clone()
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! A node is ready while its stream is up, it sent a message within [`SILENCE`], and it has applied a table. After an
 //! agent restart, previously ready nodes count as ready for [`EXPECTATION`], because the restart did not affect them.
-//! Pure: events carry `now`.
+//! A node on a further host also needs its worker's stream. Pure: events carry `now`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,7 @@ use std::{
 
 use control_core::{
     goal::Requests,
+    host::{HostFacts, ManagedBy},
     report::{EndpointFact, InstanceId},
 };
 use netmanager_api::{
@@ -28,12 +29,21 @@ use netmanager_api::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{report::PathFilter, smooth::Smoother};
+pub use self::worker_link::WorkerLink;
+use self::worker_link::postpone;
+use crate::{
+    reconcile::DETACHED_GRACE, report::PathFilter, smooth::Smoother, workers::WorkerRecord,
+};
+
+mod worker_link;
 
 /// A node that is silent this long is not ready; its NetManager sends a message every second.
 pub const SILENCE: Duration = Duration::from_secs(3);
 /// Time for a previously ready node to reconnect after an agent restart.
 pub const EXPECTATION: Duration = Duration::from_secs(5);
+/// A host counts as dead when neither its worker nor its NetManager was heard for this long. That leaves half of the
+/// 10 s in which its instances must run elsewhere.
+pub const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's last reported state; persisted across agent restarts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -63,7 +73,12 @@ pub struct Node {
     pub unready: Option<Instant>,
     /// Whether it has listed its endpoints, before or after an agent restart.
     pub has_listed: bool,
+    pub host: HostFacts,
+    /// `None` if the agent's own driver runs its instances.
+    pub worker: Option<WorkerLink>,
     link: Link,
+    /// The time of its NetManager's last message.
+    heard: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -106,7 +121,72 @@ impl Node {
             rtt: Smoother::default(),
             paths: PathFilter::default(),
             unready: None,
+            host: HostFacts::default(),
+            worker: None,
             link,
+            heard: now,
+        }
+    }
+
+    /// A worker's node, with what was known of it before the agent's restart.
+    #[must_use]
+    pub fn of_worker(worker: &WorkerRecord, known: LastNodeState, now: Instant) -> Self {
+        let mut node = Self::new(worker.capacity, known, now);
+        node.describe(worker);
+        node.worker = Some(match worker.is_lost {
+            true => WorkerLink::down(now),
+            false => WorkerLink::expected(now),
+        });
+        node
+    }
+
+    /// Takes a worker's description of its host.
+    pub fn describe(&mut self, worker: &WorkerRecord) {
+        self.capacity = worker.capacity;
+        self.host = HostFacts {
+            managed_by: Some(ManagedBy::Worker),
+            ..worker.host.clone()
+        };
+    }
+
+    /// The time of the last message from a worker's host.
+    fn host_heard(&self) -> Option<Instant> {
+        Some(self.worker?.heard.max(self.heard))
+    }
+
+    /// True if both streams of a worker's host are silent. Its instances then take no traffic.
+    #[must_use]
+    pub fn is_host_silent(&self, now: Instant) -> bool {
+        self.host_heard().is_some_and(|it| now >= it + SILENCE)
+    }
+
+    /// The time at which the agent stops waiting for a worker that is away: soon if its host is silent, late if only
+    /// the worker is, as during an upgrade.
+    #[must_use]
+    pub fn worker_timeout(&self, now: Instant) -> Option<Instant> {
+        let since = self.worker?.away_since(now)?;
+        Some((self.host_heard()? + HOST_TIMEOUT).min(since + DETACHED_GRACE))
+    }
+
+    #[must_use]
+    pub fn is_timed_out(&self, now: Instant) -> bool {
+        self.worker_timeout(now).is_some_and(|at| now >= at)
+    }
+
+    /// The times at which silence changes the state of a worker's host.
+    #[must_use]
+    pub fn host_deadlines(&self, now: Instant) -> [Option<Instant>; 3] {
+        let silent = |heard: Instant| heard + SILENCE;
+        let worker = self.worker.map(|it| silent(it.heard));
+        let host = self.host_heard().map(silent);
+        [worker, host, self.worker_timeout(now)]
+    }
+
+    /// Discounts a stall of the agent from its host's silence.
+    pub fn stalled(&mut self, time: Duration, now: Instant) {
+        if let Some(worker) = &mut self.worker {
+            postpone(&mut worker.heard, time, now);
+            postpone(&mut self.heard, time, now);
         }
     }
 
@@ -114,6 +194,7 @@ impl Node {
     pub fn connected(&mut self, stream: u64, hello: Hello, now: Instant) {
         // Its endpoints stay as they were until it lists them: a NetManager that starts again takes them over.
         self.greeted(hello);
+        self.heard = now;
         self.link = Link::Up {
             stream,
             since: now,
@@ -162,6 +243,7 @@ impl Node {
             } if *current == stream => *heard = now,
             _ => return false,
         }
+        self.heard = now;
         match message {
             FromNode::Hello(hello) => self.greeted(hello),
             FromNode::Endpoints { endpoints } => {
@@ -199,6 +281,15 @@ impl Node {
     /// Whether it can be used.
     #[must_use]
     pub fn standing(&self, now: Instant) -> NodeAvailability {
+        let worker = self.worker.and_then(|it| it.away_since(now));
+        match (self.network_standing(now), worker) {
+            (standing, None) => standing,
+            (NodeAvailability::Ready, Some(since)) => NodeAvailability::Away(since),
+            (NodeAvailability::Away(one), Some(other)) => NodeAvailability::Away(one.min(other)),
+        }
+    }
+
+    fn network_standing(&self, now: Instant) -> NodeAvailability {
         match self.link {
             Link::Expected { until } if now < until => NodeAvailability::Ready,
             Link::Expected { until } => NodeAvailability::Away(until),
@@ -216,6 +307,9 @@ impl Node {
     pub fn away_since(&self, now: Instant) -> Option<Instant> {
         match self.standing(now) {
             NodeAvailability::Ready if matches!(self.link, Link::Expected { .. }) => self.unready,
+            NodeAvailability::Ready if self.worker.is_some_and(|it| it.is_expected()) => {
+                self.unready
+            }
             NodeAvailability::Ready => None,
             NodeAvailability::Away(since) => Some(self.unready.unwrap_or(since)),
         }
@@ -262,6 +356,22 @@ impl Node {
 }
 
 pub type Nodes = BTreeMap<String, Node>;
+
+/// A driver's description of a host, with the node's own labels and Kubernetes' well-known ones.
+#[must_use]
+pub fn host_facts(
+    node: &str,
+    facts: Option<HostFacts>,
+    labels: Option<&BTreeMap<String, String>>,
+) -> HostFacts {
+    let mut facts = facts.unwrap_or_default();
+    let known = [("os", "linux"), ("arch", &facts.arch), ("hostname", node)];
+    let known = known.into_iter().filter(|(_, value)| !value.is_empty());
+    let known = known.map(|(key, value)| (format!("kubernetes.io/{key}"), value.to_owned()));
+    facts.labels.extend(known);
+    facts.labels.extend(labels.cloned().unwrap_or_default());
+    facts
+}
 
 /// Converts a node's instance reference to the leads' ID.
 #[must_use]

@@ -3,9 +3,10 @@
 //! It applies only to starts, so tightening it stops nothing. The agent reports each refusal with its reason, and the
 //! leads choose another cluster.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use control_core::{
+    assignment::{ProgramSource, Run},
     goal::{Bytes, Cpu, Requests},
     report::InstanceId,
 };
@@ -29,9 +30,43 @@ pub struct Policy {
     /// The most GPUs that one instance may ask for.
     #[serde(default)]
     pub gpus: Option<u32>,
+    /// `false` forbids `hostPath` volumes.
+    #[serde(default)]
+    pub host_paths: Option<bool>,
+    /// `false` forbids programs outside an image.
+    #[serde(default)]
+    pub host_programs: Option<bool>,
 }
 
 impl Policy {
+    /// The instance as it may run here: inside its image, if host programs are forbidden.
+    #[must_use]
+    pub fn adapt<'a>(&self, run: &'a Run) -> Cow<'a, Run> {
+        let mut run = Cow::Borrowed(run);
+        if self.host_programs == Some(false) && run.program_source() == ProgramSource::HostOrImage {
+            run.to_mut().runtime.in_image = true;
+        }
+        run
+    }
+
+    /// The reason for refusing an instance's use of its host; `None` if it is allowed.
+    #[must_use]
+    pub fn host_refusal(&self, run: &Run) -> Option<String> {
+        if self.host_programs == Some(false) && run.program_source() == ProgramSource::Host {
+            let program = run.command.first().map_or("", String::as_str);
+            return Some(format!(
+                "its operator takes no host programs (accepts.host_programs), and {program:?} is one: give the service an image"
+            ));
+        }
+        let mut volumes = run.runtime.volumes.iter();
+        let (name, path) = volumes.find_map(|it| Some((&it.name, it.host_path.as_ref()?)))?;
+        (self.host_paths == Some(false)).then(|| {
+            format!(
+                "its operator takes no hostPath (accepts.host_paths), and volumes[{name}] has {path}: leave it out for a volume of the slot's own"
+            )
+        })
+    }
+
     /// The reason for refusing an instance, with the values; `None` if it is allowed.
     #[must_use]
     pub fn refusal(&self, id: &InstanceId, requests: Requests) -> Option<String> {
@@ -93,6 +128,7 @@ mod tests {
             cpu: Some(Cpu::milli(500)),
             memory: Some(Bytes::new(1 << 30)),
             gpus: Some(0),
+            ..Policy::default()
         };
         let none = Policy {
             namespaces: Some(BTreeSet::new()),

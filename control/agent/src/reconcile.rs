@@ -8,7 +8,8 @@
 //! An instance whose node is away moves to another node under the same epoch only after the driver reports it gone. A
 //! single-writer instance stops when the lease expires, or when its node has been away for a whole lease. Instances
 //! that no order names are left alone. A job stays on its node, because a move would run it again. An instance with a
-//! volume of its own starts only after its slot's previous instance is gone.
+//! volume of its own starts only after its slot's previous instance is gone, and only on the host with its data. A single
+//! writer leaves a worker only in a new epoch. An instance that one host refuses is tried on the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +19,20 @@ use std::{
 use control_core::{
     assignment::{Assignment, Run, Want},
     goal::{Requests, Writers, runtime::Restart},
+    host::NodeOrder,
     report::InstanceId,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     driver::{State, Status, Statuses},
-    nodes::{NodeAvailability, Nodes},
+    node_allocator::{Booking, NodeAllocator, NodeChoice, NodeStrategy, Schedulability},
+    nodes::{EXPECTATION, NodeAvailability, Nodes},
     policy::Policy,
-    room::{Booking, NodeAllocator, NodeChoice, Schedulability},
+    workers::Roster,
 };
+
+mod eligibility;
 
 /// Time that an instance with a dead process stays on an unavailable node.
 pub const NODE_GRACE: Duration = Duration::from_secs(2);
@@ -51,6 +56,9 @@ pub struct Ledger {
     /// The resources reserved for each instance on its node.
     #[serde(with = "pairs")]
     pub booked: BTreeMap<InstanceId, Requests>,
+    /// The nodes that have refused each instance, with their reasons.
+    #[serde(default, with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub refusals: BTreeMap<InstanceId, BTreeMap<String, String>>,
 }
 
 /// The reason an instance no longer runs in its epoch.
@@ -84,6 +92,10 @@ pub struct View<'a> {
     pub statuses: &'a Statuses,
     pub nodes: &'a Nodes,
     pub policy: &'a Policy,
+    pub strategy: NodeStrategy,
+    pub roster: &'a Roster,
+    /// The nodes that are drained or being removed.
+    pub node_orders: Option<&'a BTreeMap<String, NodeOrder>>,
     /// An external scheduler chooses nodes and evicts instances from unavailable ones.
     pub has_scheduler: bool,
     pub ledger: &'a Ledger,
@@ -180,6 +192,10 @@ impl View<'_> {
         if self.has_scheduler {
             return None;
         }
+        let node = self.nodes.get(&status.node);
+        if let Some(timeout) = node.and_then(|node| node.worker_timeout(self.now)) {
+            return Some(timeout);
+        }
         match self.standing(&status.node) {
             NodeAvailability::Ready => None,
             NodeAvailability::Away(since) if self.is_undisturbed(id, status) => {
@@ -226,7 +242,8 @@ impl View<'_> {
             };
             let away = node.away_since(self.now).zip(self.lease);
             let fence = away.map(|(since, lease)| since + lease);
-            [node.deadline(), back, fence]
+            let times = [node.deadline(), back, fence].into_iter();
+            times.chain(node.host_deadlines(self.now))
         });
         let instances = self
             .statuses
@@ -234,16 +251,30 @@ impl View<'_> {
             .map(|(id, status)| self.patience_ends(id, status));
         nodes
             .chain(instances)
-            .chain([self.lease_ends])
+            .chain([self.lease_ends, Some(self.started + EXPECTATION)])
             .flatten()
             .filter(|at| *at > self.now)
             .min()
     }
 
+    /// True if the instance is, or may be, on a worker without a stream. That worker stops it before it starts any other.
+    fn is_out_of_reach(&self, order: &Assignment) -> bool {
+        match self.statuses.get(&order.id) {
+            None => self.awaited_node(order).is_some(),
+            Some(status) => {
+                let link = self.nodes.get(&status.node).and_then(|node| node.worker);
+                link.is_some_and(|link| !link.is_up())
+            }
+        }
+    }
+
     fn room(&self) -> NodeAllocator {
-        let mut room = NodeAllocator::default();
+        let mut room = NodeAllocator::new(self.strategy);
         for (name, node) in self.nodes {
             let usable = match node.standing(self.now) {
+                NodeAvailability::Ready if node.worker.is_some_and(|it| !it.is_up()) => {
+                    Schedulability::Soon
+                }
                 NodeAvailability::Ready => Schedulability::Ready,
                 NodeAvailability::Away(since) if self.now < since + START_PATIENCE => {
                     Schedulability::Soon
@@ -278,6 +309,8 @@ pub fn reconcile(view: &View<'_>) -> Vec<Action> {
     for (id, order) in orders {
         let status = view.statuses.get(id);
         match &order.want {
+            // The agent's own driver would answer that it is gone.
+            Want::Stop if status.is_none() && view.awaited_node(order).is_some() => {}
             Want::Stop => actions.extend(stop_ordered(view, id, status, order)),
             Want::Run(run) => match keep(view, id, order, run) {
                 Keep::Start => starts.push((id, order, run.as_ref())),
@@ -304,7 +337,7 @@ pub fn may_start(view: &View<'_>, orders: &Orders) -> bool {
         Contact::AwaitsOrders => false,
         Contact::StopsFirst => orders
             .iter()
-            .filter(|(_, order)| order.want == Want::Stop)
+            .filter(|(_, order)| order.want == Want::Stop && !view.is_out_of_reach(order))
             .all(|(id, _)| {
                 view.statuses
                     .get(id)
@@ -363,15 +396,21 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
     let Some(status) = status else {
         return if fenced { Keep::Nothing } else { Keep::Start };
     };
-    let has_begun_once = run.runtime.restart == Restart::Never && status.life > 0;
+    let is_on_worker = view.roster.placements.contains_key(id);
+    // A worker may have started it and not said so yet.
+    let has_begun_once = run.runtime.restart == Restart::Never && (status.life > 0 || is_on_worker);
     match status.state {
         State::Stopping | State::Completed(_) => Keep::Nothing,
+        State::Refused if !view.roster.workers.is_empty() => match fenced {
+            true => Keep::Nothing,
+            false => Keep::Start,
+        },
         State::Refused => Keep::Do(Action::GiveUp {
             id: id.clone(),
             verdict: Verdict::Refused(status.reason.clone()),
         }),
         // Its fence was faster, or it ended while no agent was there.
-        State::Gone if fenced => Keep::Do(Action::GiveUp {
+        State::Gone if fenced || one && is_on_worker => Keep::Do(Action::GiveUp {
             id: id.clone(),
             verdict: Verdict::Fenced,
         }),
@@ -393,7 +432,7 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
                 verdict: Verdict::Fenced,
             })
         }
-        _ if !run.runtime.restart.is_always() => Keep::Nothing,
+        _ if !run.runtime.restart.is_always() || one && is_on_worker => Keep::Nothing,
         _ => match view.patience_ends(id, status) {
             Some(end) if view.now >= end => Keep::Start,
             _ => Keep::Nothing,
@@ -409,9 +448,10 @@ fn place(
     let mut room = view.room();
     for (id, order, run) in starts {
         let status = view.statuses.get(id);
-        let live = status.filter(|status| status.state != State::Gone);
+        let live = status.filter(|status| !status.is_over());
+        let refusal = view.policy.refusal(id, run.requests);
         if live.is_none()
-            && let Some(reason) = view.policy.refusal(id, run.requests)
+            && let Some(reason) = refusal.or_else(|| view.policy.host_refusal(run))
         {
             actions.push(Action::GiveUp {
                 id: id.clone(),
@@ -419,7 +459,8 @@ fn place(
             });
             continue;
         }
-        if run.has_completed || live.is_none() && view.volume_holder(id, run).is_some() {
+        let waits = || view.volume_holder(id, run).is_some() || view.awaited_node(order).is_some();
+        if run.has_completed || live.is_none() && waits() {
             continue;
         }
         if view.has_scheduler {
@@ -427,12 +468,15 @@ fn place(
             actions.push(Action::Run { id, node });
             continue;
         }
-        let except = live.map(|status| status.node.as_str());
-        let found = room.find(id, (run.requests, run.spread), except);
+        let mut eligibility = view.eligibility(id, run);
+        let left = live.map(|status| (status.node.clone(), "is away".to_owned()));
+        eligibility.barred.extend(left);
+        let found = room.find(id, (run.requests, run.spread), &eligibility);
         let id = id.clone();
         match (live, found) {
             // It leaves its node first; only when nothing of it is left does it start on the other one.
-            (Some(status), NodeChoice::Node(_)) => {
+            (Some(status), NodeChoice::Node(node)) => {
+                room.book(&node, &id, run.requests, Booking::Held);
                 let grace = if view.is_undisturbed(&id, status) {
                     Duration::from_millis(order.grace_ms)
                 } else {
@@ -456,12 +500,12 @@ fn place(
 }
 
 /// Maps whose keys are structs, as lists of pairs.
-mod pairs {
+pub(crate) mod pairs {
     use std::collections::BTreeMap;
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<K, V, S>(map: &BTreeMap<K, V>, serializer: S) -> Result<S::Ok, S::Error>
+    pub(crate) fn serialize<K, V, S>(map: &BTreeMap<K, V>, serializer: S) -> Result<S::Ok, S::Error>
     where
         K: Serialize,
         V: Serialize,
@@ -470,7 +514,7 @@ mod pairs {
         serializer.collect_seq(map)
     }
 
-    pub(super) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
+    pub(crate) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
     where
         K: Deserialize<'de> + Ord,
         V: Deserialize<'de>,

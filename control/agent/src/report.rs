@@ -29,7 +29,10 @@ pub fn report(view: &View<'_>) -> Report {
     for (id, order) in view.orders.into_iter().flatten() {
         let status = view.statuses.get(id);
         instances.push(match &order.want {
-            Want::Stop => stopping(view, id, status),
+            Want::Stop => match status.is_none().then(|| view.awaited_node(order)).flatten() {
+                Some(reason) => told(id, String::new(), Phase::NotReady, &reason),
+                None => stopping(view, id, status),
+            },
             Want::Run(run) if run.has_completed && status.is_none() => {
                 told(id, String::new(), Phase::Completed, "its logs are gone")
             }
@@ -43,12 +46,25 @@ pub fn report(view: &View<'_>) -> Report {
                     report.reason =
                         format!("it waits until epoch {epoch} has released its volumes");
                 }
+                let node = status.and_then(|status| view.nodes.get(&status.node));
+                if (waits && report.phase == Phase::Starting
+                    || report.phase == Phase::NotReady
+                        && node.is_some_and(|node| node.is_host_silent(view.now)))
+                    && let Some(reason) = view.awaited_node(order)
+                {
+                    report.reason = reason;
+                }
                 report
             }
         });
     }
     let unasked = view.statuses.iter().filter(|(id, _)| !is_asked(view, id));
     instances.extend(unasked.map(|(id, status)| running(view, id, Some(status))));
+    for instance in &mut instances {
+        if let Some(status) = view.statuses.get(&instance.id) {
+            instance.image.clone_from(&status.image);
+        }
+    }
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     Report {
         nodes: nodes
@@ -102,7 +118,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         tunnel_mtu: node.measured.tunnel_mtu,
         path_mtu: node.paths.mtus(),
         version: hello.map(|hello| hello.version.clone()).unwrap_or_default(),
-        host: Default::default(),
+        host: node.host.clone(),
     }
 }
 
@@ -148,6 +164,10 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
             Phase::Starting,
             "it waits for another node",
         ),
+        State::Refused if is_asked(view, id) && !view.roster.workers.is_empty() => {
+            let reason = format!("it waits for another node, since {node} refused it: {reason}");
+            told(id, String::new(), Phase::Starting, &reason)
+        }
         State::Stopping => told(id, node, Phase::NotReady, "it is being stopped"),
         State::Gone => told(id, node, Phase::Stopped, ""),
         State::Refused => told(id, node, Phase::Refused, reason),
@@ -168,7 +188,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
             ),
             endpoint if view.serves(id, status) => InstanceReport {
                 endpoint,
-                ..told(id, node, Phase::Ready, heard(status.families))
+                ..told(id, node, Phase::Ready, ready_note(status))
             },
             endpoint => InstanceReport {
                 endpoint,
@@ -178,14 +198,14 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
     }
 }
 
-/// A note on the address families that a ready instance listens on.
-fn heard(families: Families) -> &'static str {
-    match families {
+/// A note on the address families that a ready instance listens on, or else its driver's warning.
+fn ready_note(status: &Status) -> &str {
+    match status.families {
         Families {
             v4: false,
             v6: true,
         } => "it listens on IPv6 alone: calls to IPv4 addresses do not get there",
-        _ => "",
+        _ => &status.reason,
     }
 }
 

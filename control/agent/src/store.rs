@@ -3,7 +3,7 @@
 //! One task replaces files atomically and in order (write, sync, rename, sync the directory), so the engine never waits
 //! for the disk. Without storage nothing persists. An unreadable file fails startup, because the ledger lists instances
 //! that must *not* run. The lease is rewritten several times per period: it lives in the run directory, is not synced,
-//! waits for no other file and needs no new disk space.
+//! waits for no other file and needs no new disk space. The roster of workers is acknowledged once it is on disk.
 
 use std::{
     collections::BTreeMap,
@@ -12,13 +12,13 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use futures::future::BoxFuture;
 use netmanager_api::table::Table;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::{
     cluster::{LeadSession, RestoredState},
@@ -26,7 +26,14 @@ use crate::{
     nodes::LastNodeState,
     now,
     reconcile::Ledger,
+    worker::WorkerState,
+    workers::Roster,
 };
+
+const ROSTER: &str = "workers.json";
+const WORKER: &str = "worker.json";
+/// The pause before the roster is written again after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -204,13 +211,15 @@ impl StateStorage for Folder {
 
 /// The engine's handle for queueing writes.
 #[derive(Debug)]
-pub struct Store(Option<StoreQueues>);
+pub struct Store(Option<StoreQueues>, watch::Sender<u64>);
 
 #[derive(Debug)]
 struct StoreQueues {
     shelf: Arc<dyn StateStorage>,
     writes: mpsc::UnboundedSender<File>,
     leases: mpsc::UnboundedSender<File>,
+    /// The newest roster, with its number of starts.
+    roster: watch::Sender<(Vec<u8>, u64)>,
 }
 
 /// A file's name and content.
@@ -222,6 +231,8 @@ pub struct Writer {
     shelf: Option<Arc<dyn StateStorage>>,
     writes: mpsc::UnboundedReceiver<File>,
     leases: mpsc::UnboundedReceiver<File>,
+    roster: watch::Receiver<(Vec<u8>, u64)>,
+    stored: watch::Sender<u64>,
 }
 
 impl Store {
@@ -250,6 +261,7 @@ impl Store {
             let charge: LeadSession = load(shelf, "charge.json")?.unwrap_or_default();
             kept = RestoredState {
                 ledger: load(shelf, "ledger.json")?.unwrap_or_default(),
+                roster: load(shelf, ROSTER)?.unwrap_or_default(),
                 tables,
                 known,
                 lease_ends: lease
@@ -262,17 +274,60 @@ impl Store {
                 charge,
             };
         }
+        let (rosters, roster) = watch::channel(Default::default());
+        let stored = watch::Sender::new(kept.roster.starts);
         let keeping = shelf.clone().map(|shelf| StoreQueues {
             shelf,
             writes: write,
             leases: renew,
+            roster: rosters,
         });
         let writer = Writer {
             shelf,
             writes,
             leases,
+            roster,
+            stored: stored.clone(),
         };
-        Ok((Self(keeping), writer, kept))
+        Ok((Self(keeping, stored), writer, kept))
+    }
+
+    /// Reads a worker's state. At its first start the state is made and stored at once, because it identifies the host.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    pub fn worker_state(
+        shelf: &dyn StateStorage,
+        new_id: impl FnOnce() -> String,
+    ) -> Result<WorkerState, StoreError> {
+        if let Some(state) = load(shelf, WORKER)? {
+            return Ok(state);
+        }
+        let state = WorkerState {
+            id: new_id(),
+            ..WorkerState::default()
+        };
+        let written = shelf.replace(WORKER, &encode(&state));
+        let synced = written.and_then(|()| shelf.sync());
+        synced.map_err(|source| at(shelf, WORKER, source))?;
+        Ok(state)
+    }
+
+    pub fn keep_worker(&self, state: &WorkerState) {
+        self.put(WORKER, state);
+    }
+
+    pub fn keep_roster(&self, roster: &Roster) {
+        match &self.0 {
+            Some(keeping) => _ = keeping.roster.send_replace((encode(roster), roster.starts)),
+            None => _ = self.1.send_replace(roster.starts),
+        }
+    }
+
+    /// The [`Roster::starts`] of the roster on disk.
+    #[must_use]
+    pub fn stored_starts(&self) -> watch::Receiver<u64> {
+        self.1.subscribe()
     }
 
     pub fn keep_charge(&self, charge: &LeadSession) {
@@ -317,7 +372,35 @@ impl Writer {
     /// Writes until the store is dropped.
     pub async fn run(self) {
         if let Some(shelf) = self.shelf {
-            tokio::join!(write(&shelf, self.writes), write(&shelf, self.leases));
+            tokio::join!(
+                write(&shelf, self.writes),
+                write(&shelf, self.leases),
+                write_roster(&shelf, self.roster, self.stored),
+            );
+        }
+    }
+}
+
+/// Writes the newest roster until that succeeds, and acknowledges it.
+async fn write_roster(
+    shelf: &Arc<dyn StateStorage>,
+    mut roster: watch::Receiver<(Vec<u8>, u64)>,
+    stored: watch::Sender<u64>,
+) {
+    while roster.changed().await.is_ok() {
+        let (bytes, starts) = roster.borrow_and_update().clone();
+        let (disk, (done, mut outcome)) = (shelf.clone(), tokio::sync::oneshot::channel());
+        let work = move || _ = done.send(disk.replace(ROSTER, &bytes).and_then(|()| disk.sync()));
+        shelf.run(Box::new(work)).await;
+        match outcome.try_recv() {
+            Ok(Ok(())) => crate::driver::update(&stored, starts),
+            // The store is dropped when nobody listens.
+            Ok(Err(error)) if !stored.is_closed() => {
+                tracing::error!(%shelf, %error, "failed to store the workers: no instance starts on them meanwhile");
+                tokio::time::sleep(RETRY_DELAY).await;
+                roster.mark_changed();
+            }
+            Ok(Err(_)) | Err(_) => {}
         }
     }
 }
@@ -407,8 +490,6 @@ fn load_all<T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn open(

@@ -4,8 +4,10 @@
 //! - [`watch`]: its change streams;
 //! - [`rollout`]: rollout progress;
 //! - [`stream`]: the stream between an agent and the leads;
+//! - [`worker`]: the stream between a worker and its agent;
 //! - [`announce`]: the stream between a relay and the leads;
-//! - [`call`]: logs and exec for one instance;
+//! - [`call`]: logs, exec and port forwarding for one instance;
+//! - [`publish`]: published ports;
 //! - [`join`]: joining a cluster and renewing its certificate;
 //! - [`permits`], [`rates`]: concurrency and rate limits per caller;
 //! - [`preface`]: a timeout for a connection's first bytes.
@@ -21,8 +23,10 @@ pub mod join;
 pub mod line;
 pub mod permits;
 pub mod preface;
+pub mod publish;
 pub mod rates;
 pub mod rollout;
 pub mod stream;
 pub mod volume;
 pub mod watch;
+pub mod worker;

@@ -19,6 +19,7 @@ pub(crate) struct Scene {
     pub(crate) statuses: Statuses,
     pub(crate) nodes: Nodes,
     pub(crate) policy: Policy,
+    pub(crate) roster: Roster,
     pub(crate) ledger: Ledger,
     pub(crate) seen: BTreeMap<InstanceId, u64>,
     pub(crate) lease_ends: Option<Instant>,
@@ -38,6 +39,7 @@ impl Scene {
             statuses: Statuses::new(),
             nodes: Nodes::new(),
             policy: Policy::default(),
+            roster: Roster::default(),
             ledger: Ledger::default(),
             seen: BTreeMap::new(),
             lease_ends: Some(start + Duration::from_secs(60)),
@@ -62,6 +64,9 @@ impl Scene {
             nodes: &self.nodes,
             has_scheduler: false,
             policy: &self.policy,
+            strategy: NodeStrategy::Spread,
+            roster: &self.roster,
+            node_orders: None,
             ledger: &self.ledger,
             seen: &self.seen,
             lease_ends: self.lease_ends,
@@ -157,6 +162,7 @@ pub(crate) fn run(cpu: u64, writers: Writers) -> Want {
         has_completed: false,
         spread: None,
         pinned_image: None,
+        volume_node: None,
     }))
 }
 

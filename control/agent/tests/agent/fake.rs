@@ -8,6 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control_api::call::{
+    CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery,
+    call_door_server::{CallDoor, CallDoorServer},
+};
 use control_api::join::{
     Certificate, NodeRequest, RenewRequest,
     renew_door_server::{RenewDoor, RenewDoorServer},
@@ -18,6 +22,7 @@ use control_api::stream::{
 };
 use control_core::{
     assignment::Run,
+    publish::{PortStatus, Publication},
     report::{InstanceId, Report},
     volume::VolumeId,
 };
@@ -43,7 +48,10 @@ use tonic::{
     Request, Response, Status, Streaming,
     transport::{Endpoint, Server, Uri},
 };
-use weft_agent::driver::{self, Driver, ExternalIps, State, Statuses, VolumeList};
+use weft_agent::driver::{
+    self, CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
+    VolumeList,
+};
 
 use crate::authority::Signer;
 
@@ -172,7 +180,27 @@ impl AgentStream {
 pub(crate) struct FakeLead {
     pub(crate) address: SocketAddr,
     pub(crate) streams: mpsc::UnboundedReceiver<AgentStream>,
+    pub(crate) calls: mpsc::UnboundedReceiver<CallEnds>,
     server: JoinHandle<()>,
+}
+
+/// The frames from and to an agent that answers a call.
+pub(crate) type CallEnds = (Streaming<Frame>, mpsc::Sender<Result<Frame, Status>>);
+
+struct FakeCallService(mpsc::UnboundedSender<CallEnds>);
+
+#[tonic::async_trait]
+impl CallDoor for FakeCallService {
+    type AnswerStream = ReceiverStream<Result<Frame, Status>>;
+
+    async fn answer(
+        &self,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<Self::AnswerStream>, Status> {
+        let (says, out) = mpsc::channel(16);
+        let _ = self.0.send((request.into_inner(), says));
+        Ok(Response::new(ReceiverStream::new(out)))
+    }
 }
 
 struct FakeLeadService(mpsc::UnboundedSender<AgentStream>);
@@ -257,9 +285,11 @@ impl FakeLead {
         let tls = TlsAcceptor::from(credentials.server(&[b"h2"]).expect("TLS"));
         let (sender, streams) = mpsc::unbounded_channel();
         let service = LeadDoorServer::new(FakeLeadService(sender));
+        let (answers, calls) = mpsc::unbounded_channel();
         let server = tokio::spawn(async move {
             let served = Server::builder()
                 .add_service(service)
+                .add_service(CallDoorServer::new(FakeCallService(answers)))
                 .add_optional_service(renewals.map(RenewDoorServer::new))
                 .serve_with_incoming(incoming(listener, tls))
                 .await;
@@ -268,6 +298,7 @@ impl FakeLead {
         Self {
             address,
             streams,
+            calls,
             server,
         }
     }
@@ -393,6 +424,9 @@ pub(crate) struct FakeDriver {
     pub(crate) external_ips: watch::Sender<ExternalIps>,
     /// The volumes that it was last told to delete.
     pub(crate) unwanted: watch::Sender<Vec<VolumeId>>,
+    /// True once nobody has read its endless log for a second.
+    pub(crate) is_log_stalled: watch::Sender<bool>,
+    hosts: watch::Sender<Hosts>,
     /// Since when every serving instance uses half a processor.
     began: Instant,
 }
@@ -405,6 +439,8 @@ impl FakeDriver {
             volumes: watch::Sender::default(),
             external_ips: watch::Sender::default(),
             unwanted: watch::Sender::default(),
+            is_log_stalled: watch::Sender::default(),
+            hosts: watch::Sender::default(),
             began: Instant::now(),
         }
     }
@@ -499,5 +535,59 @@ impl Driver for FakeDriver {
 
     fn delete_volumes(&self, volumes: &[VolumeId]) {
         self.unwanted.send_replace(volumes.to_vec());
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        Some(self.hosts.subscribe())
+    }
+
+    /// Opens the ports on node w1.
+    fn publish(&self, ports: &[Publication]) {
+        let open = |it: &Publication| PortStatus {
+            service: it.service.clone(),
+            protocol: it.protocol,
+            port: it.port,
+            addresses: Vec::new(),
+            error: String::new(),
+        };
+        self.hosts.send_modify(|hosts| {
+            hosts.entry("w1".to_owned()).or_default().ports = ports.iter().map(open).collect();
+        });
+    }
+
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+impl InstanceAccess for FakeDriver {
+    fn logs(&self, _: &InstanceId, _: LogsQuery, ends: CallChannels) -> CallFuture {
+        let is_stalled = self.is_log_stalled.clone();
+        Box::pin(async move {
+            let mut frame = Frame::Taken;
+            while timeout(SPEAKS, ends.to.send(frame))
+                .await
+                .is_ok_and(|it| it.is_ok())
+            {
+                frame = Frame::Output(vec![b'x'; CHUNK].into());
+            }
+            is_stalled.send_replace(true);
+            std::future::pending().await
+        })
+    }
+
+    /// Echoes its input, and exits with 3.
+    fn exec(&self, _: &InstanceId, _: ExecQuery, mut ends: CallChannels) -> CallFuture {
+        Box::pin(async move {
+            let _ = ends.to.send(Frame::Taken).await;
+            while let Some(Frame::Input(bytes)) = ends.from.recv().await {
+                let _ = ends.to.send(Frame::Output(bytes)).await;
+            }
+            Ok(3)
+        })
+    }
+
+    fn port_forward(&self, _: &InstanceId, _: PortForwardQuery, _: CallChannels) -> CallFuture {
+        Box::pin(async { Err("it has no port".to_owned()) })
     }
 }

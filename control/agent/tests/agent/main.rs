@@ -14,6 +14,7 @@ mod offline;
 mod paths;
 mod renewal;
 mod volumes;
+mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -173,6 +174,7 @@ fn run(writers: Writers) -> Want {
         has_completed: false,
         spread: None,
         pinned_image: None,
+        volume_node: None,
     }))
 }
 

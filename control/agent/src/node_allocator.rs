@@ -1,7 +1,8 @@
 //! Chooses the node for an instance within the cluster.
 //!
-//! Among ready nodes with enough capacity, it prefers the fewest other replicas of the service, then the most free CPU,
-//! then the smaller name. With `spread: node` a node must have none. Pure. The leads choose the cluster.
+//! Among the eligible, ready nodes with enough capacity, it prefers one with a copy of the slot's data, then follows the
+//! [`NodeStrategy`], then takes the smaller name. With `spread: node` a node must have no other replica of the service. Pure.
+//! The leads choose the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +14,31 @@ use control_core::{
     goal::{Bytes, Cpu, Requests},
     report::InstanceId,
 };
+use serde::Deserialize;
+
+/// The operator's choice among the nodes that fit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeStrategy {
+    /// The fewest other replicas of the service, then the most free CPU.
+    #[default]
+    Spread,
+    /// The least free CPU, then the least free memory, which keeps other nodes empty.
+    Pack,
+}
+
+/// The nodes that one instance may use, apart from capacity.
+#[derive(Clone, Debug, Default)]
+pub struct Eligibility {
+    /// The nodes that it may not use, each with a reason that continues the node's name.
+    pub barred: BTreeMap<String, String>,
+    pub preferred: BTreeSet<String>,
+}
 
 /// Each node's capacity and reservations.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAllocator {
+    strategy: NodeStrategy,
     nodes: BTreeMap<String, NodeAllocation>,
 }
 
@@ -59,6 +81,14 @@ pub enum NodeChoice {
 }
 
 impl NodeAllocator {
+    #[must_use]
+    pub fn new(strategy: NodeStrategy) -> Self {
+        Self {
+            strategy,
+            nodes: BTreeMap::new(),
+        }
+    }
+
     pub fn add(&mut self, name: &str, usable: Schedulability, capacity: Requests) {
         self.nodes.insert(
             name.to_owned(),
@@ -86,18 +116,17 @@ impl NodeAllocator {
         }
     }
 
-    /// Looks for a node for `id`, not `except`.
     #[must_use]
     pub fn find(
         &self,
         id: &InstanceId,
         (requests, spread): (Requests, Option<NodeSpread>),
-        except: Option<&str>,
+        eligibility: &Eligibility,
     ) -> NodeChoice {
         let candidates = || {
             self.nodes
                 .iter()
-                .filter(|(name, _)| Some(name.as_str()) != except)
+                .filter(|(name, _)| !eligibility.barred.contains_key(*name))
         };
         let best = candidates()
             .filter(|(_, space)| {
@@ -105,8 +134,12 @@ impl NodeAllocator {
             })
             .filter(|(_, space)| spread.is_none() || space.siblings(id).next().is_none())
             .min_by_key(|(name, space)| {
-                let same = space.siblings(id).count();
-                (same, std::cmp::Reverse(space.free().cpu), *name)
+                let (cpu, memory) = (space.free().cpu.as_milli(), space.free().memory.get());
+                let rank = match self.strategy {
+                    NodeStrategy::Spread => (space.siblings(id).count() as u64, u64::MAX - cpu),
+                    NodeStrategy::Pack => (cpu, memory),
+                };
+                (!eligibility.preferred.contains(*name), rank, *name)
             });
         if let Some((name, _)) = best {
             return NodeChoice::Node(name.clone());
@@ -128,13 +161,26 @@ impl NodeAllocator {
                 Schedulability::Soon | Schedulability::Away => format!("waits for node {name}"),
             });
         }
-        NodeChoice::Full(self.refusal(id, requests, spread))
+        NodeChoice::Full(self.refusal(id, (requests, spread), eligibility))
     }
 
-    fn refusal(&self, id: &InstanceId, wanted: Requests, spread: Option<NodeSpread>) -> String {
-        let mut text = format!("it asks for {} and no node has that:", amounts(wanted));
+    fn refusal(
+        &self,
+        id: &InstanceId,
+        (wanted, spread): (Requests, Option<NodeSpread>),
+        eligibility: &Eligibility,
+    ) -> String {
+        if self.nodes.is_empty() {
+            return "the cluster has no node: add one with weft node join".to_owned();
+        }
+        let mut text = match eligibility.barred.len() < self.nodes.len() {
+            true => format!("it asks for {} and no node has that:", amounts(wanted)),
+            false => "no node takes it:".to_owned(),
+        };
         for (name, space) in &self.nodes {
-            let _ = if let Some(slot) = spread.and_then(|_| space.siblings(id).next()) {
+            let _ = if let Some(reason) = eligibility.barred.get(name) {
+                write!(text, " {name} {reason};")
+            } else if let Some(slot) = spread.and_then(|_| space.siblings(id).next()) {
                 write!(text, " {name} runs replica {slot} (spread: node);")
             } else if space.usable == Schedulability::Ready {
                 write!(
@@ -224,6 +270,10 @@ mod tests {
         }
     }
 
+    fn any() -> Eligibility {
+        Eligibility::default()
+    }
+
     fn room() -> NodeAllocator {
         let capacity = Requests {
             cpu: Cpu::milli(1000),
@@ -239,25 +289,40 @@ mod tests {
 
     #[test]
     fn instances_of_a_service_are_spread_before_room_counts() {
+        let mut without_n1 = any();
+        without_n1.barred.insert("n1".into(), "is drained".into());
         let mut room = room();
         assert_eq!(
-            room.find(&id("s"), (needs(100), None), None),
+            room.find(&id("s"), (needs(100), None), &any()),
             NodeChoice::Node("n1".into())
         );
         room.book("n1", &replica(1), needs(100), Booking::Held);
         room.book("n2", &id("t"), needs(500), Booking::Held);
         assert_eq!(
-            room.find(&id("s"), (needs(100), None), None),
+            room.find(&id("s"), (needs(100), None), &any()),
             NodeChoice::Node("n2".into())
         );
         assert_eq!(
-            room.find(&id("u"), (needs(100), None), None),
+            room.find(&id("u"), (needs(100), None), &any()),
             NodeChoice::Node("n1".into())
         );
         assert_eq!(
-            room.find(&id("u"), (needs(100), None), Some("n1")),
+            room.find(&id("u"), (needs(100), None), &without_n1),
             NodeChoice::Node("n2".into())
         );
+    }
+
+    #[test]
+    fn packing_fills_the_fullest_node_that_fits() {
+        let mut room = NodeAllocator {
+            strategy: NodeStrategy::Pack,
+            ..room()
+        };
+        room.book("n2", &replica(1), needs(500), Booking::Held);
+        for (cpu, node) in [(500, "n2"), (501, "n1")] {
+            let found = room.find(&id("s"), (needs(cpu), None), &any());
+            assert_eq!(found, NodeChoice::Node(node.into()));
+        }
     }
 
     #[test]
@@ -267,11 +332,11 @@ mod tests {
         room.book("n2", &id("t"), needs(300), Booking::Held);
         room.book("n2", &id("u"), needs(300), Booking::Leaving);
         assert_eq!(
-            room.find(&id("v"), (needs(500), None), None),
+            room.find(&id("v"), (needs(500), None), &any()),
             NodeChoice::Wait("waits for an instance to leave node n2".into())
         );
         assert_eq!(
-            room.find(&id("v"), (needs(800), None), None),
+            room.find(&id("v"), (needs(800), None), &any()),
             NodeChoice::Full(
                 "it asks for 800m cpu and 1Mi memory and no node has that: n1 has 400m cpu and 1023Mi memory of \
                  1000m cpu and 1Gi memory left; n2 has 400m cpu and 1022Mi memory of 1000m cpu and 1Gi memory \
@@ -287,7 +352,7 @@ mod tests {
         room.book("n1", &replica(0), needs(100), Booking::Held);
         room.book("n2", &replica(1), needs(100), Booking::Held);
         for spread in [None, Some(NodeSpread::default())] {
-            let found = room.find(&replica(1), (needs(100), spread), None);
+            let found = room.find(&replica(1), (needs(100), spread), &any());
             assert_eq!(found, NodeChoice::Node("n2".into()));
         }
     }
@@ -298,7 +363,7 @@ mod tests {
         room.book("n1", &replica(0), needs(100), Booking::Held);
         room.book("n2", &replica(1), needs(100), Booking::Held);
         assert_eq!(
-            room.find(&replica(2), (needs(100), Some(NodeSpread::default())), None),
+            room.find(&replica(2), (needs(100), Some(NodeSpread::default())), &any()),
             NodeChoice::Full(
                 "it asks for 100m cpu and 1Mi memory and no node has that: n1 runs replica 0 (spread: node); \
                  n2 runs replica 1 (spread: node); n3 is not ready"
@@ -314,7 +379,11 @@ mod tests {
             room.book(node, &replica(slot), needs(100), Booking::Held);
         }
         assert_eq!(
-            room.find(&replica(1), (needs(100), Some(NodeSpread::default())), None),
+            room.find(
+                &replica(1),
+                (needs(100), Some(NodeSpread::default())),
+                &any()
+            ),
             NodeChoice::Wait("waits for an instance to leave node n1".into())
         );
     }
@@ -324,11 +393,11 @@ mod tests {
         let mut room = NodeAllocator::default();
         room.add("n1", Schedulability::Soon, needs(1000));
         assert_eq!(
-            room.find(&id("s"), (needs(1), None), None),
+            room.find(&id("s"), (needs(1), None), &any()),
             NodeChoice::Wait("waits for node n1".into())
         );
         assert!(matches!(
-            room.find(&id("s"), (needs(1001), None), None),
+            room.find(&id("s"), (needs(1001), None), &any()),
             NodeChoice::Full(_)
         ));
     }

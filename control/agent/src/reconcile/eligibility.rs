@@ -1,0 +1,180 @@
+//! The nodes that may take an instance apart from capacity, and the nodes that it must wait for.
+
+use std::time::Duration;
+
+use control_core::{
+    assignment::{Assignment, Run, Want},
+    goal::{Writers, runtime::Restart},
+    host::{HostFacts, NodeNeeds},
+    report::InstanceId,
+};
+
+use super::View;
+use crate::{
+    node_allocator::Eligibility,
+    nodes::{EXPECTATION, NodeAvailability},
+    workers::fenced_at,
+};
+
+/// The host with a slot's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DataHost<'a> {
+    Agent,
+    Worker(&'a str),
+    /// A node that has left the cluster.
+    Removed(&'a str),
+}
+
+impl<'a> View<'a> {
+    pub(super) fn eligibility(&self, id: &'a InstanceId, run: &'a Run) -> Eligibility {
+        let adapted = self.policy.adapt(run);
+        let status = self.statuses.get(id);
+        let resolved = status.and_then(|it| it.image.resolved.as_ref());
+        let resolved = run.pinned_image.as_ref().or(resolved);
+        let needs = NodeNeeds::of(
+            run.image.as_deref(),
+            &run.command,
+            &adapted.runtime,
+            resolved,
+        );
+        let data = self.data_host(id, run);
+        // The agent's own nodes share their data, so one that is not drained can take it.
+        let is_own_and_open =
+            |name: &String| self.roster.worker_of(name).is_none() && !self.is_drained(name);
+        let is_tied =
+            data.is_some_and(|it| it != DataHost::Agent || !self.nodes.keys().any(is_own_and_open));
+        let mut eligibility = Eligibility::default();
+        for (name, node) in self.nodes {
+            let worker = self.roster.worker_of(name);
+            let mut refusals = self.ledger.refusals.get(id).into_iter().flatten();
+            let refusal = refusals.find(|(by, _)| self.roster.worker_of(by) == worker);
+            let objection = match (refusal, data) {
+                (Some((_, reason)), _) => Some(format!("refused it: {reason}")),
+                (_, Some(data)) if data != worker.map_or(DataHost::Agent, DataHost::Worker) => {
+                    Some("does not have its volumes".to_owned())
+                }
+                _ if self.is_drained(name) && !is_tied => Some("is drained".to_owned()),
+                _ => mismatch(&needs, &node.host),
+            };
+            if let Some(objection) = objection {
+                eligibility.barred.insert(name.clone(), objection);
+            }
+            let mut homes = self.roster.homes.of(id, run);
+            if homes.any(|(_, home)| home.is_used && home.worker.as_deref() == worker) {
+                eligibility.preferred.insert(name.clone());
+            }
+        }
+        eligibility
+    }
+
+    fn is_drained(&self, node: &str) -> bool {
+        self.node_orders.is_some_and(|it| it.contains_key(node))
+    }
+
+    fn data_host(&self, id: &'a InstanceId, run: &'a Run) -> Option<DataHost<'a>> {
+        run.runtime.local_volumes().next()?;
+        let mut homes = self.roster.homes.of(id, run);
+        if let Some(node) = run.volume_node.as_deref() {
+            return Some(match self.roster.worker_of(node) {
+                Some(worker) => DataHost::Worker(worker),
+                // The agent's own node may have been renamed.
+                None if self.nodes.contains_key(node)
+                    || homes.any(|(_, it)| it.is_used && it.worker.is_none()) =>
+                {
+                    DataHost::Agent
+                }
+                None => DataHost::Removed(node),
+            });
+        }
+        let (_, home) = homes.find(|(volume, home)| {
+            let has_data = home.is_used || run.existing_volumes.contains(&volume.name);
+            let is_drained = home.worker.as_deref().is_some_and(|it| self.is_drained(it));
+            has_data && !home.is_confirmed && !is_drained
+        })?;
+        let worker = home.worker.as_deref();
+        Some(worker.map_or(DataHost::Agent, DataHost::Worker))
+    }
+
+    /// The reason why an instance that runs nowhere must wait for a particular node.
+    #[must_use]
+    pub fn awaited_node(&self, order: &'a Assignment) -> Option<String> {
+        if self.has_scheduler {
+            return None;
+        }
+        let id = &order.id;
+        let data = match &order.want {
+            Want::Run(run) => self.data_host(id, run),
+            Want::Stop => None,
+        };
+        let way_out = || {
+            let slot = format!("{}/{}", id.service, id.instance);
+            format!("weft migrate {slot} --to CLUSTER --abandon-data starts it without")
+        };
+        match data {
+            Some(DataHost::Removed(node)) => Some(format!(
+                "it waits for its volumes on node {node}, which has left the cluster; {}",
+                way_out()
+            )),
+            Some(DataHost::Worker(node)) if self.standing(node) != NodeAvailability::Ready => {
+                Some(format!(
+                    "it waits for its volumes on node {node}, which is not ready; {}",
+                    way_out()
+                ))
+            }
+            Some(_) => None,
+            None => {
+                let node = self.roster.unheard().filter(|_| self.is_doubted(order))?;
+                Some(format!(
+                    "it waits for node {node}, which may have it: the agent has lost its state; weft node remove gives the node up"
+                ))
+            }
+        }
+    }
+
+    /// True if an unheard worker may run the instance, or have its data.
+    fn is_doubted(&self, order: &Assignment) -> bool {
+        let is_old =
+            order.id.epoch <= self.roster.doubted_epoch && !self.statuses.contains_key(&order.id);
+        let may_write = |grace_ms| {
+            let grace = Duration::from_millis(grace_ms);
+            let fenced = |lease| fenced_at(self.started + lease, lease, grace);
+            self.lease.is_none_or(|lease| self.now < fenced(lease))
+        };
+        let Want::Run(run) = &order.want else {
+            return is_old && may_write(order.grace_ms);
+        };
+        let runtime = &run.runtime;
+        !run.existing_volumes.is_empty()
+            || is_old
+                && (runtime.local_volumes().next().is_some()
+                    || runtime.restart == Restart::Never
+                    || run.writers == Writers::One && may_write(runtime.fence_grace_ms())
+                    || self.now < self.started + EXPECTATION)
+    }
+}
+
+/// The reason why a host does not meet an instance's needs.
+fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
+    if needs.admits(host) {
+        return None;
+    }
+    let arch = match host.arch.as_str() {
+        "" => "of unknown architecture",
+        known => known,
+    };
+    let list = |names: &std::collections::BTreeSet<String>| {
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+        names.join(" or ")
+    };
+    let mut labels = needs.labels.iter();
+    let lacking = labels.find(|(key, value)| host.labels.get(*key) != Some(*value));
+    Some(if let Some((key, value)) = lacking {
+        format!("lacks the label {key}={value} (nodeSelector)")
+    } else if !needs.arch.is_empty() && !needs.arch.contains(&host.arch) {
+        format!("is {arch}, not {} (constraints.arch)", list(needs.arch))
+    } else if let Some(platforms) = needs.image_arch.filter(|it| !it.contains(&host.arch)) {
+        format!("is {arch}, and the image is for {}", list(platforms))
+    } else {
+        "has no container runtime: install runc or crun".to_owned()
+    })
+}

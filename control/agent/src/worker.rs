@@ -1,0 +1,207 @@
+//! The worker: runs the instances of one further host for its cluster's agent.
+//!
+//! ```text
+//!  agent <== client.rs ==> Worker --> reconciler.rs --> driver
+//!                            '--> store.rs: STATE/worker.json, and RUN_DIR/lease.json for the fences
+//! ```
+//!
+//! Instances outlive the worker, and it keeps them while the agent is away. A simulation replaces the same three traits
+//! as for the agent.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use control_api::worker::{Hello, WorkerReport};
+use control_core::{goal::Requests, report::InstanceId};
+use netmanager_api::{dial::HostPort, identity::RevokedList};
+use tokio::{
+    sync::{mpsc, watch},
+    time::{MissedTickBehavior, interval, sleep},
+};
+use tokio_util::sync::CancellationToken;
+
+use self::client::{AgentClient, AgentEvent};
+pub use self::{
+    client::TlsAgentConnector,
+    command::{WorkerArgs, WorkerError, run},
+    reconciler::{RESTORE_DELAY, Reconciler, WorkerState},
+};
+use crate::{
+    calls::CallHandler,
+    driver::{Driver, update},
+    engine::changed,
+    lead::{LeadConnector, random},
+    lease::Lease,
+    nodes::host_facts,
+    now,
+    store::{StateStorage, Store, StoreError},
+};
+
+mod client;
+mod command;
+mod reconciler;
+
+/// Interval for sampling the instances' CPU time.
+const USAGE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A worker's node, as its file describes it.
+#[derive(Clone, Debug, Default)]
+pub struct WorkerNode {
+    pub name: String,
+    pub capacity: Requests,
+    pub labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub struct Worker<D> {
+    pub node: WorkerNode,
+    /// The identity that the storage belongs to.
+    pub owner: String,
+    /// The agent's addresses; not empty.
+    pub agents: Vec<HostPort>,
+    pub connector: Arc<dyn LeadConnector>,
+    pub storage: Arc<dyn StateStorage>,
+    pub revoked: RevokedList,
+    pub driver: D,
+}
+
+/// The worker's ends of the channels to its client.
+struct Uplink {
+    hello: watch::Sender<Option<Hello>>,
+    usage: watch::Sender<Vec<(InstanceId, u32)>>,
+    events: mpsc::Receiver<AgentEvent>,
+}
+
+impl<D: Driver> Worker<D> {
+    /// Works until `shutdown`. Instances keep running.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn serve(self, shutdown: CancellationToken) -> Result<(), StoreError> {
+        let now = now();
+        let (store, writer, kept) = Store::open(Some(self.storage.clone()), &self.owner, now)?;
+        let new_id = || format!("{:016x}{:016x}", random(), random());
+        let state = Store::worker_state(&*self.storage, new_id)?;
+        let reconciler = Reconciler::new(&self.node.name, state, kept.lease_ends, now);
+        let (hello, usage) = (watch::Sender::default(), watch::Sender::default());
+        let (event, events) = mpsc::channel(16);
+        let client = AgentClient {
+            agents: self.agents.clone(),
+            connector: self.connector.clone(),
+            hello: hello.subscribe(),
+            usage: usage.subscribe(),
+            events: event,
+            calls: self.driver.inside().map(CallHandler::new),
+        };
+        let uplink = Uplink {
+            hello,
+            usage,
+            events,
+        };
+        let working = async {
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = client.run() => {}
+                () = self.work(reconciler, store, uplink) => {}
+            }
+        };
+        // The writer runs until the store is dropped, so no queued write is lost.
+        tokio::join!(working, writer.run());
+        Ok(())
+    }
+
+    async fn work(&self, mut reconciler: Reconciler, store: Store, mut uplink: Uplink) {
+        let driver = &self.driver;
+        let (mut statuses, mut volumes) = (driver.statuses(), driver.volumes());
+        let mut hosts = driver.hosts();
+        let (boot, _) = self.storage.boot_clock().unwrap_or_default();
+        let process = random();
+        let (mut kept, mut kept_lease) = (reconciler.state().clone(), reconciler.lease_ends());
+        driver.publish(&kept.orders.published);
+        self.revoked.set(kept.orders.revoked.clone());
+        let mut sample = (BTreeMap::new(), now());
+        let mut samples = interval(USAGE_INTERVAL);
+        samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let now = now();
+            // Before any start, because the fences read it.
+            if reconciler.lease_ends() != kept_lease {
+                kept_lease = reconciler.lease_ends();
+                store.keep_lease(&Lease {
+                    ends: kept_lease,
+                    ..Lease::default()
+                });
+            }
+            statuses.mark_unchanged();
+            let (instances, has_stale) = reconciler.step(driver, now);
+            if *reconciler.state() != kept {
+                kept.clone_from(reconciler.state());
+                store.keep_worker(&kept);
+                self.revoked.set(kept.orders.revoked.clone());
+            }
+            let WorkerNode { name, labels, .. } = &self.node;
+            let facts = hosts.as_mut().map(|it| it.borrow_and_update().clone());
+            let listed = volumes.as_mut().map(|it| it.borrow_and_update().clone());
+            let hello = Hello {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                id: kept.id.clone(),
+                boot: boot.clone(),
+                process,
+                last_attempt: kept.last_attempt,
+                report: WorkerReport {
+                    capacity: self.node.capacity,
+                    host: host_facts(name, facts.and_then(|mut it| it.remove(name)), Some(labels)),
+                    instances,
+                    has_stale,
+                    volumes: listed.flatten().map(|it| it.to_vec()),
+                },
+            };
+            update(&uplink.hello, Some(hello));
+            let wait = reconciler.wakes(now).map_or(USAGE_INTERVAL, |at| at - now);
+            tokio::select! {
+                () = sleep(wait) => {}
+                _ = samples.tick() => {
+                    let next = (driver.used(), crate::now());
+                    update(&uplink.usage, rates(&sample, &next));
+                    sample = next;
+                }
+                Ok(()) = statuses.changed() => {}
+                () = changed(volumes.as_mut()) => {}
+                () = changed(hosts.as_mut()) => {}
+                event = uplink.events.recv() => match event {
+                    Some(event) => self.take(event, &mut reconciler),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn take(&self, event: AgentEvent, reconciler: &mut Reconciler) {
+        match event {
+            AgentEvent::Granted(ends) => return reconciler.granted(ends, now()),
+            AgentEvent::Ordered(orders) => {
+                self.driver.delete_volumes(&orders.delete_volumes);
+                reconciler.ordered(*orders);
+            }
+            AgentEvent::Refused(refusal) => reconciler.refused(&refusal),
+        }
+        self.driver.publish(&reconciler.state().orders.published);
+    }
+}
+
+/// The instances' CPU time at an instant.
+type CpuSample = (BTreeMap<InstanceId, Duration>, Instant);
+
+/// The CPU use between two samples, thousandths of a vCPU.
+fn rates((before, then): &CpuSample, (after, now): &CpuSample) -> Vec<(InstanceId, u32)> {
+    let elapsed = now.saturating_duration_since(*then).as_micros();
+    let rates = after.iter().filter_map(|(id, time)| {
+        let used = time.checked_sub(*before.get(id)?)?;
+        let rate = (used.as_micros() * 1000).checked_div(elapsed)?;
+        Some((id.clone(), u32::try_from(rate).ok()?))
+    });
+    rates.collect()
+}

@@ -1,0 +1,251 @@
+//! The worker's stream to its agent.
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use control_api::{
+    line::{BUSY_PING, tune},
+    stream::MESSAGE_LIMIT,
+    worker::{FromWorker, Hello, Refusal, ToWorker, WorkerOrders, WorkersClient},
+};
+use control_core::report::InstanceId;
+use futures::{FutureExt, future::BoxFuture};
+use netmanager_api::{
+    dial::HostPort,
+    identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
+};
+use rustls::ClientConfig;
+use tokio::{
+    net::TcpStream,
+    sync::{mpsc, watch},
+    time::{self, sleep, sleep_until, timeout},
+};
+use tokio_rustls::TlsConnector;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::{
+    calls::{CALL_WINDOW, CALLS_WINDOW, CallHandler},
+    lead::{LeadConnection, LeadConnector, Renewals, chain, connect, connector, jittered, random},
+    now,
+};
+
+/// The longest interval between renewals, which are also the heartbeat.
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest one, under a very short lease.
+const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(50);
+/// An agent that answers no renewal for this long is left.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pauses between attempts. A restarted agent must hear from its workers well within their leases.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The pause after a refusal.
+const REFUSED_DELAY: Duration = Duration::from_secs(2);
+
+/// A message from the agent.
+#[derive(Debug)]
+pub(super) enum AgentEvent {
+    Ordered(Box<WorkerOrders>),
+    /// The lease lasts until then.
+    Granted(Instant),
+    Refused(Refusal),
+}
+
+/// Mutual TLS over TCP. The agent is in the same cluster, so no proxy is used.
+#[derive(Clone, Debug)]
+pub struct TlsAgentConnector {
+    /// TLS that accepts only the cluster's agent.
+    pub tls: Arc<ClientConfig>,
+    pub revoked: RevokedList,
+}
+
+impl LeadConnector for TlsAgentConnector {
+    fn dial(&self, agent: HostPort) -> BoxFuture<'static, io::Result<Box<dyn LeadConnection>>> {
+        let Self { tls, revoked } = self.clone();
+        Box::pin(async move {
+            let tcp = TcpStream::connect(agent.to_string()).await?;
+            tune(&tcp, BUSY_PING)?;
+            let name = SERVER_NAME.try_into().map_err(io::Error::other)?;
+            let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+            let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
+            let stream = VerifiedStream::new(stream, Arc::new(shown), revoked);
+            Ok(Box::new(stream) as Box<dyn LeadConnection>)
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct AgentClient {
+    /// The agent's addresses; not empty.
+    pub(super) agents: Vec<HostPort>,
+    pub(super) connector: Arc<dyn LeadConnector>,
+    /// The hello with the newest report; `None` before the first.
+    pub(super) hello: watch::Receiver<Option<Hello>>,
+    pub(super) usage: watch::Receiver<Vec<(InstanceId, u32)>>,
+    pub(super) events: mpsc::Sender<AgentEvent>,
+    pub(super) calls: Option<CallHandler>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Disconnect {
+    #[error("failed to connect: {0}")]
+    Connect(String),
+    #[error("the stream broke: {0}")]
+    Broke(String),
+    #[error("the agent refused this worker: {0}")]
+    Refused(String),
+    #[error("the agent does not answer")]
+    Silent,
+    #[error("the stream ended")]
+    Ended,
+}
+
+impl From<tonic::Status> for Disconnect {
+    fn from(status: tonic::Status) -> Self {
+        match status.code() {
+            tonic::Code::PermissionDenied => Self::Refused(status.message().to_owned()),
+            tonic::Code::Unimplemented => {
+                Self::Refused("it is older than 0.2.0: upgrade it".to_owned())
+            }
+            _ => Self::Broke(status.message().to_owned()),
+        }
+    }
+}
+
+impl AgentClient {
+    /// Follows the agent until it is dropped.
+    pub(super) async fn run(mut self) {
+        let mut delay = MIN_RETRY_DELAY;
+        let mut logged = String::new();
+        while self.hello.wait_for(Option::is_some).await.is_ok() {
+            let mut was_admitted = false;
+            let Err(disconnect) = self.follow(&mut was_admitted).await;
+            let reason = disconnect.to_string();
+            if was_admitted || reason != logged {
+                tracing::warn!(reason, "no stream to the agent");
+            }
+            logged = reason;
+            delay = match disconnect {
+                Disconnect::Refused(_) => REFUSED_DELAY,
+                _ if was_admitted => MIN_RETRY_DELAY,
+                _ => (delay * 2).min(MAX_RETRY_DELAY),
+            };
+            sleep(jittered(delay, random())).await;
+        }
+    }
+
+    /// Dials all addresses at once, so that a dead one costs no time.
+    async fn dial(&self) -> Result<(HostPort, Channel), Disconnect> {
+        let dials = self.agents.iter().map(|agent| {
+            let (agent, lines) = (agent.clone(), self.connector.clone());
+            let dial = async move {
+                match connect(&agent, lines).await {
+                    Ok(channel) => Ok((agent, channel)),
+                    Err(error) => Err(format!("{agent}: {}", chain(&error))),
+                }
+            };
+            dial.boxed()
+        });
+        let first = futures::future::select_ok(dials).await;
+        first.map(|(it, _)| it).map_err(Disconnect::Connect)
+    }
+
+    /// A second connection, made at the first call, so that no output queues before a renewal.
+    fn call_channel(&self, agent: &HostPort) -> Channel {
+        Endpoint::from_static("http://weft.internal")
+            .connect_timeout(self.connector.timeout())
+            .initial_stream_window_size(CALL_WINDOW)
+            .initial_connection_window_size(CALLS_WINDOW)
+            .http2_keep_alive_interval(BUSY_PING / 3)
+            .keep_alive_timeout(BUSY_PING)
+            .connect_with_connector_lazy(connector(agent, self.connector.clone()))
+    }
+
+    async fn follow(
+        &mut self,
+        was_admitted: &mut bool,
+    ) -> Result<std::convert::Infallible, Disconnect> {
+        let (agent, channel) = self.dial().await?;
+        let mut client = WorkersClient::new(channel).max_decoding_message_size(4 * MESSAGE_LIMIT);
+        let (sender, receiver) = mpsc::channel(4);
+        let hello = self.hello.borrow_and_update().clone().unwrap_or_default();
+        let hello = FromWorker::Hello(Box::new(hello));
+        sender.send(hello).await.map_err(|_| Disconnect::Ended)?;
+        let opened = timeout(ANSWER_TIMEOUT, client.follow(ReceiverStream::new(receiver))).await;
+        let mut messages = opened.map_err(|_| Disconnect::Silent)??.into_inner();
+        let mut renewals = Renewals::new(ANSWER_TIMEOUT, now());
+        let (mut renew_at, mut interval) = (time::Instant::now(), RENEW_INTERVAL);
+        let (mut has_report, mut has_usage) = (false, false);
+        let mut call_channel = None;
+        loop {
+            let event = tokio::select! {
+                biased;
+                message = messages.message() => match message?.ok_or(Disconnect::Ended)? {
+                    ToWorker::Orders(orders) => {
+                        if !std::mem::replace(was_admitted, true) {
+                            tracing::info!(%agent, "following the agent");
+                        }
+                        AgentEvent::Ordered(orders)
+                    }
+                    ToWorker::Granted(grant) => {
+                        let sent = renewals.counted(grant.sequence);
+                        let left = Duration::from_millis(grant.left_ms);
+                        let ends = sent.and_then(|sent| sent.checked_add(left));
+                        let Some(ends) = ends.filter(|_| !left.is_zero()) else { continue };
+                        interval = (left / 8).clamp(MIN_RENEW_INTERVAL, RENEW_INTERVAL);
+                        renew_at = renew_at.min(time::Instant::now() + interval);
+                        AgentEvent::Granted(ends)
+                    }
+                    ToWorker::Call(call) => {
+                        if let Some(calls) = &self.calls {
+                            let channel = call_channel.get_or_insert_with(|| self.call_channel(&agent));
+                            calls.answer_on(agent.clone(), channel.clone(), call);
+                        }
+                        continue;
+                    }
+                    ToWorker::Refused(refusal) => {
+                        let reason = refusal.reason.clone();
+                        // The worker is ending if nobody listens.
+                        let _ = self.events.send(AgentEvent::Refused(refusal)).await;
+                        return Err(Disconnect::Refused(reason));
+                    }
+                },
+                () = sleep_until(renew_at) => {
+                    renew_at = time::Instant::now() + interval;
+                    let now = now();
+                    if renewals.overdue(now) {
+                        return Err(Disconnect::Silent);
+                    }
+                    if let Ok(permit) = sender.try_reserve() {
+                        permit.send(FromWorker::Renew { sequence: renewals.send(now) });
+                    }
+                    continue;
+                }
+                // The agent closes this side before it sends a refusal, so a failure here ends nothing.
+                Ok(permit) = sender.reserve(), if has_report || has_usage => {
+                    if std::mem::take(&mut has_report) {
+                        let hello = self.hello.borrow_and_update().clone().unwrap_or_default();
+                        permit.send(FromWorker::Report(Box::new(hello.report)));
+                    } else {
+                        has_usage = false;
+                        permit.send(FromWorker::Usage(self.usage.borrow_and_update().clone()));
+                    }
+                    continue;
+                }
+                Ok(()) = self.hello.changed() => {
+                    has_report = true;
+                    continue;
+                }
+                Ok(()) = self.usage.changed() => {
+                    has_usage = true;
+                    continue;
+                }
+            };
+            let sent = self.events.send(event).await;
+            sent.map_err(|_| Disconnect::Ended)?;
+        }
+    }
+}
