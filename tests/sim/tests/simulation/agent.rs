@@ -1,18 +1,21 @@
-//! A simulated agent host: the real stream, engine and store over a simulated network, driver and state directory. Its
-//! clock drifts.
+//! A simulated agent host: the real stream, engine and store over a simulated network, driver and state directory. It
+//! has two nodes of its own, and perhaps workers.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use control_core::{
     goal::{Bytes, Cpu, Requests},
     report::{ClusterFacts, Tier},
 };
 use futures::future::BoxFuture;
-use netmanager_api::{conditions::Conditions, dial::HostPort, identity::RevokedList};
+use netmanager_api::{
+    conditions::Conditions,
+    dial::HostPort,
+    identity::{Identity, RevokedList, Role},
+};
 use tokio::{
-    runtime::Runtime,
     sync::{mpsc, watch},
-    time::{Instant, advance, sleep_until},
+    time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
@@ -20,58 +23,45 @@ use weft_agent::{
     engine::Engine,
     event::Event,
     lead::{LeadClient, LeadConnection, Outbox},
+    node_server::{Connection, NodeServer},
     store::{StateStorage, Store},
 };
 
 use crate::{
-    host::{cluster_name, runtime},
-    line::Lines,
-    network::{HOP, HostId, Network, SimMessage, address, host_at},
+    faults::WorkerEvent,
+    host::{MESH, cluster_name},
+    line::{End, Lines},
+    machine::Machine,
+    network::{HostId, Network, address, host_at},
     plant::{Plant, Serving},
     random::Random,
-    state_dir::SimStateDir,
     time::HostClock,
     trace::Trace,
+    worker::{WorkerHost, node_name},
 };
 
 /// Capacity of the engine's event queue.
 const EVENTS: usize = 256;
 const NODES: usize = 2;
-/// Clock drift rates, thousandths.
-const DRIFTS: [i64; 5] = [0, -20, 20, -45, 45];
-/// Delay until the machine notices an expired lease, milliseconds of its clock.
-const FENCE: u64 = 100;
 
 /// The host of an agent.
 pub(crate) struct AgentHost {
-    pub(crate) id: HostId,
+    pub(crate) machine: Machine,
     pub(crate) cluster: usize,
+    pub(crate) workers: Vec<WorkerHost>,
     network: Network,
     leads: usize,
-    runtime: Option<Runtime>,
-    /// The simulation's time, as the network counts it.
-    clock: HostClock,
-    /// The machine's drifting clock.
-    own: HostClock,
-    drift: i64,
-    /// The time up to which it has run.
-    ran: u64,
-    shelf: SimStateDir,
-    pub(crate) plant: Plant,
-    lines: Lines,
     events: Option<mpsc::Sender<Event>>,
     trace: Trace,
-    asleep: Option<u64>,
-    has_power: bool,
 }
 
 #[derive(Clone, Debug)]
-struct ToLeads(Lines);
+pub(crate) struct SimConnector(pub(crate) Lines);
 
-impl weft_agent::lead::LeadConnector for ToLeads {
-    fn dial(&self, lead: HostPort) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
-        let lead = lead.socket_addr().expect("simulated leads have no names");
-        let dialling = self.0.clone().dial(host_at(lead));
+impl weft_agent::lead::LeadConnector for SimConnector {
+    fn dial(&self, to: HostPort) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
+        let to = to.socket_addr().expect("simulated hosts have no names");
+        let dialling = self.0.clone().dial(host_at(to));
         Box::pin(async { Ok(Box::new(dialling.await?) as Box<dyn LeadConnection>) })
     }
 }
@@ -107,6 +97,7 @@ pub(crate) struct AgentPosition {
     pub(crate) host: HostId,
     pub(crate) cluster: usize,
     pub(crate) leads: usize,
+    pub(crate) workers: usize,
 }
 
 impl AgentHost {
@@ -116,211 +107,201 @@ impl AgentHost {
         mut random: Random,
         trace: Trace,
     ) -> Self {
-        let AgentPosition {
-            host,
-            cluster,
-            leads,
-        } = seat;
-        let own = HostClock::default();
+        let nodes = node_names(seat.host).collect();
+        let machine = Machine::new(seat.host, nodes, network.clone(), &mut random);
+        if seat.workers > 0 {
+            machine.plant.list_volumes();
+        }
+        let worker = |number| WorkerHost::new(seat.host, number, network.clone(), &mut random);
         Self {
-            id: host,
-            cluster,
-            leads,
-            runtime: None,
-            clock: HostClock::default(),
-            drift: *random.pick(&DRIFTS),
-            ran: 0,
-            shelf: SimStateDir::new(random.fork(), own.clone()),
-            own,
-            plant: Plant::new(node_names(host), random.fork()),
-            lines: Lines::new(host, HostClock::default(), network.clone()),
+            machine,
+            cluster: seat.cluster,
+            workers: (0..seat.workers).map(worker).collect(),
+            leads: seat.leads,
             events: None,
             network,
             trace,
-            asleep: None,
-            has_power: true,
         }
     }
 
-    /// The machine's own time.
-    fn own_time(&self, now: u64) -> u64 {
-        now * (1_000_u64.saturating_add_signed(self.drift)) / 1_000
+    pub(crate) fn is_on(&self) -> bool {
+        self.machine.is_on()
     }
 
-    pub(crate) fn is_on(&self) -> bool {
-        self.runtime.is_some()
+    /// Its own machine, then those of its workers.
+    pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
+        let workers = self.workers.iter().map(|it| &it.machine);
+        std::iter::once(&self.machine).chain(workers)
+    }
+
+    pub(crate) fn plants(&self) -> impl Iterator<Item = &Plant> {
+        self.machines().map(|it| &it.plant)
+    }
+
+    fn reaches(&self, host: HostId) -> bool {
+        let own = self.machine.id;
+        !self.network.is_cut(own, host) && !self.network.is_cut(host, own)
+    }
+
+    /// True if the agent and all its workers run and reach each other.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.machines().all(|it| it.is_on() && self.reaches(it.id))
     }
 
     /// Starts the agent from its state directory.
     pub(crate) fn start(&mut self, now: u64) {
-        if self.runtime.is_some() {
+        if self.is_on() {
             return;
         }
-        self.clock = HostClock::default();
-        self.lines = Lines::new(self.id, self.clock.clone(), self.network.clone());
-        self.asleep = None;
-        self.has_power = true;
-        self.ran = now;
-        self.plant.take_over();
-        let runtime = runtime();
         let (events, heard) = mpsc::channel(EVENTS);
-        let within = runtime.enter();
-        let instant = Instant::now();
-        self.clock.set(now, instant);
-        self.own.set(self.own_time(now), instant);
-        runtime.spawn(self.live(events.clone(), heard));
-        drop(within);
-        self.events = Some(events);
-        self.runtime = Some(runtime);
-    }
-
-    /// The agent's main task; mirrors `Agent::serve`.
-    fn live(
-        &self,
-        events: mpsc::Sender<Event>,
-        heard: mpsc::Receiver<Event>,
-    ) -> impl Future<Output = ()> + Send + 'static {
-        let now = Instant::now().into_std();
-        let shelf: Arc<dyn StateStorage> = Arc::new(self.shelf.clone());
-        let name = cluster_name(self.cluster);
-        let opened = Store::open(Some(shelf), &name, now);
-        let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");
-        let (outbox, outgoing) = watch::channel(Outbox::default());
-        let (conditions, telling) = watch::channel(Conditions::default());
-        let (said, tapped) = mpsc::channel(EVENTS);
-        let leads = LeadClient {
-            declared: None,
-            leads: (0..self.leads).map(|it| address(it).into()).collect(),
-            lines: Arc::new(ToLeads(self.lines.clone())),
-            cluster: name,
-            facts: watch::channel(facts()).1,
-            outbox: outgoing,
-            conditions: telling,
-            events: said,
-            calls: None,
-        };
-        let engine = Engine {
-            cluster: Cluster::new(capacity(self.id).collect(), kept, now),
-            driver: self.plant.clone(),
-            store,
-            events: heard,
-            outbox,
-            conditions,
-            revoked: RevokedList::default(),
-            gauges: watch::Sender::default(),
-        };
-        let tap = Tap {
-            host: self.id,
-            clock: self.clock.clone(),
-            plant: self.plant.clone(),
-            trace: self.trace.clone(),
-        };
-        async move {
-            let end = CancellationToken::new();
-            tokio::join!(
-                leads.run(end.clone()),
-                engine.run(end),
-                writer.run(),
-                tap.run(tapped, events),
-            );
-        }
+        self.events = Some(events.clone());
+        let (seat, trace) = ((self.cluster, self.leads), self.trace.clone());
+        let main = |machine: &mut Machine| live(machine, seat, (events, heard), trace);
+        self.machine.start(now, main);
     }
 
     /// Kills the agent; its instances keep running.
     pub(crate) fn crash(&mut self, now: u64) {
-        // The machine stays up and closes the agent's connections.
-        self.stop_clocks(now);
-        self.runtime = None;
+        self.machine.crash(now);
         self.events = None;
-        self.plant.leave();
+    }
+
+    /// Kills the agent, and deletes its state directory.
+    pub(crate) fn lose_state(&mut self, now: u64) {
+        self.crash(now);
+        self.machine.shelf.clear();
+        self.machine.plant.forget_leads();
     }
 
     /// Cuts the power of the whole machine.
     pub(crate) fn cut_power(&mut self, now: u64) {
-        self.lines.silence();
-        self.stop_clocks(now);
-        self.has_power = false;
-        self.runtime = None;
+        self.machine.cut_power(now);
         self.events = None;
-        self.plant.cut_power();
-        self.shelf.cut_power(self.own_time(now));
     }
 
     /// Disconnects a node from the agent for a while.
     pub(crate) fn lose_node(&self, node: usize, now: u64, time: u64) {
-        self.plant.lose_node(node, self.own_time(now + time));
+        let until = self.machine.own_time(now + time);
+        self.machine.plant.lose_node(node, until);
     }
 
     /// Makes the processes with volumes crash for a while.
     pub(crate) fn crash_loop(&self, now: u64, time: u64) {
-        self.plant.crash_loop(self.own_time(now + time));
+        let until = self.machine.own_time(now + time);
+        self.machine.plant.crash_loop(until);
     }
 
-    fn stop_clocks(&self, now: u64) {
-        self.clock.stop(now);
-        self.own.stop(self.own_time(now));
+    pub(crate) fn at_worker(&mut self, worker: usize, event: WorkerEvent, now: u64) {
+        let (own, worker) = (self.machine.id, &mut self.workers[worker]);
+        let (up, down) = ((worker.machine.id, own), (own, worker.machine.id));
+        match event {
+            WorkerEvent::Start => worker.start(now),
+            WorkerEvent::Crash => worker.machine.crash(now),
+            WorkerEvent::CutPower => worker.machine.cut_power(now),
+            WorkerEvent::CutUplink => self.network.cut([up].into()),
+            WorkerEvent::CutDownlink => self.network.cut([down].into()),
+            WorkerEvent::Mend => self.network.mend(Some(&[up, down].into())),
+        }
     }
 
-    /// Lets the agent do nothing until `until`.
-    pub(crate) fn sleep(&mut self, until: u64) {
-        self.asleep = Some(until);
-    }
-
-    /// Whether the lease that the agent has kept is over for a node.
-    fn is_fenced(&self, node: &str, now: u64) -> bool {
-        let ends = self.shelf.fence_at(node);
-        ends.is_none_or(|ends| self.own_time(now) >= ends + FENCE)
-    }
-
-    /// Runs the machine from `now` for a [`HOP`].
+    /// Runs the cluster's machines from `now` for a hop.
     pub(crate) fn step(&mut self, now: u64, serving: &Serving) {
-        for node in node_names(self.id) {
-            if self.is_fenced(&node, now) {
-                self.plant.fence(&node);
-            }
+        self.machine.step(now, self.events.as_ref(), serving);
+        for worker in 0..self.workers.len() {
+            let machine = &self.workers[worker].machine;
+            let is_heard = machine.has_power && self.reaches(machine.id);
+            let events = self.events.as_ref().filter(|_| is_heard);
+            self.workers[worker].machine.step(now, events, serving);
         }
-        self.plant
-            .step(self.own_time(now), self.events.as_ref(), serving);
-        if self.asleep.is_some_and(|until| until > now) {
-            return;
-        }
-        self.asleep = None;
-        let arrivals = self.network.arrivals(self.id, now + HOP);
-        let Some(runtime) = &self.runtime else {
-            if self.has_power {
-                self.clock.stop(now);
-                for (_, parcel) in arrivals {
-                    if let SimMessage::Line { from, line, piece } = parcel {
-                        self.lines.take(from, line, piece, false);
-                    }
-                }
-            }
-            return;
-        };
-        let (missed, own) = (self.own_time(self.ran), self.own_time(now));
-        let hop = Duration::from_millis(self.own_time(now + HOP) - own);
-        self.ran = now + HOP;
-        runtime.block_on(async {
-            if missed < own {
-                advance(Duration::from_millis(own - missed)).await;
-            }
-            let start = Instant::now();
-            self.clock.set(now, start);
-            self.own.set(own, start);
-            for (at, parcel) in arrivals {
-                let due = start + Duration::from_millis(at.saturating_sub(now)).min(hop);
-                let SimMessage::Line { from, line, piece } = parcel else {
-                    continue;
-                };
-                let lines = self.lines.clone();
-                tokio::spawn(async move {
-                    sleep_until(due).await;
-                    lines.take(from, line, piece, false);
-                });
-            }
-            sleep_until(start + hop).await;
-        });
     }
+}
+
+/// The agent's main task; mirrors `Agent::serve`.
+fn live(
+    machine: &mut Machine,
+    (cluster, leads): (usize, usize),
+    (events, heard): (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+    trace: Trace,
+) -> impl Future<Output = ()> + Send + use<> {
+    let now = Instant::now().into_std();
+    let shelf: Arc<dyn StateStorage> = Arc::new(machine.shelf.clone());
+    let name = cluster_name(cluster);
+    let opened = Store::open(Some(shelf), &name, now);
+    let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");
+    let (outbox, outgoing) = watch::channel(Outbox::default());
+    let (conditions, telling) = watch::channel(Conditions::default());
+    let (said, tapped) = mpsc::channel(EVENTS);
+    let (listener, accepted) = mpsc::unbounded_channel();
+    machine.listener = Some(listener);
+    let serving = serve_workers(name.clone(), accepted, events.clone());
+    let leads = LeadClient {
+        declared: None,
+        leads: (0..leads).map(|it| address(it).into()).collect(),
+        lines: Arc::new(SimConnector(machine.lines.clone())),
+        cluster: name,
+        facts: watch::channel(facts()).1,
+        outbox: outgoing,
+        conditions: telling,
+        events: said,
+        calls: None,
+    };
+    let engine = Engine {
+        cluster: Cluster::new(capacity(machine.id).collect(), kept, now),
+        driver: machine.plant.clone(),
+        store,
+        events: heard,
+        outbox,
+        conditions,
+        revoked: RevokedList::default(),
+        gauges: watch::Sender::default(),
+        members: watch::Sender::default(),
+        routes: watch::Sender::default(),
+    };
+    let tap = Tap {
+        host: machine.id,
+        clock: machine.clock.clone(),
+        plant: machine.plant.clone(),
+        trace,
+    };
+    async move {
+        let end = CancellationToken::new();
+        tokio::join!(
+            leads.run(end.clone()),
+            engine.run(end),
+            writer.run(),
+            tap.run(tapped, events),
+            serving,
+        );
+    }
+}
+
+/// Runs the real node server for the workers. A host's number stands in for its certificate.
+async fn serve_workers(
+    cluster: String,
+    mut accepted: mpsc::UnboundedReceiver<(HostId, End)>,
+    events: mpsc::Sender<Event>,
+) {
+    let identity = |role| Identity {
+        mesh: MESH.to_owned(),
+        role,
+    };
+    let own = identity(Role::Agent {
+        cluster: cluster.clone(),
+    });
+    let members = watch::channel(Default::default()).1;
+    let server = NodeServer::new(own, members, events, RevokedList::default());
+    let (sender, connections) = mpsc::channel(8);
+    let accepting = async {
+        while let Some((host, end)) = accepted.recv().await {
+            let (cluster, node) = (cluster.clone(), node_name(host));
+            let connection = Connection::new(Box::new(end), identity(Role::Node { cluster, node }));
+            if sender.send(connection).await.is_err() {
+                return;
+            }
+        }
+    };
+    let (served, ()) = tokio::join!(server.serve_connections(connections), accepting);
+    served.expect("a server without sockets does not fail");
 }
 
 /// Forwards the leads' messages and records them for the checker.

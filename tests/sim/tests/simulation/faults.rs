@@ -8,6 +8,7 @@ use crate::{
     host::agent_host,
     network::{HostId, LinkQuality},
     random::Random,
+    worker::WORKERS,
 };
 
 /// Directed links, as (from, to).
@@ -52,6 +53,23 @@ pub(crate) enum AgentEvent {
     CrashProcess(usize),
     /// Its instances with volumes crash at every start for so long, milliseconds.
     CrashLoop(u64),
+    /// Its process ends, and its state directory is lost.
+    LoseState,
+    /// An event at its worker with this index.
+    Worker(usize, WorkerEvent),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WorkerEvent {
+    Start,
+    /// Its process ends; its instances and its NetManager go on.
+    Crash,
+    CutPower,
+    /// Nothing of its host reaches the agent.
+    CutUplink,
+    /// Nothing of the agent reaches its host.
+    CutDownlink,
+    Mend,
 }
 
 /// A period of faults, milliseconds.
@@ -216,6 +234,76 @@ pub(crate) fn returns(random: &mut Random, (leads, clusters): (usize, usize), sp
             }
             now = until + random.within(1_500, 15_000);
         }
+    }
+    plan
+}
+
+/// Generates faults of workers and their agents. They follow each other, and now and then overlap.
+pub(crate) fn at_workers(
+    random: &mut Random,
+    (leads, clusters): (usize, usize),
+    span: &Span,
+) -> Plan {
+    let mut plan = Plan::new();
+    let kinds: Vec<u64> = (0..8).filter(|it| *it == 0 || random.chance(500)).collect();
+    let mut now = span.start;
+    while now < span.end {
+        let length = *random.pick(&[300, 2_000, 8_000, 12_000, 25_000]);
+        let until = (now + random.within(length, length + 1_000)).min(span.end);
+        // Placement fills the first cluster first.
+        let cluster = usize::from(random.chance(200)) % clusters;
+        let worker = usize::try_from(random.within(0, WORKERS as u64)).expect("they are few");
+        let mut at = |when, event| plan.entry(when).or_default().push(event);
+        let of_agent = |event| Event::Agent(cluster, event);
+        let of_worker = |event| of_agent(AgentEvent::Worker(worker, event));
+        let (faults, cure) = match random.pick(&kinds) {
+            0 => {
+                let agent = agent_host(leads, cluster);
+                let ways = (0..leads).flat_map(|lead| [(agent, lead), (lead, agent)]);
+                let ways: DirectedLinks = ways.collect();
+                let until = (now + 17_000).min(span.end);
+                at(now, Event::Cut(ways.clone()));
+                at((now + 5_000).min(until), of_worker(WorkerEvent::CutPower));
+                at(until, of_worker(WorkerEvent::Start));
+                at(until, Event::Mend(ways));
+                now = until + random.within(4_000, 12_000);
+                continue;
+            }
+            1 => (
+                vec![of_worker(WorkerEvent::CutPower)],
+                of_worker(WorkerEvent::Start),
+            ),
+            2 | 3 => {
+                let both = [WorkerEvent::CutUplink, WorkerEvent::CutDownlink];
+                let ways = *random.pick(&[&both[..], &both[..1], &both[1..]]);
+                (
+                    ways.iter().copied().map(of_worker).collect(),
+                    of_worker(WorkerEvent::Mend),
+                )
+            }
+            4 => (
+                vec![of_worker(WorkerEvent::Crash)],
+                of_worker(WorkerEvent::Start),
+            ),
+            5 => (
+                vec![of_agent(AgentEvent::Crash)],
+                of_agent(AgentEvent::Start),
+            ),
+            6 => (
+                vec![of_agent(AgentEvent::CutPower)],
+                of_agent(AgentEvent::Start),
+            ),
+            _ => (
+                vec![of_agent(AgentEvent::LoseState)],
+                of_agent(AgentEvent::Start),
+            ),
+        };
+        faults.into_iter().for_each(|fault| at(now, fault));
+        at(until, cure);
+        now = match random.chance(400) {
+            true => now + random.within(100, length),
+            false => until + random.within(1_000, 8_000),
+        };
     }
     plan
 }

@@ -1,8 +1,9 @@
 //! Invariants between leads and clusters, checked at every step: single writer, stops before starts, make before break,
-//! volumes, each cluster's own backends, and finally convergence to the goal files.
+//! volumes, each cluster's own backends, failover from a dead host, and finally convergence to the goal files.
 //!
 //! The checks use the actual processes and applied tables, and the newest Knowledge Base of any lead.
 
+mod failover;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +18,12 @@ use control_core::{
 };
 use netmanager_api::table::{BackendState, Table};
 
-use self::tables::TableChecker;
+use self::{failover::FailoverChecker, tables::TableChecker};
 use crate::{
     agent::AgentHost,
     host::{CLUSTERS, cluster_name},
-    plant::{PlantEvent, Serving},
+    network::HostId,
+    plant::{Plant, PlantEvent, Serving},
 };
 
 /// Deadlines for rebinding a lost cluster's instances at the default lease of 10 s, milliseconds: many writers, one
@@ -63,8 +65,9 @@ pub(crate) struct ClusterChecker {
     index: Option<u64>,
     /// The clusters that are lost there.
     lost: BTreeSet<usize>,
-    /// The cluster in which each slot with a volume first ran.
-    volumes: BTreeMap<(String, u32), usize>,
+    /// The cluster in which each slot with a volume first ran, and the worker's host if it ran on one.
+    volumes: BTreeMap<(String, u32), (usize, Option<HostId>)>,
+    pub(crate) failovers: FailoverChecker,
     tables: TableChecker,
     /// Number of times that a lost cluster returned.
     pub(crate) returns: u64,
@@ -81,12 +84,15 @@ impl ClusterChecker {
     ) -> Result<(), String> {
         self.deeds(agents, calm, now)?;
         let mut has_changed = false;
-        for agent in agents {
-            has_changed |= agent.plant.has_changed();
+        for plant in agents.iter().flat_map(AgentHost::plants) {
+            has_changed |= plant.has_changed();
         }
         if has_changed {
             self.one_writer(agents)?;
-            let running = agents.iter().flat_map(|agent| agent.plant.running());
+            let running = agents
+                .iter()
+                .flat_map(AgentHost::plants)
+                .flat_map(Plant::running);
             self.serving = running.filter(|it| it.serves).map(|it| it.id).collect();
             self.served.extend(self.serving.iter().cloned());
         }
@@ -99,6 +105,7 @@ impl ClusterChecker {
             }
             self.bound_elsewhere(now, base, calm)?;
         }
+        self.failovers.look(now, agents)?;
         self.tables.look(now, agents)
     }
 
@@ -109,8 +116,8 @@ impl ClusterChecker {
 
     fn one_writer(&self, agents: &[AgentHost]) -> Result<(), String> {
         let mut writers: BTreeMap<(String, u32), (usize, InstanceId)> = BTreeMap::new();
-        for agent in agents {
-            for running in agent
+        for machine in agents.iter().flat_map(AgentHost::machines) {
+            for running in machine
                 .plant
                 .running()
                 .into_iter()
@@ -118,10 +125,10 @@ impl ClusterChecker {
             {
                 let id = running.id;
                 let slot = (id.service.clone(), id.instance);
-                if let Some((host, other)) = writers.insert(slot, (agent.id, id.clone())) {
+                if let Some((host, other)) = writers.insert(slot, (machine.id, id.clone())) {
                     return Err(format!(
                         "two writers: {}#{}@{} on host {host} and @{} on host {}",
-                        id.service, id.instance, other.epoch, id.epoch, agent.id
+                        id.service, id.instance, other.epoch, id.epoch, machine.id
                     ));
                 }
             }
@@ -130,13 +137,16 @@ impl ClusterChecker {
     }
 
     fn deeds(&mut self, agents: &[AgentHost], calm: LeadStability, now: u64) -> Result<(), String> {
-        for agent in agents {
-            for deed in agent.plant.deeds() {
+        let machines = agents
+            .iter()
+            .flat_map(|agent| agent.machines().map(move |it| (agent, it)));
+        for (agent, machine) in machines {
+            for deed in machine.plant.deeds() {
                 match deed {
                     PlantEvent::TooSoon(id, why) => {
                         return Err(format!(
                             "host {} is back and starts {id:?}, but {why}",
-                            agent.id
+                            machine.id
                         ));
                     }
                     PlantEvent::TooLate(id)
@@ -144,14 +154,17 @@ impl ClusterChecker {
                     {
                         return Err(format!(
                             "host {} is back and {id:?} still runs after 2 s",
-                            agent.id
+                            machine.id
                         ));
                     }
                     PlantEvent::Returned => {
                         self.returns += 1;
                         self.back.insert(agent.cluster, now);
                     }
-                    PlantEvent::StartedOnVolume(id) => self.with_its_volume(&id, agent.cluster)?,
+                    PlantEvent::StartedOnVolume(id) => {
+                        let worker = (machine.id != agent.machine.id).then_some(machine.id);
+                        self.with_its_volume(&id, (agent.cluster, worker))?;
+                    }
                     PlantEvent::TooLate(_) => {}
                 }
             }
@@ -160,13 +173,18 @@ impl ClusterChecker {
     }
 
     /// A slot starts only where its volume is. The simulated user never abandons data or deletes a volume.
-    fn with_its_volume(&mut self, id: &InstanceId, cluster: usize) -> Result<(), String> {
+    fn with_its_volume(
+        &mut self,
+        id: &InstanceId,
+        here: (usize, Option<HostId>),
+    ) -> Result<(), String> {
         let slot = (id.service.clone(), id.instance);
-        let place = *self.volumes.entry(slot).or_insert(cluster);
-        if place == cluster {
+        let place = *self.volumes.entry(slot).or_insert(here);
+        if place == here {
             return Ok(());
         }
-        let (there, place) = (cluster_name(cluster), cluster_name(place));
+        let show = |(cluster, worker)| format!("{} (worker {worker:?})", cluster_name(cluster));
+        let (there, place) = (show(here), show(place));
         Err(format!(
             "{id:?} starts in {there}, and its volume is in {place}"
         ))
@@ -205,7 +223,7 @@ impl ClusterChecker {
                 if is_new || !is_ready(base, &name) {
                     continue;
                 }
-                for (node, table) in agent.plant.tables() {
+                for (node, table) in agent.machine.plant.tables() {
                     let heard = concerned.iter().any(|(cluster, it)| {
                         let known = base
                             .clusters
@@ -324,7 +342,7 @@ impl ClusterChecker {
         }
         let mut have = BTreeSet::new();
         for agent in agents.iter().filter(|agent| agent.is_on()) {
-            for running in agent.plant.running() {
+            for running in agent.plants().flat_map(Plant::running) {
                 if !running.serves {
                     return Some(format!("{:?} does not serve", running.id));
                 }

@@ -6,6 +6,7 @@
 //!  clients ---+--> network --> lead 0, 1, 2: the product's routes, Raft, log, state machine
 //!             |       |           '--> redb on a simulated disk
 //!             |       '------> agents: the product's stream, engine, store --> simulated processes and nodes --> one writer?
+//!             |                 '--> workers: the product's stream and reconciler --> the same --> failover in 10 s?
 //!             '--> history --> linearizable?     states --> equal? VIPs unique?     acknowledged --> still there?
 //! ```
 //!
@@ -20,6 +21,7 @@ mod faults;
 mod host;
 mod judge;
 mod line;
+mod machine;
 mod network;
 #[path = "../../../../control/agent/tests/agent/node_messages.rs"]
 mod node_messages;
@@ -29,6 +31,7 @@ mod state_dir;
 mod time;
 mod trace;
 mod watch;
+mod worker;
 
 use std::{
     fs,
@@ -135,8 +138,9 @@ fn processor_time() -> f64 {
         / 100.0
 }
 
-/// Runs the seeds of a range on all cores, and panics with those that break something.
-fn play_all(seeds: Range<u64>) {
+/// Runs the seeds of a range on all cores, and panics with those that break something. Returns the number of
+/// failovers from dead hosts, and of those without leads.
+fn play_all(seeds: Range<u64>) -> (u64, u64) {
     let began = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
@@ -169,9 +173,11 @@ fn play_all(seeds: Range<u64>) {
     let unanswered: u64 = reports.iter().map(|(_, report)| report.unanswered).sum();
     let returns: u64 = reports.iter().map(|(_, report)| report.returns).sum();
     let replaced: u64 = reports.iter().map(|(_, report)| report.replaced).sum();
+    let moved: u64 = reports.iter().map(|(_, report)| report.failovers.0).sum();
+    let offline: u64 = reports.iter().map(|(_, report)| report.failovers.1).sum();
     println!(
         "{} seeds in {:?}, {:.2} s of a processor each: {answered} operations answered, {unanswered} not, {returns} clusters lost and \
-         returned, {replaced} leads with damaged data replaced",
+         returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads)",
         reports.len(),
         began.elapsed(),
         processor_time() / reports.len() as f64
@@ -185,11 +191,18 @@ fn play_all(seeds: Range<u64>) {
         broken.is_empty(),
         "seeds {broken:?}: cargo xtask sim --seed N prints a run"
     );
+    (moved, offline)
 }
 
 #[test]
 fn the_invariants_hold_whatever_a_seed_does() {
-    play_all(0..given("WEFT_SIM_SEEDS").unwrap_or(SEEDS));
+    let seeds = given("WEFT_SIM_SEEDS").unwrap_or(SEEDS);
+    let (_, offline) = play_all(0..seeds);
+    let is_usual = seeds >= SEEDS && std::env::var_os(PROFILE).is_none();
+    assert!(
+        offline > 0 || !is_usual,
+        "no run checked a failover without leads"
+    );
 }
 
 #[test]

@@ -21,12 +21,13 @@ use control_core::{
     assignment::{Run, Want},
     goal::Writers,
     report::InstanceId,
+    volume::{VolumeId, VolumeReport},
 };
 use tokio::sync::{mpsc, watch};
 use weft_agent::{
     driver::{
-        Driver, Families, State, Status, Statuses,
-        life::{Event, Lifecycle, LifecycleAction},
+        Driver, Families, State, Status, Statuses, VolumeList,
+        lifecycle::{Event, Lifecycle, LifecycleAction},
     },
     event,
 };
@@ -103,6 +104,8 @@ struct Contact {
     last: Vec<InstanceId>,
     /// Whether the cluster was lost before.
     was_lost: bool,
+    /// True from the loss of the agent's state to its next orders.
+    is_blank: bool,
 }
 
 #[derive(Debug)]
@@ -112,6 +115,8 @@ struct Inner {
     now: u64,
     random: Random,
     statuses: watch::Sender<Statuses>,
+    /// `None` unless the machine lists its volumes.
+    volumes: watch::Sender<VolumeList>,
     instances: BTreeMap<InstanceId, Instance>,
     nodes: BTreeMap<String, Node>,
     streams: u64,
@@ -139,6 +144,7 @@ impl Plant {
             now: 0,
             random,
             statuses: watch::Sender::default(),
+            volumes: watch::Sender::default(),
             instances: BTreeMap::new(),
             nodes: nodes.map(|name| (name, Node::default())).collect(),
             streams: 0,
@@ -168,13 +174,27 @@ impl Plant {
             let served = instance.life.state() == State::Serving;
             instance.life = match instance.process {
                 Some(_) => Lifecycle::adopted(served, at),
-                None => Lifecycle::remains(at),
+                None => Lifecycle::dead(at),
             };
             (instance.doing, instance.stopping) = (None, false);
             instance.stops.clear();
             true
         });
         inner.publish();
+    }
+
+    pub(crate) fn list_volumes(&self) {
+        self.inner().volumes.send_replace(Some([].into()));
+    }
+
+    /// The agent has lost its session and its orders.
+    pub(crate) fn forget_leads(&self) {
+        let mut inner = self.inner();
+        inner.live.clear();
+        inner.contact = Contact {
+            is_blank: true,
+            ..Contact::default()
+        };
     }
 
     /// A lead welcomed the agent.
@@ -198,6 +218,7 @@ impl Plant {
         let since = |id: &InstanceId| inner.live.get(id).copied().unwrap_or(inner.now);
         inner.live = live.map(|it| (it.id.clone(), since(&it.id))).collect();
         let contact = &mut inner.contact;
+        contact.is_blank = false;
         let stops = orders.list.iter().filter(|it| it.want == Want::Stop);
         contact.last = stops.map(|it| it.id.clone()).collect();
         contact.stops.get_or_insert_with(|| contact.last.clone());
@@ -383,7 +404,7 @@ impl Inner {
         }
         // One thing at a time; a few may take no time at all.
         for _ in 0..4 {
-            let (most, doing) = match instance.life.todo(at) {
+            let (most, doing) = match instance.life.next_action(at) {
                 LifecycleAction::Attach => (60, PendingOperation::Attach),
                 LifecycleAction::Start => (60, PendingOperation::Start),
                 LifecycleAction::Detach { .. } => (120, PendingOperation::Detach),
@@ -448,6 +469,7 @@ impl Inner {
                 });
                 if instance.has_volume() {
                     self.deeds.push(PlantEvent::StartedOnVolume(id.clone()));
+                    self.write_volumes(id, &instance.run);
                 }
                 Event::Started
             }
@@ -460,6 +482,24 @@ impl Inner {
                 Event::Detached
             }
         }
+    }
+
+    fn write_volumes(&mut self, id: &InstanceId, run: &Run) {
+        let Some(mut list) = self.volumes.borrow().as_ref().map(|it| it.to_vec()) else {
+            return;
+        };
+        for volume in &run.runtime.volumes {
+            let id = VolumeId {
+                service: id.service.clone(),
+                instance: id.instance,
+                name: volume.name.clone(),
+            };
+            if list.iter().all(|it| it.id != id) {
+                let (bytes, node) = (4_096, String::new());
+                list.push(VolumeReport { id, bytes, node });
+            }
+        }
+        self.volumes.send_replace(Some(list.into()));
     }
 
     fn publish(&mut self) {
@@ -579,5 +619,9 @@ impl Driver for Plant {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.inner().statuses.subscribe()
+    }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.inner().volumes.subscribe())
     }
 }

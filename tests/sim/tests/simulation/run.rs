@@ -13,13 +13,14 @@ use weft_lead::{Compaction, Join, Settings, Timers};
 use crate::{
     agent::{AgentHost, AgentPosition},
     clients::{Admin, Caller, Client, Owner, REGISTERS},
-    faults::{self, AgentEvent, CALM, Event, Plan, Span},
+    faults::{self, AgentEvent, CALM, Event, Plan, Span, WorkerEvent},
     host::{CLUSTERS, ClientHost, LeadHost, MESH, agent_host, name, peers},
     judge::{ClusterChecker, LeadStability},
     network::{HOP, Network},
     random::Random,
     trace::Trace,
     watch::Watch,
+    worker::WORKERS,
 };
 
 const LEADS: usize = 3;
@@ -50,6 +51,8 @@ pub(crate) enum Profile {
     Returns,
     /// Now and then a cluster has a second agent, with the same identity and machines of its own.
     Twins,
+    /// Two clusters with workers: hosts die, are cut off from their agent, and restart, and so do the agents.
+    Workers,
 }
 
 impl Profile {
@@ -57,6 +60,7 @@ impl Profile {
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 10 {
             0 => Self::Mesh,
+            3 if seed % 20 == 3 => Self::Workers,
             5 => Self::Returns,
             7 => Self::Rot,
             _ => Self::Leads,
@@ -68,7 +72,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns => 8_000..55_000,
+            Self::Returns | Self::Workers => 8_000..55_000,
         }
     }
 
@@ -76,7 +80,13 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
+            Self::Workers => 2,
         }
+    }
+
+    /// Number of workers per cluster.
+    fn workers(self) -> usize {
+        if self == Self::Workers { WORKERS } else { 0 }
     }
 
     /// Number of agents, including duplicates.
@@ -102,6 +112,7 @@ impl Profile {
                 faults::join(&mut plan, faults::at_agents(random, hosts, &span));
                 plan
             }
+            Self::Workers => faults::at_workers(random, hosts, &span),
             Self::Twins => faults::twins(random, CLUSTERS, &span),
             Self::Returns => {
                 // Now and then a lead falls meanwhile.
@@ -127,8 +138,9 @@ impl std::str::FromStr for Profile {
             "mesh" => Ok(Self::Mesh),
             "returns" => Ok(Self::Returns),
             "twins" => Ok(Self::Twins),
+            "workers" => Ok(Self::Workers),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns or twins"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins or workers"
             )),
         }
     }
@@ -148,6 +160,8 @@ pub(crate) struct Report {
     pub(crate) returns: u64,
     /// Leads replaced because of corrupt data.
     pub(crate) replaced: u64,
+    /// Instances of dead hosts that served elsewhere in time, and those of them without leads.
+    pub(crate) failovers: (u64, u64),
 }
 
 /// Prefix of a report line.
@@ -161,12 +175,13 @@ impl fmt::Display for Report {
             unanswered,
             returns,
             replaced,
+            failovers: (moved, offline),
             ..
         } = self;
         let broken = self.broken.as_deref().unwrap_or_default();
         write!(
             f,
-            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {broken}"
+            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {broken}"
         )
     }
 }
@@ -174,13 +189,14 @@ impl fmt::Display for Report {
 impl Report {
     /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut parts = line.strip_prefix(REPORT)?.splitn(6, ' ');
+        let mut parts = line.strip_prefix(REPORT)?.splitn(8, ' ');
         Some(Self {
             hash: u64::from_str_radix(parts.next()?, 16).ok()?,
             answered: parts.next()?.parse().ok()?,
             unanswered: parts.next()?.parse().ok()?,
             returns: parts.next()?.parse().ok()?,
             replaced: parts.next()?.parse().ok()?,
+            failovers: (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?),
             broken: Some(parts.next()?.to_owned()).filter(|it| !it.is_empty()),
         })
     }
@@ -228,6 +244,7 @@ pub(crate) fn run(seed: u64, profile: Profile, trace: Trace) -> Report {
         unanswered: count(false),
         returns: simulation.judge.returns,
         replaced: simulation.replaced,
+        failovers: simulation.judge.failovers.counts,
     }
 }
 
@@ -271,6 +288,7 @@ impl Simulation {
                     host: agent_host(LEADS, agent),
                     cluster: agent % CLUSTERS,
                     leads: LEADS,
+                    workers: profile.workers(),
                 };
                 AgentHost::new(seat, network.clone(), random.fork(), trace.clone())
             })
@@ -319,13 +337,13 @@ impl Simulation {
             self.happen(Event::Start(host));
         }
         for agent in 0..self.profile.clusters() {
-            self.happen(Event::Agent(agent, AgentEvent::Start));
+            self.start_cluster(agent);
         }
         let end = self.profile.span().end;
         let (operations, pause) = match self.profile {
             Profile::Leads | Profile::Rot => (36, 320),
             Profile::Mesh | Profile::Twins => (15, end / 10),
-            Profile::Returns => (5, end / 5),
+            Profile::Returns | Profile::Workers => (5, end / 5),
         };
         for number in 0..4 {
             let client = self.client(number);
@@ -354,6 +372,14 @@ impl Simulation {
         Ok(())
     }
 
+    fn start_cluster(&mut self, agent: usize) {
+        self.happen(Event::Agent(agent, AgentEvent::Start));
+        for worker in 0..self.profile.workers() {
+            let start = AgentEvent::Worker(worker, WorkerEvent::Start);
+            self.happen(Event::Agent(agent, start));
+        }
+    }
+
     /// Heals all faults.
     fn calm(&mut self) {
         self.plan.clear();
@@ -366,7 +392,7 @@ impl Simulation {
         }
         for agent in 0..self.profile.clusters() {
             self.happen(Event::Agent(agent, AgentEvent::Sleep(0)));
-            self.happen(Event::Agent(agent, AgentEvent::Start));
+            self.start_cluster(agent);
             for node in 0..2 {
                 self.happen(Event::Agent(agent, AgentEvent::LoseNode(node, 0)));
             }
@@ -466,9 +492,10 @@ impl Simulation {
         let firsts = self.agents.iter().take(self.profile.clusters());
         for (cluster, agent) in firsts.enumerate() {
             // If only responses are lost, the leads still hear the agent.
-            let is_cut = (0..LEADS).all(|lead| self.network.is_cut(agent.id, lead));
+            let is_cut = (0..LEADS).all(|lead| self.network.is_cut(agent.machine.id, lead));
             let is_whole = (0..LEADS).all(|lead| {
-                !self.network.is_cut(agent.id, lead) && !self.network.is_cut(lead, agent.id)
+                !self.network.is_cut(agent.machine.id, lead)
+                    && !self.network.is_cut(lead, agent.machine.id)
             });
             match agent.is_on() && is_whole {
                 true => self.judge.came(cluster),
@@ -483,14 +510,21 @@ impl Simulation {
     fn happen_at(&mut self, agent: usize, event: &AgentEvent) {
         let now = self.now;
         let agent = &mut self.agents[agent];
+        let dying = match *event {
+            AgentEvent::Worker(worker, WorkerEvent::CutPower) => Some(worker),
+            _ => None,
+        };
+        self.judge.failovers.event(now, agent, dying);
         match *event {
             AgentEvent::Start => agent.start(now),
             AgentEvent::Crash => agent.crash(now),
             AgentEvent::CutPower => agent.cut_power(now),
-            AgentEvent::Sleep(time) => agent.sleep(now + time),
+            AgentEvent::Sleep(time) => agent.machine.sleep(now + time),
             AgentEvent::LoseNode(node, time) => agent.lose_node(node, now, time),
-            AgentEvent::CrashProcess(process) => agent.plant.crash_process(process),
+            AgentEvent::CrashProcess(process) => agent.machine.plant.crash_process(process),
             AgentEvent::CrashLoop(time) => agent.crash_loop(now, time),
+            AgentEvent::LoseState => agent.lose_state(now),
+            AgentEvent::Worker(worker, event) => agent.at_worker(worker, event, now),
         }
     }
 

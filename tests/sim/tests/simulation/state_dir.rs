@@ -72,6 +72,11 @@ impl SimStateDir {
         Some(lease["ends_ms"].as_u64()?.min(cut_off.unwrap_or(u64::MAX)))
     }
 
+    /// Deletes everything but the lease, which is in the run directory.
+    pub(crate) fn clear(&self) {
+        self.inner().files.retain(|name, _| name == "lease.json");
+    }
+
     /// The power goes at `now` by the machine's clock.
     pub(crate) fn cut_power(&self, now: u64) {
         let mut inner = self.inner();

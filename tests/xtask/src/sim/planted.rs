@@ -68,6 +68,13 @@ const PLANTED: &[Planted] = &[
         from: "    if may_start(view, orders) {",
         to: "    if view.orders.is_some() {",
     },
+    // A single writer on a worker that does not answer counts as stopped before its lease and grace are over.
+    Planted {
+        name: "worker",
+        file: "control/agent/src/workers.rs",
+        from: "        now >= fenced_at(end, lease, Duration::from_millis(grace_ms))",
+        to: "        (now, end, grace_ms).2 > 0",
+    },
 ];
 
 fn planted(name: &str) -> Result<&'static Planted> {

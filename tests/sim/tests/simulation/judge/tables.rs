@@ -40,7 +40,7 @@ impl TableChecker {
         }
         self.next = now + INTERVAL;
         let before = std::mem::take(&mut self.mismatches);
-        for agent in agents {
+        for agent in agents.iter().filter(|it| !it.machine.plant.is_blank()) {
             for (what, limit) in self.mismatches_of(agent) {
                 let since = before.get(&what).copied().unwrap_or(now);
                 if now > since + limit {
@@ -54,7 +54,8 @@ impl TableChecker {
 
     /// The mismatches of the nodes that are connected to their agent, each with the time that it may last.
     fn mismatches_of(&self, agent: &AgentHost) -> Vec<(String, u64)> {
-        let (tables, attached) = (agent.plant.connected_tables(), agent.plant.attached());
+        let plant = &agent.machine.plant;
+        let (tables, attached) = (plant.connected_tables(), plant.attached());
         let own: BTreeSet<u32> = tables.values().map(|it| it.node.number).collect();
         let services = || tables.values().flat_map(|it| &it.services);
         let mut found = Vec::new();

@@ -22,6 +22,8 @@ const MEASURES: u64 = 1_000;
 const APPLIES: u64 = 150;
 /// How long a draining backend has flows from a node, at the most, milliseconds.
 const FLOWS: u64 = 4_000;
+/// The pause after a refusal, milliseconds.
+const RETRY: u64 = 200;
 
 pub(super) struct NodeContext<'a> {
     pub(super) now: u64,
@@ -119,6 +121,10 @@ impl Node {
                 let (node, stream) = (name.to_owned(), *stream);
                 around.send(Event::Broke { node, stream });
                 self.stream = None;
+            }
+            // The agent does not know the node yet.
+            Some((_, tables)) if tables.has_changed().is_err() => {
+                (self.stream, self.away_until) = (None, now + RETRY);
             }
             Some((_, tables)) if tables.has_changed().unwrap_or(false) => {
                 if let Some(table) = tables.borrow_and_update().clone() {

@@ -23,6 +23,8 @@ pub(crate) struct Attached {
     pub(crate) serves: bool,
     /// The orders call it live, and it is not being stopped.
     pub(crate) is_live: bool,
+    /// It has neither a volume nor a single writer.
+    pub(crate) is_movable: bool,
 }
 
 impl Process {
@@ -32,6 +34,30 @@ impl Process {
 }
 
 impl Plant {
+    pub(crate) fn runs(&self, id: &InstanceId) -> bool {
+        self.inner().runs(id)
+    }
+
+    /// True if the agent's orders call the instance live.
+    pub(crate) fn is_live(&self, id: &InstanceId) -> bool {
+        self.inner().live.contains_key(id)
+    }
+
+    pub(crate) fn has_leads(&self) -> bool {
+        self.inner().contact.since.is_some()
+    }
+
+    /// True if the agent has lost its state, and with it its tables.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.inner().contact.is_blank
+    }
+
+    /// True if the agent has a new contact with the leads, and waits for its orders or for their stops.
+    pub(crate) fn owes_stops(&self, runs: impl Fn(&InstanceId) -> bool) -> bool {
+        let stops = self.inner().contact.stops.clone();
+        self.has_leads() && stops.is_none_or(|stops| stops.iter().any(runs))
+    }
+
     pub(crate) fn running(&self) -> Vec<Running> {
         let inner = self.inner();
         let running = inner.instances.iter().filter_map(|(id, instance)| {
@@ -58,6 +84,7 @@ impl Plant {
                 addr6: node.address(id)?,
                 serves: instance.process?.serves(inner.now),
                 is_live: inner.live.contains_key(id) && !instance.stopping,
+                is_movable: instance.run.writers == Writers::Many && !instance.has_volume(),
             })
         });
         attached.collect()
