@@ -14,6 +14,8 @@ rules:
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
+  # The kubelets' pulls, which do not count against an instance's start.
+  - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 ---
@@ -56,6 +58,14 @@ kind: RoleBinding
 metadata: { name: weft-services, namespace: {{ quote . }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-services }
 subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: {{ $namespace }} }]
+---
+# Services with `egress: none`. Their links use net1, to which no policy applies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: weft-egress-none, namespace: {{ quote . }} }
+spec:
+  podSelector: { matchLabels: { weft.dev/egress: none } }
+  policyTypes: [Egress]
 {{- end }}
 ---
 apiVersion: v1

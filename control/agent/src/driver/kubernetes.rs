@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. Pods keep running without the agent,
-//! and a new agent finds them by their labels. `manifest.rs` builds the objects.
+//! and a new agent finds them by their labels. `manifest.rs` builds the objects, and `ports.rs` those of published ports.
 //!
 //! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
 //! the leads, and writes their answers back.
@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::{assignment::Run, name::ServiceName, report::InstanceId};
+use control_core::{assignment::Run, name::ServiceName, publish::Publication, report::InstanceId};
 use futures::StreamExt;
 use ipnet::IpNet;
 use kube::Client;
@@ -30,16 +30,21 @@ use tokio::{
 };
 
 use self::{
+    access::PodAccess,
     controller::Controller,
     fleet::Order,
     manifest::{Attach, Manifest},
+    ports::PortPublisher,
     worker::{Worker, changes},
 };
 use crate::{
     config::KubernetesConfig,
-    driver::{Driver, ExternalIps, Families, Scheduler, State, Status, Statuses},
+    driver::{
+        Driver, ExternalIps, Families, Hosts, InstanceAccess, Scheduler, State, Status, Statuses,
+    },
 };
 
+mod access;
 mod actions;
 mod annotations;
 mod attach;
@@ -49,8 +54,10 @@ mod exports;
 mod external_ips;
 mod fleet;
 mod goals;
+mod hosts;
 mod manifest;
 mod observed;
+mod ports;
 mod prefixes;
 mod storage;
 mod worker;
@@ -92,7 +99,10 @@ pub struct KubernetesDriver {
     scheduler: Scheduler,
     external_ips: watch::Receiver<ExternalIps>,
     prefixes: Vec<IpNet>,
-    tasks: [AbortHandle; 2],
+    access: Arc<PodAccess>,
+    hosts: watch::Receiver<Hosts>,
+    published: watch::Sender<Option<Vec<Publication>>>,
+    tasks: [AbortHandle; 3],
 }
 
 #[derive(Debug)]
@@ -139,6 +149,18 @@ impl KubernetesDriver {
         worker.work().await;
         let prefixes = prefixes::discover(&client, &worker.seen.nodes).await;
         let prefixes = prefixes.map_err(KubernetesError::Prefixes)?;
+        let published = watch::Sender::default();
+        let machines = worker.machines.borrow().clone();
+        let facts = machines.into_iter().map(|(name, it)| (name, it.facts));
+        let publisher = PortPublisher {
+            client: client.clone(),
+            open: config.namespaces.clone(),
+            wanted: published.subscribe(),
+            machines: worker.machines.subscribe(),
+            hosts: watch::Sender::new(facts.collect()),
+        };
+        let hosts = publisher.hosts.subscribe();
+        let access = Arc::new(PodAccess(worker.instance_pods.subscribe()));
         let controller = Controller::new(
             client,
             config.namespaces.clone(),
@@ -154,12 +176,16 @@ impl KubernetesDriver {
         let tasks = [
             tokio::spawn(worker.run(changes)),
             tokio::spawn(controller.run()),
+            tokio::spawn(publisher.run()),
         ];
         Ok(Self {
             shared,
             scheduler,
             external_ips,
             prefixes,
+            access,
+            hosts,
+            published,
             tasks: tasks.map(|it| it.abort_handle()),
         })
     }
@@ -182,7 +208,11 @@ impl Driver for KubernetesDriver {
         let service = id.service.parse::<ServiceName>();
         let manifest = service
             .map_err(|error| error.to_string())
-            .and_then(|service| Manifest::of(&service, run, &self.shared.attach));
+            .and_then(|service| {
+                let plain = Manifest::of(&service, run, &self.shared.attach)?;
+                let pinned = Manifest::pinned(&service, run, &self.shared.attach)?;
+                Ok(fleet::choose(&self.shared.orders(), id, plain, pinned))
+            });
         match manifest {
             Ok(manifest) => {
                 self.shared
@@ -238,6 +268,18 @@ impl Driver for KubernetesDriver {
 
     fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
         Some(self.external_ips.clone())
+    }
+
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        Some(self.access.clone())
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        Some(self.hosts.clone())
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        super::update(&self.published, Some(ports.to_vec()));
     }
 
     fn scheduler(&self) -> Option<Scheduler> {

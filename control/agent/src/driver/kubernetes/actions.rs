@@ -156,11 +156,23 @@ impl Actions {
         }
         // It counts as applied only with its Secret.
         let before = lock(&self.applied).remove(&key);
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        // The login precedes the pods, whose first pull would fail without it. It needs the Deployment as its owner.
+        if manifest.has_login() {
+            let owner = match &found {
+                Some(found) => found.uid.clone(),
+                None => {
+                    let empty = manifest.deployment(service, 0);
+                    put(&deployments, &name, &empty).await?.metadata.uid
+                }
+            };
+            let (name, login) = manifest.login(service, &owner.unwrap_or_default());
+            put(&secrets, &name, &login).await?;
+        }
         let wanted = manifest.deployment(service, replicas);
         let metadata = put(&deployments, &name, &wanted).await?.metadata;
         let object = Object::of(Kind::Deployment, &metadata);
         if let Some(secret) = manifest.secret(service, &object.uid) {
-            let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
             put(&secrets, &name, &secret).await?;
         }
         let now = (object.uid.clone(), metadata.generation.unwrap_or_default());

@@ -197,7 +197,7 @@ impl Controller {
     }
 }
 
-/// Removes the annotations, DNS names and finalizers that the agent wrote in a namespace. The agent must have ended.
+/// Removes the annotations, DNS names, published ports and finalizers that the agent wrote in a namespace. The agent must have ended.
 ///
 /// # Errors
 /// The first API error; the remaining writes are still attempted.
@@ -223,6 +223,7 @@ pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Erro
             .iter()
             .filter_map(|it| goals::goal(it).1.release()),
     );
+    writes.extend(super::ports::removals(client, namespace).await?);
     let (writer, mut result) = (Writer::new(client.clone()), Ok(()));
     for write in &writes {
         result = result.and(writer.write(write).await);

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::name::ServiceName;
+use control_core::{name::ServiceName, report::InstanceId};
 
 use super::manifest::{Manifest, object_name};
 use crate::driver::State;
@@ -183,6 +183,28 @@ pub(super) fn plan(
         plan.standings.insert(*life, standing);
     }
     plan
+}
+
+/// Chooses between the manifest that names the image's tag and the one that names its digest. An instance keeps the one
+/// that it has, and a new one follows its running siblings, so a digest that becomes known later replaces no pod.
+pub(super) fn choose(
+    orders: &BTreeMap<InstanceId, Order>,
+    id: &InstanceId,
+    plain: Manifest,
+    pinned: Option<Manifest>,
+) -> Manifest {
+    let Some(pinned) = pinned else {
+        return plain;
+    };
+    let has = |order: &Order, manifest: &Manifest| order.version() == Some(&manifest.version);
+    let mut siblings = orders
+        .iter()
+        .filter(|(other, _)| other.service == id.service);
+    let is_pinned = orders.get(id).is_some_and(|it| has(it, &pinned));
+    match is_pinned || !siblings.any(|(_, it)| has(it, &plain)) {
+        true => pinned,
+        false => plain,
+    }
 }
 
 /// Somebody else's Deployment has the name: nothing is overwritten.

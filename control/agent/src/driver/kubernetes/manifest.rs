@@ -9,7 +9,7 @@ use control_core::{
     assignment::{NodeSpread, Run},
     goal::{
         Bytes, Cpu, Protocol, Writers,
-        runtime::{ConfigFile, Probe, ProbeCheck, StopSignal},
+        runtime::{ConfigFile, Egress, Probe, ProbeCheck, StopSignal},
     },
     name::ServiceName,
 };
@@ -18,10 +18,14 @@ use serde_json::{Map, Value, json};
 
 use super::annotations::{ATTACH, NETWORKS};
 
+mod image;
+
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
 /// Labels the pods that must not share a node.
 const SPREAD_GROUP: &str = "weft.dev/spread-group";
+/// Labels the pods that the chart's NetworkPolicy keeps from the cluster's own network.
+const EGRESS: &str = "weft.dev/egress";
 /// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub(super) const MANAGER: &str = "weft";
 /// The labels that select a service's pods.
@@ -49,6 +53,8 @@ pub(super) struct Manifest {
     template: Value,
     /// Contents of the Secret, base64; none is made for an empty one.
     secret: BTreeMap<String, String>,
+    /// The `.dockerconfigjson` of its pull secrets, base64.
+    login: Option<String>,
 }
 
 impl fmt::Debug for Manifest {
@@ -73,6 +79,18 @@ pub(super) fn object_name(service: &ServiceName) -> String {
 }
 
 impl Manifest {
+    /// As [`Manifest::of`], with the image named by its digest; `None` without a digest that a registry knows.
+    pub(super) fn pinned(
+        service: &ServiceName,
+        run: &Run,
+        attach: &Attach,
+    ) -> Result<Option<Self>, String> {
+        let pinned = image::pinned(run);
+        pinned
+            .map(|run| Self::of(service, &run, attach))
+            .transpose()
+    }
+
     /// Builds the objects for `run`, or explains why it cannot run as a pod.
     pub(super) fn of(service: &ServiceName, run: &Run, attach: &Attach) -> Result<Self, String> {
         let image = run.image.as_ref().ok_or(
@@ -156,11 +174,16 @@ impl Manifest {
         };
         let command: Vec<_> = run.command.iter().map(|word| literal(word)).collect();
         put("command", json!(command));
+        put("args", runtime.args.iter().map(|it| literal(it)).collect());
         put("ports", ports(run));
         put("resources", resources(run));
         put("workingDir", json!(runtime.working_dir));
         put("volumeMounts", json!(mounts));
-        put("securityContext", user(runtime.user.as_deref())?);
+        let mut security = user(runtime.user.as_deref())?;
+        if runtime.read_only_root {
+            security["readOnlyRootFilesystem"] = json!(true);
+        }
+        put("securityContext", security);
         put("readinessProbe", readiness(run));
         put("livenessProbe", probe(runtime.liveness.as_ref()));
         put("startupProbe", startup(run));
@@ -181,6 +204,10 @@ impl Manifest {
         if !volumes.is_empty() {
             spec["volumes"] = json!(volumes);
         }
+        let login = image::login(run)?;
+        if login.is_some() {
+            spec["imagePullSecrets"] = json!([{ "name": image::login_name(&name) }]);
+        }
         let (key, value) = match attach {
             Attach::Chained => (ATTACH, "true"),
             Attach::Multus(network) => (NETWORKS, network.as_str()),
@@ -188,8 +215,14 @@ impl Manifest {
         let mut template = json!({
             "metadata": { "labels": labels(service), "annotations": { key: value } }, "spec": spec
         });
+        if runtime.egress == Egress::None {
+            template["metadata"]["labels"][EGRESS] = json!("none");
+        }
         if let Some(spread) = run.spread {
             keep_apart(&mut template, run, spread);
+        }
+        if let Some(affinity) = image::node_affinity(run) {
+            template["spec"]["affinity"]["nodeAffinity"] = affinity;
         }
         let version = fingerprint(template.to_string().as_bytes())[..10].to_owned();
         template["metadata"]["annotations"][VERSION] = json!(version);
@@ -197,6 +230,7 @@ impl Manifest {
             version,
             template,
             secret: secret.data,
+            login,
         })
     }
 
@@ -225,22 +259,39 @@ impl Manifest {
 
     /// The Secret, owned by the Deployment with UID `owner`; `None` if it would be empty.
     pub(super) fn secret(&self, service: &ServiceName, owner: &str) -> Option<Value> {
-        if self.secret.is_empty() {
-            return None;
-        }
-        let name = object_name(service);
-        Some(json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {
-                "name": name,
-                "namespace": service.namespace,
-                "labels": labels(service),
-                "ownerReferences": [{ "apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": owner }],
-            },
-            "data": self.secret,
-        }))
+        let secret = || secret(service, (&object_name(service), owner), json!(self.secret));
+        (!self.secret.is_empty()).then(secret)
     }
+
+    pub(super) fn has_login(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// The name and manifest of the Secret with its logins, owned like [`Manifest::secret`].
+    pub(super) fn login(&self, service: &ServiceName, owner: &str) -> (String, Value) {
+        let name = image::login_name(&object_name(service));
+        let mut secret = secret(
+            service,
+            (&name, owner),
+            json!({ ".dockerconfigjson": self.login }),
+        );
+        secret["type"] = json!("kubernetes.io/dockerconfigjson");
+        (name, secret)
+    }
+}
+
+fn secret(service: &ServiceName, (name, owner): (&str, &str), data: Value) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {
+            "name": name,
+            "namespace": service.namespace,
+            "labels": labels(service),
+            "ownerReferences": [{ "apiVersion": "apps/v1", "kind": "Deployment", "name": object_name(service), "uid": owner }],
+        },
+        "data": data,
+    })
 }
 
 /// The Secret's data, and the mapping of its keys to files.
@@ -287,7 +338,7 @@ fn keep_apart(template: &mut Value, run: &Run, spread: NodeSpread) {
         json!({ "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [rule] } });
 }
 
-fn labels(service: &ServiceName) -> Map<String, Value> {
+pub(super) fn labels(service: &ServiceName) -> Map<String, Value> {
     let label = |key: &str, value: &str| (key.to_owned(), json!(value));
     Map::from_iter([
         label(NAME, service.service.as_str()),

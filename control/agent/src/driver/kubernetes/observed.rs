@@ -1,6 +1,6 @@
 //! A watch-driven cache of the relevant fields of pods, Deployments and nodes.
 
-use std::{collections::BTreeMap, fmt::Debug, str::FromStr, sync::Arc};
+use std::{collections::BTreeMap, fmt::Debug, net::IpAddr, str::FromStr, sync::Arc};
 
 use control_core::{
     goal::{Bytes, Cpu, Requests},
@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{ContainerState, Node, Pod},
+        core::v1::{ContainerState, Event as PodEvent, Node, Pod},
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
 };
@@ -28,6 +28,7 @@ use super::{
     attach::PodFacts,
     external_ips::PublicAddresses,
     fleet::{self, INSTANCE, InstanceKey},
+    hosts::Machine,
     manifest::{MANAGED_BY, MANAGER, NAME, PART_OF, VERSION},
 };
 use crate::driver::{Capacity, State};
@@ -48,8 +49,19 @@ pub(super) fn follow<K, C: 'static>(
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let config = watcher::Config::default().labels(labels).page_size(PAGE);
-    let events = watcher(api, config).default_backoff();
+    follow_by(api, watcher::Config::default().labels(labels), wrap)
+}
+
+/// The same for any selection.
+pub(super) fn follow_by<K, C: 'static>(
+    api: Api<K>,
+    selection: watcher::Config,
+    wrap: fn(Event<K>) -> C,
+) -> BoxStream<'static, Result<C, watcher::Error>>
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let events = watcher(api, selection.page_size(PAGE)).default_backoff();
     events.map(move |event| event.map(wrap)).boxed()
 }
 
@@ -100,6 +112,10 @@ pub(super) struct CachedPod {
     pub(super) own: Option<(ServiceName, fleet::Pod)>,
     /// Its container's restart count.
     pub(super) restarts: u64,
+    /// Its addresses in the cluster's network; only for Weft's own.
+    pub(super) addresses: Vec<IpAddr>,
+    /// The kubelet is still creating its container, which includes the pull.
+    pub(super) is_being_created: bool,
 }
 
 /// A Deployment of Weft's.
@@ -116,6 +132,7 @@ pub(super) struct CachedDeployment {
 pub(super) struct CachedNode {
     pub(super) pod_cidrs: Vec<IpNet>,
     pub(super) public: PublicAddresses,
+    pub(super) machine: Machine,
     allocatable: Requests,
     /// The node is schedulable.
     is_open: bool,
@@ -160,7 +177,14 @@ pub(super) fn pod(pod: &Pod) -> (String, CachedPod) {
         };
         (service, owned)
     });
+    let is_isolated = own.is_some() && spec.and_then(|it| it.host_network) != Some(true);
+    let addresses = status.filter(|_| is_isolated).into_iter();
+    let addresses = addresses.flat_map(|it| it.pod_ips.iter().flatten());
+    let state = statuses.and_then(|it| it.first()?.state.as_ref());
+    let waiting = state.and_then(|it| it.waiting.as_ref()?.reason.as_deref());
     let seen = CachedPod {
+        addresses: addresses.filter_map(|it| it.ip.parse().ok()).collect(),
+        is_being_created: waiting == Some("ContainerCreating"),
         facts: Arc::new(PodFacts::of(pod)),
         node,
         requests: if is_over {
@@ -172,6 +196,12 @@ pub(super) fn pod(pod: &Pod) -> (String, CachedPod) {
         restarts: u64::try_from(restarts).unwrap_or(0),
     };
     (uid, seen)
+}
+
+/// A `Pulling` event by its UID, as the UID of its pod.
+pub(super) fn pull(event: &PodEvent) -> (String, String) {
+    let uid = |uid: &Option<String>| uid.clone().unwrap_or_default();
+    (uid(&event.metadata.uid), uid(&event.involved_object.uid))
 }
 
 /// A Deployment by `NAMESPACE/NAME`.
@@ -210,6 +240,7 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
     let seen = CachedNode {
         pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
         public: PublicAddresses::of(node),
+        machine: Machine::of(node),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
         is_open: !cordoned,
     };

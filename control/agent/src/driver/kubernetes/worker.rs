@@ -5,11 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use control_core::{name::ServiceName, report::InstanceId};
+use control_core::{image::ImageStatus, name::ServiceName, report::InstanceId};
 use futures::{Stream, StreamExt, stream};
 use k8s_openapi::api::{
     apps::v1::Deployment,
-    core::v1::{Namespace, Node, Pod},
+    core::v1::{Event as PodEvent, Namespace, Node, Pod},
 };
 use kube::{
     Api, Client,
@@ -23,15 +23,17 @@ use tokio::{
 
 use super::{
     AT_ONCE, Shared,
+    access::{InstancePods, instance_pods},
     actions::{Actions, Failure},
     annotations::{self, NamespaceFacts},
     attach::PodInventory,
     backoff::Backoff,
     external_ips,
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
+    hosts::Machines,
     is_over,
     manifest::{MANAGED_BY, MANAGER, object_name},
-    observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow},
+    observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
 };
 use crate::driver::{Capacity, ExternalIps, Families, State, Status, update};
 
@@ -41,6 +43,7 @@ pub(super) enum Change {
     Pod(Event<Pod>),
     Deployment(Event<Deployment>),
     Node(Event<Node>),
+    Pull(Event<PodEvent>),
 }
 
 /// All changes of the cluster, for ever; a watch that breaks begins anew with a list.
@@ -48,7 +51,10 @@ pub(super) fn changes(
     client: &Client,
 ) -> impl Stream<Item = Result<Change, watcher::Error>> + Send + use<> {
     let own = format!("{MANAGED_BY}={MANAGER}");
+    // A pod's status does not show a pull; only the kubelet's event does.
+    let pulls = watcher::Config::default().fields("reason=Pulling,involvedObject.kind=Pod");
     stream::select_all([
+        follow_by(Api::all(client.clone()), pulls, Change::Pull),
         follow(Api::all(client.clone()), "", Change::Pod),
         follow(Api::all(client.clone()), &own, Change::Deployment),
         follow(Api::all(client.clone()), "", Change::Node),
@@ -63,6 +69,8 @@ pub(super) struct ObjectCache {
     pods: Mirror<CachedPod>,
     deployments: Mirror<CachedDeployment>,
     pub(super) nodes: Mirror<CachedNode>,
+    /// The UIDs of pods for which a pull began. Nothing waits for this list.
+    pulls: Mirror<String>,
 }
 
 impl ObjectCache {
@@ -83,6 +91,8 @@ pub(super) struct Worker {
     pub(super) external_ips: watch::Sender<ExternalIps>,
     pub(super) pods: watch::Sender<BTreeMap<String, Pods>>,
     pub(super) residents: watch::Sender<PodInventory>,
+    pub(super) machines: watch::Sender<Machines>,
+    pub(super) instance_pods: watch::Sender<InstancePods>,
     pub(super) seen: ObjectCache,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
@@ -101,6 +111,8 @@ impl Worker {
             external_ips: watch::Sender::default(),
             pods: watch::Sender::default(),
             residents: watch::Sender::default(),
+            machines: watch::Sender::default(),
+            instance_pods: watch::Sender::default(),
             seen: ObjectCache::default(),
             served: BTreeSet::new(),
             lives: BTreeMap::new(),
@@ -146,6 +158,7 @@ impl Worker {
             Change::Pod(event) => self.seen.pods.take(event, observed::pod),
             Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
             Change::Node(event) => self.seen.nodes.take(event, observed::node),
+            Change::Pull(event) => self.seen.pulls.take(event, observed::pull),
         }
         Ok(())
     }
@@ -300,6 +313,11 @@ impl Worker {
     }
 
     fn status(&mut self, id: &InstanceId, standing: PodInstanceStatus) -> Status {
+        let is_pulling = standing.pod.as_ref().is_some_and(|uid| {
+            let pod = self.seen.pods.known.get(uid);
+            pod.is_some_and(|it| it.is_being_created)
+                && self.seen.pulls.known.values().any(|it| it == uid)
+        });
         let life = standing.pod.map_or(0, |uid| {
             let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
             let now = (uid, restarts);
@@ -317,9 +335,15 @@ impl Worker {
             node: standing.node,
             state: standing.state,
             life,
-            reason: standing.reason,
+            reason: match is_pulling {
+                true => "the kubelet pulls its image".to_owned(),
+                false => standing.reason,
+            },
             families: Families::BOTH,
-            image: Default::default(),
+            image: ImageStatus {
+                resolved: None,
+                is_pulling,
+            },
         }
     }
 
@@ -351,6 +375,10 @@ impl Worker {
             }
         }
         update(&self.pods, instances);
+        let nodes = self.seen.nodes.known.iter();
+        let machines = nodes.map(|(name, it)| (name.clone(), it.machine.clone()));
+        update(&self.machines, machines.collect());
+        update(&self.instance_pods, instance_pods(&self.seen.pods));
         update(&self.nodes, capacity);
         update(&self.external_ips, external_ips::by_node(&self.seen.nodes));
         let pods = self.seen.pods.known.iter();

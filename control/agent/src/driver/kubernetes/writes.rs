@@ -229,7 +229,7 @@ impl WriteQueue {
     }
 
     /// Carries out one batch of the due writes: the next round does not wait for a long queue.
-    pub(super) async fn flush(&mut self, writer: &Writer) {
+    pub(super) async fn flush(&mut self, writer: &Writer) -> Vec<(Object, Result<(), String>)> {
         let now = Instant::now();
         let mut due: Vec<_> = self
             .0
@@ -238,21 +238,26 @@ impl WriteQueue {
             .filter(|(_, it)| it.due <= now)
             .collect();
         due.sort_by_key(|(_, it)| it.due);
-        let mut writing = stream::FuturesUnordered::new();
+        let writing = stream::FuturesUnordered::new();
         for (write, backoff) in due.into_iter().take(AT_ONCE) {
             writing.push(attempt(writer, write, backoff));
         }
-        while writing.next().await.is_some() {}
+        writing.collect().await
     }
 }
 
-async fn attempt(writer: &Writer, write: &Write, backoff: &mut Backoff) {
+async fn attempt(
+    writer: &Writer,
+    write: &Write,
+    backoff: &mut Backoff,
+) -> (Object, Result<(), String>) {
     let result = match timeout(ANSWER, writer.write(write)).await {
+        Ok(Err(Error::Api(status))) => Err(status.message),
         Ok(result) => result.map_err(|error| chain(&error)),
         Err(error) => Err(error.to_string()),
     };
     *backoff = backoff.next(Instant::now());
-    match result {
+    match &result {
         Ok(()) if matches!(write.op, Op::Warn(..)) => backoff.due += REMINDER,
         Ok(()) => {}
         Err(error) => {
@@ -260,6 +265,7 @@ async fn attempt(writer: &Writer, write: &Write, backoff: &mut Backoff) {
             tracing::warn!(?kind, name, error, "failed to write an object");
         }
     }
+    (write.object.clone(), result)
 }
 
 #[cfg(test)]

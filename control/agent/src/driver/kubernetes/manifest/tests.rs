@@ -42,6 +42,7 @@ pub(in super::super) fn run() -> Run {
         has_completed: false,
         spread: None,
         pinned_image: None,
+        volume_node: None,
     }
 }
 
@@ -160,6 +161,71 @@ fn a_command_and_a_value_reach_the_instance_as_they_were_written() {
         let command = &deployment["spec"]["template"]["spec"]["containers"][0]["command"][0];
         assert_eq!(*command, literal(text));
     }
+}
+
+#[test]
+fn a_containers_fields_become_the_pods_and_its_login_a_secret_of_its_own() {
+    let mut run = run();
+    let runtime = &mut run.runtime;
+    runtime.args = vec!["--name=$(x)".to_owned()];
+    runtime.read_only_root = true;
+    runtime.egress = Egress::None;
+    runtime.arch = ["amd64".to_owned(), "arm64".to_owned()].into();
+    runtime.node_selector = [("disk".to_owned(), "ssd".to_owned())].into();
+    runtime.image_pull_secrets = vec!["hub".parse().unwrap()];
+    run.spread = Some(NodeSpread { restarts: 0 });
+    assert!(of(&run).unwrap_err().starts_with("imagePullSecrets: hub"));
+    let login = control_core::secret::Value::new(b"ann:hush");
+    run.secrets.insert("hub".parse().unwrap(), login);
+    let manifest = of(&run).unwrap();
+    insta::assert_json_snapshot!(manifest.template);
+    assert_eq!(manifest.secret(&service(), "uid"), None);
+    let (name, secret) = manifest.login(&service(), "uid");
+    assert_eq!(
+        manifest.template["spec"]["imagePullSecrets"][0]["name"],
+        name
+    );
+    let config = BASE64_STANDARD.decode(secret["data"][".dockerconfigjson"].as_str().unwrap());
+    let config: Value = serde_json::from_slice(&config.unwrap()).unwrap();
+    assert_eq!(
+        config["auths"]["localhost"]["auth"],
+        BASE64_STANDARD.encode("ann:hush")
+    );
+}
+
+#[test]
+fn a_digest_is_used_unless_it_would_replace_pods_or_no_registry_knows_it() {
+    use super::super::fleet::{Order, choose};
+    let digest = format!("sha256:{}", "a".repeat(64));
+    let mut run = run();
+    let before = of(&run).unwrap();
+    run.pinned_image = Some(control_core::image::ResolvedImage {
+        digest: digest.clone(),
+        architectures: ["arm64".to_owned()].into(),
+        is_loaded: false,
+    });
+    let pinned = |run: &Run| Manifest::pinned(&service(), run, &Attach::Chained).unwrap();
+    let with_digest = pinned(&run).unwrap();
+    let spec = &with_digest.template["spec"];
+    assert_eq!(
+        spec["containers"][0]["image"],
+        format!("localhost/front:1@{digest}")
+    );
+    assert!(spec["affinity"].to_string().contains("arm64"));
+
+    let id = |instance| service().slot(instance).at(1);
+    let chosen = |running: &[(u32, &Manifest)]| {
+        let orders = running.iter();
+        let orders = orders.map(|(instance, it)| (id(*instance), Order::Keep(it.version.clone())));
+        choose(&orders.collect(), &id(0), of(&run).unwrap(), pinned(&run))
+    };
+    assert_eq!(chosen(&[]), with_digest);
+    assert_eq!(chosen(&[(0, &before)]), before);
+    assert_eq!(chosen(&[(1, &before)]), before);
+    assert_eq!(chosen(&[(0, &with_digest), (1, &before)]), with_digest);
+
+    run.pinned_image.as_mut().unwrap().is_loaded = true;
+    assert_eq!(pinned(&run), None);
 }
 
 #[test]
