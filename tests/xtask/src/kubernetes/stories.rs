@@ -5,11 +5,13 @@ mod attachments;
 mod chart;
 mod faults;
 mod goals;
+mod host;
 mod load;
 mod nodes;
 mod partition;
 mod paths;
 pub(super) mod pods;
+mod published;
 mod refusals;
 mod values;
 
@@ -40,10 +42,14 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     paths::across_nats(bed)?;
     goals::apply(bed)?;
     goals::moves(bed)?;
+    if scope == Scope::Faults {
+        published::show(bed)?;
+    }
     chart::upgrade(bed)?;
     let partition = Partition::begin(bed)?;
     if scope == Scope::Faults {
         // These fill the five minutes for which paris is cut off.
+        host::show(bed)?;
         attachments::exhaust(bed)?;
         refusals::show(bed)?;
         faults::show(bed)?;

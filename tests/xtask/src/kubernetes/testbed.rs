@@ -32,7 +32,7 @@ pub(super) const BOOKINFO: &str = "localhost/bookinfo:1";
 pub(super) const NEXT_IMAGE: &str = "localhost/weft:2";
 /// The only open port of either router, which leads to the chart's `leads.nodePort` in berlin.
 const LEADS_PORT: u16 = 443;
-const NODE_PORT: u16 = 30700;
+pub(super) const NODE_PORT: u16 = 30700;
 /// The longest wait for anything, on a machine that is busy.
 pub(super) const PATIENCE: Duration = Duration::from_secs(150);
 
@@ -44,7 +44,9 @@ pub(super) struct Testbed {
     pub(super) manual: RefCell<Manual>,
     programs: PathBuf,
     /// The working directory of the manual's commands.
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
+    /// The folder of Weft's programs.
+    pub(super) built: PathBuf,
 }
 
 impl Testbed {
@@ -52,6 +54,7 @@ impl Testbed {
     pub(super) fn up(built: &Path, report: Report) -> Result<Self> {
         host::check(host::Needs::KUBERNETES)?;
         host::check(host::Needs::NETFILTER)?;
+        host::check(host::Needs::REGISTRY)?;
         is_possible()?;
         let (programs, folder) = (programs()?, build::target().join("kubernetes"));
         if folder.exists() {
@@ -86,6 +89,7 @@ impl Testbed {
             manual: RefCell::new(Manual::read("docs/kubernetes.md")?),
             programs,
             folder,
+            built: built.to_owned(),
         };
         testbed.berlin.connect(&testbed.paris)?;
         testbed.berlin.forward("tcp", LEADS_PORT, NODE_PORT)?;

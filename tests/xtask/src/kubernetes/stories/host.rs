@@ -1,0 +1,62 @@
+//! A plain host joins as a cluster, and the site's goal file runs there unchanged.
+
+use anyhow::{Context, Result, ensure};
+
+use super::{
+    goals::{self, SITE_PODS},
+    load::{self, SITE},
+    pods, says,
+};
+use crate::kubernetes::testbed::{NODE_PORT, Testbed};
+
+const CLUSTER: &str = "rome";
+const SLOT: &str = "shop/site/web/0";
+
+/// Joins with the string `$JOIN`, and starts the daemons as the units would. The cluster is too dear for anything to
+/// move there by itself, and takes no host programs, since this machine has an nginx of its own.
+const START: &str = r#"
+mkdir -p /run/weft
+weft join --root /run/root --name rome-1 "$JOIN"
+cd /run/root/etc/weft
+sed -i -E 's/(cpu_price_ueur_h|carbon_g_kwh): .*/&000/' agent.yaml
+echo 'accepts: { host_programs: false }' >>agent.yaml
+weft image load --data-dir /run/root/agent/instances "$ARCHIVE"
+setsid -f weft agent --config agent.yaml --credentials agent --lead "$LEADS" --listen 127.0.0.1:7001 \
+  --state /run/root/agent &>/run/agent.log
+setsid -f weft-netmanager run --node rome-1 --agent 127.0.0.1:7001 --credentials node --state /run/root/node &>/run/node.log
+"#;
+
+pub(super) fn show(bed: &Testbed) -> Result<()> {
+    bed.report.step("a plain host joins, and takes the site");
+    let berlin = &bed.berlin;
+    let node = berlin.get("node n1")?;
+    let node = node["status"]["addresses"][0]["address"].as_str();
+    let leads = format!("{}:{NODE_PORT}", node.context("n1 has no address")?);
+    let join = berlin.weft(&format!("cluster join-string {CLUSTER} --at {leads}"), "")?;
+    let (programs, archive) = (bed.built.display(), bed.folder.join("nginx.tar"));
+    let (join, archive) = (join.trim(), archive.display());
+    let variables =
+        format!("PATH='{programs}':$PATH JOIN='{join}' LEADS={leads} ARCHIVE='{archive}'");
+    berlin.on("host", &format!("{variables}{START}"))?;
+    bed.soon("its node is ready", || {
+        let nodes = bed.listed("nodes")?;
+        let is_ready = nodes
+            .iter()
+            .any(|it| it["cluster"] == CLUSTER && it["ready"] == true);
+        ensure!(is_ready, "{}", berlin.on("host", "tail -n 3 /run/*.log")?);
+        Ok(())
+    })?;
+    load::under(bed, &[(SITE, 50)], || {
+        berlin.weft(&format!("migrate --wait {SLOT} --to {CLUSTER}"), "")?;
+        bed.soon("the site runs in a container there, and in no pod", || {
+            pods::ready(berlin, SITE_PODS, 0)?;
+            let root = berlin.weft(&format!("exec {SLOT} -- ls /bin/busybox /bin/nginx"), "")?;
+            says(&root, "/bin/nginx")?;
+            goals::serves(bed, SITE)
+        })?;
+        berlin.weft(&format!("cluster leave {CLUSTER}"), "")?;
+        bed.soon("it is back in Kubernetes when the host leaves", || {
+            goals::site_is_in(bed, berlin)
+        })
+    })
+}
