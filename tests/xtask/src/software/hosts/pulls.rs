@@ -24,7 +24,7 @@ pub(super) fn show(stage: Stage<'_>, registry: &Registry) -> Result<()> {
         set_secret(stage.mesh, "wrong", "puller:other")?;
         let mut app = App::new(stage.mesh, "denied", &nginx("nginx:1.27", PORTS));
         app.change(&format!("[{PULL_SECRET}]"), "[wrong]")?;
-        gives_reason(stage, &app, "imagePullSecrets")
+        gives_reason(stage, &app, "refuses the login of pull secret wrong")
     });
     stage.claim("so is an image of another architecture", || {
         let mut foreign = image.clone();
