@@ -183,8 +183,10 @@ async fn an_admin_drains_and_removes_a_node() {
                 StatusCode::FORBIDDEN
             );
         }
-        let once = mesh.ask_once("a", ("POST", drain), "", "k").await;
-        assert_eq!(mesh.ask_once("a", ("POST", drain), "", "k").await, once);
+        for _ in 0..2 {
+            let (_, answer) = mesh.ask_once("a", ("POST", drain), "", "k").await;
+            assert!(answer.contains("\"changed\":true"), "{answer}");
+        }
         let order = |it: &TestAgent| it.assignments.nodes.get("n1").copied();
         agent
             .hear("the drain", |it| order(it) == Some(NodeOrder::Drain))
