@@ -126,7 +126,6 @@ impl Needs {
             ("conntrack", "conntrack"),
             ("iptables", "iptables"),
             ("mkfs.ext4", "e2fsprogs"),
-            ("runc", "runc"),
             ("depmod", "kmod"),
             ("faketime", "faketime"),
             ("xz", "xz-utils"),

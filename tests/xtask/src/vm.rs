@@ -81,6 +81,7 @@ pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
         };
         return on_each_kernel(&|kernel| installed::run(kernel, &deb));
     }
+    host::provide(host::Needs::RUNTIME)?;
     let programs = programs(args.program.as_deref())?;
     let variables = variables(&programs, args.test.as_deref());
     let root = Path::new("/");
