@@ -185,8 +185,9 @@ impl Cgroups {
         let mut result = Ok(());
         for hierarchy in &self.hierarchies {
             for dir in self.locations(hierarchy, name) {
-                match fs::remove_dir(dir) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                match fs::remove_dir(&dir) {
+                    // A read-only hierarchy refuses before it looks.
+                    Err(_) if !dir.exists() => {}
                     removed => result = result.and(removed),
                 }
             }
