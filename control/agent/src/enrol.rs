@@ -122,6 +122,7 @@ impl Enrolment {
                 let request = NodeRequest {
                     node: node.to_owned(),
                     request: request.to_owned(),
+                    is_renewable: false,
                 };
                 let mut door = RenewDoorClient::new(channel);
                 Ok::<_, Status>(door.sign_node(request).await?.into_inner().chain)
