@@ -49,6 +49,7 @@ impl Suite {
 pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
     host::check(host::Needs::NETFILTER)?;
     host::check(host::Needs::CLOCKS)?;
+    host::check(host::Needs::RUNTIME)?;
     host::check(host::Needs::SOFTWARE)?;
     host::check(host::Needs::REGISTRY)?;
     room::make()?;
