@@ -4,7 +4,9 @@ exec > "$OUTPUT" 2>&1
 mkdir -p /dev/shm /dev/pts /run/netns /run/weft "$TMPDIR"
 mount -t tmpfs tmpfs /dev/shm
 mount -t devpts -o ptmxmode=666 devpts /dev/pts
+# udev would make these.
 ln -s /proc/self/fd /dev/fd
+ln -s fd/0 /dev/stdin && ln -s fd/1 /dev/stdout && ln -s fd/2 /dev/stderr
 mount -t bpf bpf /sys/fs/bpf
 mount -t cgroup2 cgroup /sys/fs/cgroup
 mkdir -p "/lib/modules/$(uname -r)"
