@@ -112,6 +112,7 @@ impl Cgroups {
         let groups = self.hierarchies.iter().filter_map(|hierarchy| {
             let made = self.make_group(hierarchy, name).and_then(|dir| {
                 self.configure(&dir, settings(hierarchy.kind, requests, limits))?;
+                self.weigh_parent(hierarchy);
                 Ok(Group {
                     root: hierarchy.root.clone(),
                     dir,
@@ -193,8 +194,30 @@ impl Cgroups {
             }
             // The parent goes with its last child.
             let _ = fs::remove_dir(self.unmanaged_parent(hierarchy));
+            self.weigh_parent(hierarchy);
         }
         result
+    }
+
+    /// Gives the parent the sum of its instances' shares, and at least one CPU's. Below the root it competes with
+    /// every single process that is in no group.
+    fn weigh_parent(&self, hierarchy: &Hierarchy) {
+        let (file, one_cpu, most) = match hierarchy.kind {
+            Kind::V2 => ("cpu.weight", 100, 10_000),
+            Kind::V1Cpu => ("cpu.shares", 1024, 262_144),
+            Kind::V1Memory | Kind::V1Usage => return,
+        };
+        let parent = self.unmanaged_parent(hierarchy);
+        let children = fs::read_dir(&parent).into_iter().flatten().flatten();
+        let shares = children.filter_map(|child| {
+            let share = fs::read_to_string(child.path().join(file)).ok()?;
+            share.trim().parse::<u64>().ok()
+        });
+        // Without the parent or the controller there is nothing to weigh.
+        if parent.join(file).exists() {
+            let sum = shares.sum::<u64>().clamp(one_cpu, most);
+            let _ = fs::write(parent.join(file), sum.to_string());
+        }
     }
 
     fn make_group(&self, hierarchy: &Hierarchy, name: &str) -> io::Result<PathBuf> {

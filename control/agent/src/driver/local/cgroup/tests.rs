@@ -58,6 +58,19 @@ fn written(kind: Kind, requests: Requests, limits: Limits) -> String {
 }
 
 #[test]
+fn the_instances_together_weigh_as_much_as_they_request() {
+    let root = FakeRoot::new(&[
+        ("cpu/cpu.shares", "1024"),
+        ("cpu/@-instances/cpu.shares", "1024"),
+        ("cpu/@-instances/other/cpu.shares", "512"),
+        ("cpu/@-instances/%/cpu.shares", "1024"),
+    ]);
+    let cgroups = root.cgroups();
+    cgroups.make(INSTANCE, requests("2", "64Mi"), Limits::default());
+    assert_eq!(root.read("cpu/@-instances/cpu.shares"), "2560");
+}
+
+#[test]
 fn requests_become_a_share_and_a_limit_and_limits_are_ceilings_that_swap_cannot_lift() {
     let (one, nothing) = (requests("1", "64Mi"), Requests::default());
     let (both, none) = (limits("1500m", "128Mi"), Limits::default());
