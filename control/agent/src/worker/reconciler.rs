@@ -208,6 +208,8 @@ impl Reconciler {
                 }
                 Some(order) => match order.want {
                     Want::Stop { grace_ms } => Duration::from_millis(grace_ms),
+                    // A completed job needs no lease, and would run again without its result.
+                    _ if matches!(status.state, State::Completed(_)) => continue,
                     _ if self.state.ended.contains(&order.attempt) => order
                         .fence_grace_ms
                         .map_or(CUT_OFF_GRACE, Duration::from_millis),
@@ -238,6 +240,9 @@ impl Reconciler {
             Some(State::Stopping) => false,
             Some(State::Refused) if given.is_some() => false,
             None | Some(State::Gone | State::Refused) => {
+                if run.has_completed {
+                    return Status::new(&self.node, State::Gone, "");
+                }
                 if let Some(reason) = self.obstacle(run, has_stale, now) {
                     return Status::new(&self.node, State::Starting, reason);
                 }

@@ -96,6 +96,9 @@ impl Placement {
 
     /// Ends it without a result. A job that runs once may have begun, so it fails instead of running again.
     pub(super) fn end(&mut self) {
+        if self.stop_ms.is_none() && matches!(self.status.state, State::Completed(_)) {
+            return;
+        }
         if self.runs_once && self.stop_ms.is_none() {
             let node = &self.status.node;
             let reason = format!("interrupted with code {KILLED}: node {node} has lost it");

@@ -50,9 +50,20 @@ impl Workers {
         confine(name, &mut hello.report);
         let known = self.roster.workers.get(name);
         let adopts = known.map_or(!has_orders, |it| it.id.is_empty());
-        // A clone of the host's disk looks like a reboot, and the original may still hold its lease.
-        if known.is_some_and(|it| it.boot != hello.boot) {
-            self.orphan(name, |it| it.fence_grace_ms.is_some() && !it.runs_once);
+        if known.is_some_and(|it| it.id != hello.id) {
+            // Another host has no record of the completed jobs, and would run them again.
+            self.orphan(name, |_| true);
+        } else if known.is_some_and(|it| it.boot != hello.boot) {
+            let has_completed = |attempt| {
+                let mut found = hello.report.instances.iter();
+                found.any(|it| {
+                    it.attempt == attempt && matches!(it.status.state, State::Completed(_))
+                })
+            };
+            // A clone of the host's disk looks like a reboot, and the original may still hold its lease.
+            self.orphan(name, |it| {
+                it.fence_grace_ms.is_some() && !it.runs_once && !has_completed(it.attempt)
+            });
         }
         let worker = self.roster.workers.entry(name.to_owned()).or_default();
         if worker.id != hello.id {

@@ -376,3 +376,32 @@ fn an_agent_that_lost_its_state_waits_for_the_nodes_that_the_leads_know() {
     assert_eq!(mesh.of(&one).node, "w1");
     assert_eq!(mesh.of(&stopped).phase, Phase::Stopped);
 }
+
+#[test]
+fn a_new_host_under_an_old_name_gets_no_completed_job() {
+    let (mut mesh, job) = (Mesh::new(), id("s", 1));
+    let mut run = server();
+    run.runtime.restart = Restart::Never;
+    mesh.serve(&job, run);
+    mesh.tell("w1", State::Completed(0));
+    mesh.kill("w1");
+    mesh.pass(6_000);
+    mesh.connect("w1", hello("w2")).unwrap();
+    mesh.step();
+    assert_eq!(mesh.ordered_on("w1"), []);
+    assert_eq!(mesh.of(&job).exit_code, Some(0));
+}
+
+#[test]
+fn a_job_with_one_writer_that_completed_before_a_reboot_keeps_its_result() {
+    let (mut mesh, job) = (Mesh::new(), id("s", 1));
+    let mut run = writer();
+    run.runtime.restart = Restart::OnFailure;
+    mesh.serve(&job, run);
+    let mut rebooted = hello("w1");
+    rebooted.boot = "another".to_owned();
+    rebooted.report.instances = vec![status(&job, 1, State::Completed(0))];
+    mesh.connect("w1", rebooted).unwrap();
+    mesh.step();
+    assert_eq!(mesh.of(&job).exit_code, Some(0));
+}

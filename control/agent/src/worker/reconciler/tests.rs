@@ -107,3 +107,26 @@ fn an_order_that_an_agent_repeats_from_an_old_roster_starts_nothing() {
     worker.ordered(orders(&[server(1)]));
     assert_eq!(states(&mut worker, &driver, now), [State::Gone]);
 }
+
+#[test]
+fn a_completed_job_keeps_its_result_when_the_lease_ends() {
+    let now = Instant::now();
+    let (mut worker, driver) = ordered(&[order(1, Writers::One, Restart::OnFailure)], now);
+    worker.granted(now + SECOND, now);
+    assert_eq!(states(&mut worker, &driver, now), [State::Serving]);
+    driver.set(&id("s", 1), State::Completed(0));
+    let later = now + 2 * SECOND;
+    assert_eq!(states(&mut worker, &driver, later), [State::Completed(0)]);
+}
+
+#[test]
+fn a_completed_job_whose_record_is_lost_does_not_run_again() {
+    let now = Instant::now();
+    let mut job = order(1, Writers::Many, Restart::Never);
+    if let Want::Run(run) = &mut job.want {
+        run.has_completed = true;
+    }
+    let (mut worker, driver) = ordered(&[job], now);
+    assert_eq!(states(&mut worker, &driver, now), [State::Gone]);
+    assert_eq!(driver.state(&id("s", 1)), None);
+}
