@@ -17,8 +17,9 @@ use netmanager_api::{
     dial::HostPort,
     identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
-use rustls::ClientConfig;
+use rustls::{AlertDescription, ClientConfig};
 use tokio::{
+    io::AsyncBufReadExt,
     net::TcpStream,
     sync::{mpsc, watch},
     time::{self, sleep, sleep_until, timeout},
@@ -44,6 +45,30 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after a refusal.
 const REFUSED_DELAY: Duration = Duration::from_secs(2);
+/// Time for the agent's first bytes after the TLS handshake.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The authenticated agent's verdict on this node's certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("this node's certificate is revoked: weft node join adds the host again")]
+struct CertificateRevoked;
+
+impl CertificateRevoked {
+    /// Recognises the agent's TLS alert. Only for errors after the handshake: before it, anybody can send an alert.
+    fn from_alert(error: io::Error) -> io::Error {
+        let alert = rustls::Error::AlertReceived(AlertDescription::CertificateRevoked);
+        match error.get_ref().and_then(|it| it.downcast_ref()) == Some(&alert) {
+            true => io::Error::other(Self),
+            false => error,
+        }
+    }
+
+    fn is_cause_of(error: &(dyn std::error::Error + 'static)) -> bool {
+        let causes = std::iter::successors(Some(error), |it| it.source());
+        let mut causes = causes.filter_map(|it| it.downcast_ref::<io::Error>()?.get_ref());
+        causes.any(|it| it.is::<Self>())
+    }
+}
 
 /// A message from the agent.
 #[derive(Debug)]
@@ -69,7 +94,11 @@ impl LeadConnector for TlsAgentConnector {
             let tcp = TcpStream::connect(agent.to_string()).await?;
             tune(&tcp, BUSY_PING)?;
             let name = SERVER_NAME.try_into().map_err(io::Error::other)?;
-            let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+            let mut stream = TlsConnector::from(tls).connect(name, tcp).await?;
+            // TLS 1.3 rejects a client's certificate only now. Otherwise the agent sends its HTTP/2 settings.
+            if let Ok(Err(error)) = timeout(GREETING_TIMEOUT, stream.fill_buf()).await {
+                return Err(CertificateRevoked::from_alert(error));
+            }
             let shown = CertificateInfo::of_peer(stream.get_ref().1).map_err(io::Error::other)?;
             let stream = VerifiedStream::new(stream, Arc::new(shown), revoked);
             Ok(Box::new(stream) as Box<dyn LeadConnection>)
@@ -143,14 +172,26 @@ impl AgentClient {
             let (agent, lines) = (agent.clone(), self.connector.clone());
             let dial = async move {
                 match connect(&agent, lines).await {
-                    Ok(channel) => Ok((agent, channel)),
+                    Ok(channel) => Ok(Some((agent, channel))),
+                    Err(error) if CertificateRevoked::is_cause_of(&error) => Ok(None),
                     Err(error) => Err(format!("{agent}: {}", chain(&error))),
                 }
             };
             dial.boxed()
         });
         let first = futures::future::select_ok(dials).await;
-        first.map(|(it, _)| it).map_err(Disconnect::Connect)
+        if let Some(connected) = first.map(|(it, _)| it).map_err(Disconnect::Connect)? {
+            return Ok(connected);
+        }
+        // The agent gives this host's instances up, and can send it no stop.
+        let reason = CertificateRevoked.to_string();
+        let refusal = Refusal {
+            reason: reason.clone(),
+            is_displaced: true,
+        };
+        // The worker is ending if nobody listens.
+        let _ = self.events.send(AgentEvent::Refused(refusal)).await;
+        Err(Disconnect::Refused(reason))
     }
 
     /// A second connection, made at the first call, so that no output queues before a renewal.
@@ -178,7 +219,7 @@ impl AgentClient {
         let mut messages = opened.map_err(|_| Disconnect::Silent)??.into_inner();
         let mut renewals = Renewals::new(ANSWER_TIMEOUT, now());
         let (mut renew_at, mut interval) = (time::Instant::now(), RENEW_INTERVAL);
-        let (mut has_report, mut has_usage) = (false, false);
+        let (mut has_renewal, mut has_report, mut has_usage) = (false, false, false);
         let mut call_channel = None;
         loop {
             let event = tokio::select! {
@@ -215,18 +256,18 @@ impl AgentClient {
                 },
                 () = sleep_until(renew_at) => {
                     renew_at = time::Instant::now() + interval;
-                    let now = now();
-                    if renewals.overdue(now) {
+                    if renewals.overdue(now()) {
                         return Err(Disconnect::Silent);
                     }
-                    if let Ok(permit) = sender.try_reserve() {
-                        permit.send(FromWorker::Renew { sequence: renewals.send(now) });
-                    }
+                    has_renewal = true;
                     continue;
                 }
                 // The agent closes this side before it sends a refusal, so a failure here ends nothing.
-                Ok(permit) = sender.reserve(), if has_report || has_usage => {
-                    if std::mem::take(&mut has_report) {
+                Ok(permit) = sender.reserve(), if has_renewal || has_report || has_usage => {
+                    // First, or a stream of reports on a slow link would let the lease run out.
+                    if std::mem::take(&mut has_renewal) {
+                        permit.send(FromWorker::Renew { sequence: renewals.send(now()) });
+                    } else if std::mem::take(&mut has_report) {
                         let hello = self.hello.borrow_and_update().clone().unwrap_or_default();
                         permit.send(FromWorker::Report(Box::new(hello.report)));
                     } else {

@@ -279,12 +279,13 @@ async fn a_second_host_with_the_same_certificate_stops_what_it_has() {
 }
 
 #[tokio::test]
-async fn a_revoked_worker_is_cut_off_and_its_instance_runs_on_another_host() {
+async fn a_revoked_worker_stops_its_instance_which_runs_on_another_host() {
     let hosts = Hosts::start(Writers::Many).await;
     hosts.stream.say(tables(12)).await;
     let _own = ready_node(&hosts.authority, hosts.agent.door, "n1", 12).await;
     let holder = "weft://m/node/edge/w1".to_owned();
     let revoking = hosts.order(|it| it.revoked.holders = [(holder, u64::MAX)].into());
     revoking.await;
+    hosts.driver.reaches(&id(1), State::Stopping).await;
     hosts.agent.driver.reaches(&id(1), State::Starting).await;
 }
