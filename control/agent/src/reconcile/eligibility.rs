@@ -101,24 +101,21 @@ impl<'a> View<'a> {
         if self.has_scheduler {
             return None;
         }
-        let id = &order.id;
         let data = match &order.want {
-            Want::Run(run) => self.data_host(id, run),
+            Want::Run(run) => self.data_host(&order.id, run),
             Want::Stop => None,
         };
-        let way_out = || {
-            let slot = format!("{}/{}", id.service, id.instance);
-            format!("weft migrate {slot} --to CLUSTER --abandon-data starts it without")
-        };
+        let way_out =
+            |node| format!("weft node drain CLUSTER/{node} --abandon-data starts it without");
         match data {
             Some(DataHost::Removed(node)) => Some(format!(
                 "it waits for its volumes on node {node}, which has left the cluster; {}",
-                way_out()
+                way_out(node)
             )),
             Some(DataHost::Worker(node)) if self.standing(node) != NodeAvailability::Ready => {
                 Some(format!(
                     "it waits for its volumes on node {node}, which is not ready; {}",
-                    way_out()
+                    way_out(node)
                 ))
             }
             Some(_) => None,

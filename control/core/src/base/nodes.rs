@@ -141,6 +141,7 @@ impl KnowledgeBase {
         }
         if data == NodeData::Abandon {
             is_changed |= self.change_volumes_on(path, VolumeState::abandoned);
+            self.stop_awaiting_volumes(path);
         }
         self.clear_node(path);
         Ok(match is_changed {

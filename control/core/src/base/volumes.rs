@@ -33,6 +33,23 @@ impl KnowledgeBase {
         self.put_volumes(slot, records);
     }
 
+    /// Gives new volumes to the bindings that wait for a node whose data is abandoned. They are on no node, so no drain
+    /// replaces them.
+    pub(super) fn stop_awaiting_volumes(&mut self, path: &NodePath) {
+        let waits = |it: &&Arc<Binding>| {
+            matches!(it.state, BindingState::Active | BindingState::Probing)
+                && it.cluster == path.cluster
+                && it.node.is_empty()
+        };
+        let waiting = self.volumes_on(path).filter_map(|(slot, _)| {
+            let binding = self.slots.get(slot)?.values().find(waits)?;
+            Some((slot.clone(), binding.clone()))
+        });
+        for (slot, binding) in waiting.collect::<Vec<_>>() {
+            self.record_volumes(&slot, &binding.cluster, &binding.template);
+        }
+    }
+
     /// Makes a binding's node the place of the volumes that it has run on.
     pub(super) fn locate_volumes(&mut self, slot: &Slot, epoch: u64) {
         let binding = self.slots.get(slot).and_then(|it| it.get(&epoch));

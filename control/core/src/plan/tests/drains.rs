@@ -244,6 +244,36 @@ fn a_slot_stays_and_restarts_with_its_volume_until_that_is_abandoned() {
 }
 
 #[test]
+fn an_instance_that_waits_for_its_node_gets_new_volumes_once_the_data_is_abandoned() {
+    let mut world = serving(DB);
+    list(&mut world, &["n1"]);
+    let restart = Command::Restart {
+        service: service(A),
+    };
+    world.one(restart).unwrap();
+    let is_unplaced = |world: &World| {
+        let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+        bindings.any(|it| it.node.is_empty())
+    };
+    let has_waited = (0..30).any(|_| {
+        world.step();
+        is_unplaced(&world)
+    });
+    assert!(has_waited);
+    let awaited = |world: &World| {
+        let orders = assignment::project(&world.kb, &name("cloud"));
+        let nodes = orders.into_iter().filter_map(|it| match it.want {
+            Want::Run(run) => Some(run.volume_node),
+            Want::Stop => None,
+        });
+        nodes.collect::<Vec<_>>()
+    };
+    assert_eq!(awaited(&world), [Some("n1".to_owned())]);
+    world.one(drain("cloud/n1", Abandon)).unwrap();
+    assert_eq!(awaited(&world), [None]);
+}
+
+#[test]
 fn undraining_takes_back_the_permission_to_leave_data() {
     let mut world = serving(DB);
     world.entry(vec![drain("cloud/n1", Abandon), undrain("cloud/n1")]);
