@@ -37,6 +37,7 @@ pub(crate) mod enter;
 mod environment;
 mod error;
 pub(crate) mod fence;
+mod image_volumes;
 mod job;
 pub(crate) mod launch;
 mod listening;

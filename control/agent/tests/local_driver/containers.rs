@@ -59,7 +59,9 @@ fn a_container_serves_with_its_images_settings_and_leaves_nothing() {
         );
         wait_for("its output", || !site.log(&id).is_empty());
         assert_eq!(site.log(&id), want);
-        assert_eq!(programs(&site, &id), ["httpd -f", "weft fence"]);
+        wait_for("the runtime's end", || {
+            programs(&site, &id) == ["httpd -f", "weft fence"]
+        });
         let names = exec(&driver, &id, "hostname; cat /etc/hosts $WEFT_IDENTITY_FILE");
         assert_has(
             &names,
@@ -78,20 +80,9 @@ fn a_container_serves_with_its_images_settings_and_leaves_nothing() {
             .count(),
         0
     );
-    assert_eq!(
-        ok(
-            "find",
-            &[
-                "/sys/fs/cgroup",
-                "-ignore_readdir_race",
-                "-maxdepth",
-                "2",
-                "-name",
-                "weft-container"
-            ]
-        ),
-        ""
-    );
+    // find fails when another test removes a group meanwhile.
+    let find = "find /sys/fs/cgroup -name weft-container || true";
+    assert_eq!(ok("sh", &["-c", find]), "");
 }
 
 #[test]
@@ -258,6 +249,62 @@ fn a_new_volume_takes_after_the_image_and_only_volumes_outlast_a_restart() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn an_images_own_volume_outlasts_a_restart_and_gives_a_warning() {
+    let mut image = TestImage::new();
+    image.file("db/table", "image\n");
+    image.config["Volumes"] = json!({"/db": {}, "/etc/passwd": {}, "/sys/fs/cgroup": {}});
+    let (site, driver) = site_with(&image);
+    let status = serve(&driver, &id(1), &of_image("app:1"));
+    assert_has(&status.reason, &["loses its data in /db"]);
+    exec(&driver, &id(1), "echo own >>/db/table");
+    ok("kill", &["-9", &site.pid(&id(1)).to_string()]);
+    wait_for_status(&driver, &id(1), |status| {
+        (status.state, status.life) == (State::Serving, 2)
+    });
+    assert_eq!(exec(&driver, &id(1), "cat /db/table"), "image\nown\n");
+    remove(&driver, &id(1));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_volume_at_var_run_hides_no_file_below_run() {
+    let image = TestImage::new();
+    for dir in ["run", "var"] {
+        fs::create_dir(image.path(dir)).unwrap();
+    }
+    symlink("/run", image.path("var/run")).unwrap();
+    let (_site, driver) = site_with(&image);
+    let mut run = of_image("app:1");
+    let volumes = json!([{"name": "run", "mount_path": "/var/run", "empty_dir": true}]);
+    run.runtime.volumes = from_value(volumes).unwrap();
+    run.runtime.files =
+        from_value(json!([{"path": "/run/conf", "content": "conf\n", "mode": 0o644}])).unwrap();
+    serve(&driver, &id(1), &run);
+    let found = exec(&driver, &id(1), "cat /run/conf $WEFT_IDENTITY_FILE");
+    assert_has(&found, &["conf\n{", "shop/bookinfo/reviews"]);
+    remove(&driver, &id(1));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_program_that_an_image_put_into_a_volume_never_runs_on_the_host() {
+    let image = TestImage::new();
+    image.file("only-here/start", "#!/bin/sh\nexec sleep 1000\n");
+    let executable = fs::Permissions::from_mode(0o755);
+    fs::set_permissions(image.path("only-here/start"), executable).unwrap();
+    let (site, driver) = site_with(&image);
+    let mut run = of_image("app:1");
+    run.command = vec!["/only-here/start".to_owned()];
+    run.runtime.volumes = from_value(json!([{"name": "app", "mount_path": "/only-here"}])).unwrap();
+    for epoch in [1, 2] {
+        serve(&driver, &id(epoch), &run);
+        assert!(site.pod(&id(epoch)).join("bundle").exists(), "{epoch}");
+        remove(&driver, &id(epoch));
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_images_symbolic_links_stay_inside_it() {
     let outside = tempfile::tempdir().unwrap();
     let passwd = outside.path().join("passwd");
@@ -357,7 +404,9 @@ fn a_single_writer_ends_with_its_lease_while_no_agent_runs() {
     let ended = fs::read_to_string(&file)
         .unwrap()
         .replace(&(u64::MAX / 2).to_string(), "1");
-    assert_eq!(programs(&site, &id(1)), ["sleep 1000", "weft fence"]);
+    wait_for("its program", || {
+        programs(&site, &id(1)) == ["sleep 1000", "weft fence"]
+    });
     fs::write(file, ended).unwrap();
     // Any signal makes the fence read the lease, as its timer would.
     ok("kill", &["-CHLD", &site.pid(&id(1)).to_string()]);

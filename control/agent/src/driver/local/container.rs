@@ -44,6 +44,7 @@ pub(super) struct Container {
     pub(super) image: Image,
     /// The directory of its writable layer, which [`rootfs::reset_layer`] has prepared.
     pub(super) layer: PathBuf,
+    pub(super) image_volumes: Vec<Bind>,
     pub(super) is_read_only: bool,
     /// The edits for its GPUs.
     pub(super) devices: ContainerEdits,
@@ -77,7 +78,7 @@ impl Container {
         let root = dir.join("rootfs");
         fs::create_dir_all(&root).map_err(with_path("make", &root))?;
         rootfs::mount_writable(&self.image, &self.layer, &root)?;
-        let config = spec::config(self, program, sandbox, &self.binds(sandbox)?);
+        let config = spec::config(self, program, sandbox, &self.files(sandbox)?);
         fs::write(self.bundle.config(), serde_json::to_vec(&config)?)?;
         // Join last, so that the setup is charged to the agent.
         for group in &sandbox.groups {
@@ -86,8 +87,8 @@ impl Container {
         protect_cgroups()
     }
 
-    /// The instance's files and volumes. The files are written to memory first.
-    fn binds(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
+    /// The instance's files. Those of the goal file are written to memory first.
+    fn files(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
         let pod = Pod::named(&sandbox.pods, sandbox.pod.clone());
         let generated = [
             (pod.hosts(), "/etc/hosts".into()),
@@ -108,7 +109,6 @@ impl Container {
                 read_only,
             })
             .collect();
-        binds.extend_from_slice(&sandbox.volumes);
         let staging = self.bundle.dir.join("files");
         fs::create_dir(&staging)?;
         tmpfs(&staging, 0o700)?;

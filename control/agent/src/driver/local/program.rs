@@ -48,27 +48,39 @@ fn host_paths(run: &Run) -> Vec<PathBuf> {
         .collect()
 }
 
-/// True if a process would find a program at `path`: among its files, in a volume, or on the host.
+/// True if a process would find a program at `path`: among its files, in a volume, or on the host. A program that
+/// an image has put into a volume does not count, or the next instance would run it outside the container.
 fn is_provided(volumes: &VolumeStore, id: &InstanceId, run: &Run, path: &Path) -> bool {
     let runtime = &run.runtime;
     let in_volumes = runtime.volumes.iter().filter_map(|volume| {
         let below = path.strip_prefix(&volume.mount_path).ok()?;
-        Some((below.iter().count(), volumes.source(id, volume).join(below)))
+        let source = volumes.source(id, volume).join(below);
+        Some((
+            below.iter().count(),
+            source,
+            volumes.is_of_image(id, volume),
+        ))
     });
-    let innermost = in_volumes.min().map(|(_, path)| path);
+    let innermost = in_volumes.min();
     runtime
         .files
         .iter()
         .any(|file| Path::new(&file.path) == path)
-        || is_executable(innermost.as_deref().unwrap_or(path))
+        || match innermost {
+            Some((_, source, is_of_image)) => !is_of_image && is_executable(&source),
+            None => is_executable(path),
+        }
 }
 
 /// The program and its arguments. `command` replaces an image's entrypoint and arguments; `args` only the latter.
 pub(super) fn command_line(run: &Run, image: Option<&Config>) -> Vec<String> {
     let args = &run.runtime.args[..];
+    // `ENTRYPOINT [""]` removes the entrypoint of the base image.
+    let entrypoint = image.map(|it| &it.entrypoint[..]).filter(|it| *it != [""]);
+    let entrypoint = entrypoint.unwrap_or_default();
     match image.filter(|_| run.command.is_empty()) {
-        Some(image) if args.is_empty() => [&image.entrypoint[..], &image.cmd].concat(),
-        Some(image) => [&image.entrypoint[..], args].concat(),
+        Some(image) if args.is_empty() => [entrypoint, &image.cmd].concat(),
+        Some(_) => [entrypoint, args].concat(),
         None => [&run.command[..], args].concat(),
     }
 }
@@ -115,7 +127,12 @@ mod tests {
             cmd: words("default"),
             ..Config::default()
         };
+        let reset = Config {
+            entrypoint: vec![String::new()],
+            ..image.clone()
+        };
         for (command, args, image, want) in [
+            ("", "", Some(&reset), "default"),
             ("", "", Some(&image), "entry default"),
             ("", "-v", Some(&image), "entry -v"),
             ("sh", "", Some(&image), "sh"),

@@ -3,20 +3,23 @@
 //! ```text
 //!  DATA_DIR/pods/POD/layer/     emptied before each start, removed with the instance
 //!      upper/, work/   the writable layer      empty/   a mount point, and the bottom layer of a view
-//!      volume.N/       the image's own volumes, under `readOnlyRoot`
 //! ```
 
 use std::{
     env,
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Read},
-    os::{fd::AsRawFd, unix::fs::PermissionsExt},
-    path::Path,
+    os::{
+        fd::AsRawFd,
+        unix::{ffi::OsStrExt, fs::PermissionsExt},
+    },
+    path::{Path, PathBuf},
 };
 
 use nix::mount::{MsFlags, mount};
 use rustix::{
-    fs::{Mode, OFlags, ResolveFlags, openat2},
+    fs::{Mode, OFlags, ResolveFlags, openat2, readlinkat},
     io::Errno,
 };
 use weft_image::Image;
@@ -27,6 +30,8 @@ use super::{error::with_path, netns::on_thread, removal::remove_all, sandbox::un
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// openat2(2) asks for a retry if anything on the host was mounted or renamed while it resolved `..`.
 const OPEN_TRIES: usize = 32;
+/// The kernel's limit of symbolic links in one path.
+const MAX_LINKS: usize = 40;
 
 /// Replaces a writable layer by an empty one.
 pub(super) fn reset_layer(layer: &Path) -> io::Result<()> {
@@ -109,6 +114,35 @@ impl ImageView {
         self.open_path(path, OFlags::DIRECTORY)
     }
 
+    pub(super) fn exists(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.open_path(path, OFlags::PATH)?.is_some())
+    }
+
+    /// A mount point without symbolic links; `None` if it is the root or leads through the kernel's file systems.
+    pub(super) fn resolve(&self, path: &Path) -> Option<PathBuf> {
+        let reversed = |path: &Path| Vec::from_iter(path.iter().rev().map(OsStr::to_owned));
+        let mut rest = reversed(path);
+        let (mut resolved, mut links) = (PathBuf::new(), 0);
+        while let Some(name) = rest.pop() {
+            match name.as_bytes() {
+                b"/" => resolved = PathBuf::new(),
+                b"." => {}
+                b".." => _ = resolved.pop(),
+                b"dev" | b"proc" | b"sys" if resolved.as_os_str().is_empty() => return None,
+                _ => match readlinkat(&self.0, resolved.join(&name), Vec::new()) {
+                    Ok(_) if links == MAX_LINKS => return None,
+                    Ok(target) => {
+                        links += 1;
+                        rest.extend(reversed(Path::new(OsStr::from_bytes(target.as_bytes()))));
+                    }
+                    Err(Errno::INVAL | Errno::NOENT) => resolved.push(name),
+                    Err(_) => return None,
+                },
+            }
+        }
+        resolved.parent().map(|_| Path::new("/").join(&resolved))
+    }
+
     /// Reads a text file; empty if the image has none there.
     pub(super) fn read(&self, path: &Path) -> io::Result<String> {
         // Opening a named pipe would block.
@@ -135,6 +169,40 @@ impl ImageView {
             Ok(file) => Ok(Some(file.into())),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
             Err(error) => Err(with_path("open the image's", path)(error.into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_mount_point_is_resolved_inside_the_image() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("var")).unwrap();
+        for (link, target) in [
+            ("var/run", "/run"),
+            ("var/up", "../../../srv"),
+            ("devices", "./dev"),
+            ("loop", "loop"),
+        ] {
+            symlink(target, root.path().join(link)).unwrap();
+        }
+        let view = ImageView(File::open(root.path()).unwrap());
+        for (path, want) in [
+            ("/var/run/db/", Some("/run/db")),
+            ("/var/up", Some("/srv")),
+            ("/var/dev", Some("/var/dev")),
+            ("/var/..", None),
+            ("/devices", None),
+            ("/sys/fs/cgroup", None),
+            ("/loop", None),
+        ] {
+            let found = view.resolve(Path::new(path));
+            assert_eq!(found, want.map(PathBuf::from), "{path}");
         }
     }
 }

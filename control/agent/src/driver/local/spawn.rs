@@ -16,9 +16,10 @@ use super::{
     environment::{container_environment, environment, secret_variables},
     error::{SpawnError, failed_to},
     fence::FenceOrder,
+    image_volumes,
     job::Job,
     launch::{Launch, helper_command, send_order},
-    mounts::{Bind, MountedFile, volumes},
+    mounts::{MountedFile, volumes},
     netns::on_thread,
     pod::{ContainerRecord, Pod, PodRecord, host_name},
     process::{Process, stat},
@@ -29,9 +30,6 @@ use super::{
     shared::Shared,
     volumes::{Covered, Seed},
 };
-
-/// The limit of an image's own volumes that are mounted.
-const MAX_IMAGE_VOLUMES: usize = 32;
 
 /// Starts the instance's command in its network namespace and its sandbox.
 pub(super) fn start(
@@ -176,28 +174,9 @@ fn container_launch(
     };
     let user = runtime.user.as_ref().map(|_| account.owner());
     let covered = |path: &Path| seed(path).map(Covered::Image);
-    let mut volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
-    // The image's own volumes stay writable, as under Docker.
-    let declared = image
-        .config
-        .volumes
-        .iter()
-        .filter(|_| runtime.read_only_root);
-    for (number, path) in declared.enumerate().take(MAX_IMAGE_VOLUMES) {
-        let (from, to) = (
-            layer.join(format!("volume.{number}")),
-            Path::new("/").join(path),
-        );
-        if to.parent().is_some() && !volumes.iter().any(|it| to.starts_with(&it.to)) {
-            let copied = seed(&to).and_then(|seed| seed.copy_to(&from));
-            copied.map_err(failed_to("make a volume of its image"))?;
-            volumes.push(Bind {
-                from,
-                to,
-                read_only: false,
-            });
-        }
-    }
+    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    let image_volumes = image_volumes::prepare((&image, &view), run, account.owner(), &private);
+    let image_volumes = image_volumes.map_err(failed_to("make a volume of its image"))?;
     let (_, devices) = shared
         .containers
         .assign_gpus(pod.name(), run.requests.gpus)?;
@@ -218,6 +197,7 @@ fn container_launch(
             bundle: pod.bundle(container),
             image,
             layer,
+            image_volumes,
             is_read_only: runtime.read_only_root,
             devices,
         }),

@@ -25,6 +25,7 @@ use control_core::assignment::Run;
 use self::image::PullState;
 use super::{
     error::SpawnError,
+    image_volumes,
     orphans::{SignalledSet, kill_exec_sessions},
     pod::{Pod, PodRecord},
     probe::RunningProbe,
@@ -213,6 +214,15 @@ impl Supervisor {
             && let Some(network) = self.shared.networks.get(&self.record.node)
         {
             status.reason = network.warning(self.pod.name()).unwrap_or_default();
+        }
+        if is_serving
+            && let Some(image) = self.record.image()
+            && let Some(warning) = image_volumes::warning(&image.config.volumes, &self.record.run)
+        {
+            status.reason = match status.reason.as_str() {
+                "" => warning,
+                other => format!("{warning}; {other}"),
+            };
         }
         self.shared.publish(&self.record.id, status);
     }

@@ -4,6 +4,7 @@
 //!  DATA_DIR/volumes/NAMESPACE.APPLICATION.SERVICE.INSTANCE/
 //!      NAME/          the volume
 //!      .NAME.owner    the user that it was given to (owner.rs)
+//!      .NAME.image    exists if the volume was made for a container (owner.rs)
 //!      .NAME.disk     exists if the volume was a mount point (disk.rs)
 //! ```
 //!
@@ -199,6 +200,12 @@ impl VolumeStore {
             Some(path) => PathBuf::from(path),
             None => self.dir(&volume_id(id, &volume.name)),
         }
+    }
+
+    /// True if the volume was made for a container, so that its programs are an image's.
+    pub(super) fn is_of_image(&self, id: &InstanceId, volume: &Volume) -> bool {
+        let dir = self.source(id, volume);
+        volume.host_path.is_none() && dir.is_dir() && owner::image_marker(&dir).exists()
     }
 
     fn mounted(&self, id: &InstanceId, run: &Run) -> Vec<PathBuf> {

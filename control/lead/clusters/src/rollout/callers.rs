@@ -15,6 +15,7 @@ use control_core::{
     goal::Grantee,
     name::{AppName, Name, ServiceName, Slot},
     paths::{NodePair, NodeRef, link_paths},
+    report::Phase,
 };
 
 /// Ready nodes by number.
@@ -74,6 +75,7 @@ pub fn warnings(base: &KnowledgeBase, name: &AppName) -> Vec<String> {
             };
             named.extend(effect.map(|it| format!("calls from ingress {cluster} to {short} {it}")));
         }
+        named.extend(container_warning(base, &service));
         named.extend(foreign_links(base, &service));
         let grants = app.spec.grants.iter();
         for grant in grants.filter(|it| it.services.is_empty() || it.services.contains(short)) {
@@ -84,6 +86,17 @@ pub fn warnings(base: &KnowledgeBase, name: &AppName) -> Vec<String> {
         }
     }
     named.into_iter().chain(granted).take(NAMED).collect()
+}
+
+/// The first warning that a ready instance of an image reports, such as one of data outside its volumes.
+fn container_warning(base: &KnowledgeBase, service: &ServiceName) -> Option<String> {
+    base.goal(service)?.image.as_ref()?;
+    base.slots.range(service.slots()).find_map(|(slot, _)| {
+        let (_, live) = base.live(slot)?;
+        let reason = &*live.reason;
+        (live.phase == Phase::Ready && !reason.is_empty())
+            .then(|| format!("{}: {reason}", service.service))
+    })
 }
 
 /// The broken links from the namespace's other applications. A link from another namespace counts under its grant.

@@ -154,6 +154,19 @@ fn an_ingress_that_reaches_no_instance_holds_up_the_rollout() {
 }
 
 #[test]
+fn the_warning_of_a_ready_container_reaches_the_rollout() {
+    let mut mesh = Mesh::serving(&[application("app", &web("image: redis"), "")]);
+    assert_eq!(mesh.warnings(), [""; 0]);
+    let slot: Slot = "default/app/web#0".parse().unwrap();
+    let (epoch, live) = mesh.base.live(&slot).unwrap();
+    let mut warned = Binding::clone(live);
+    warned.reason = "it loses data".into();
+    let bindings = mesh.base.slots.get_mut(&slot).unwrap();
+    bindings.insert(epoch, warned.into());
+    assert_eq!(mesh.warnings(), ["web: it loses data"]);
+}
+
+#[test]
 fn an_ingress_that_is_partly_cut_off_or_lost_gives_a_warning() {
     let mut mesh = Mesh::serving(&[application("app", &web(INGRESS), "")]);
     mesh.report(&["n2"]);
@@ -204,4 +217,25 @@ fn a_blocked_link_names_its_ends_in_full() {
     mesh.report(&["n1"]);
     let ends = ["default/app/client", "default/other/web"];
     assert_eq!(mesh.rollout().blocked_links[0].services, ends);
+}
+
+#[test]
+fn a_pull_that_fails_beyond_the_start_time_is_stuck_with_its_reason() {
+    let service = "{ name: web, image: redis, constraints: { tier: [cloud] } }";
+    let mut mesh = Mesh::serving(&[application("app", service, "")]);
+    let slot: Slot = "default/app/web#0".parse().unwrap();
+    let (epoch, live) = mesh.base.live(&slot).unwrap();
+    let mut failing = Binding::clone(live);
+    (failing.phase, failing.phase_since_ms) = (Phase::Starting, mesh.now_ms);
+    (failing.endpoint, failing.reason) = (None, "the registry refuses the login".into());
+    let bindings = mesh.base.slots.get_mut(&slot).unwrap();
+    bindings.insert(epoch, failing.into());
+    assert!(!mesh.rollout().waiting[0].is_stuck);
+
+    mesh.now_ms += Inputs::default().start_ms;
+    let wait = mesh.rollout().waiting.remove(0);
+    assert_eq!(
+        (wait.is_stuck, &*wait.reason),
+        (true, "the registry refuses the login")
+    );
 }

@@ -49,12 +49,11 @@ const FILE_SYSTEMS: [(&str, &str, &str); 6] = [
 
 pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// The whole configuration. `binds` are the instance's volumes and files.
 pub(super) fn config(
     container: &Container,
     program: &Program<'_>,
     sandbox: &Sandbox,
-    binds: &[Bind],
+    files: &[Bind],
 ) -> Value {
     let devices = &container.devices;
     let mut mounts = Vec::from(FILE_SYSTEMS.map(file_system));
@@ -84,13 +83,14 @@ pub(super) fn config(
         });
         added.push((mount.container_path.clone(), value));
     }
-    for it in binds {
-        let access = if it.read_only { "ro" } else { "rw" };
-        added.push((it.to.clone(), bind(&it.from, &it.to, access)));
-    }
+    let mount = |it: &Bind| bind(&it.from, &it.to, if it.read_only { "ro" } else { "rw" });
+    added.extend(sandbox.volumes.iter().map(|it| (it.to.clone(), mount(it))));
     // Parents come before their children. Of two mounts at one path the later one is seen.
     added.sort_by(|a, b| a.0.cmp(&b.0));
+    // Symbolic links such as /var/run give a path two names, so the order of names alone would let a mount hide another.
+    mounts.extend(container.image_volumes.iter().map(mount));
     mounts.extend(added.into_iter().map(|(_, mount)| mount));
+    mounts.extend(files.iter().map(mount));
     let mut hooks = BTreeMap::<_, Vec<_>>::new();
     for hook in &devices.hooks {
         hooks.entry(&hook.hook_name).or_default().push(hook);

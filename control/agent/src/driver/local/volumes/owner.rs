@@ -73,16 +73,24 @@ fn record_path(dir: &Path) -> PathBuf {
     dir.with_file_name(format!(".{name}.owner"))
 }
 
-/// Removes the record of a volume that no longer exists.
+pub(super) fn image_marker(dir: &Path) -> PathBuf {
+    record_path(dir).with_extension("image")
+}
+
+/// Removes the records of a volume that no longer exists.
 pub(super) fn forget(dir: &Path) {
     // Only a volume with a user has one.
     let _ = fs::remove_file(record_path(dir));
+    let _ = fs::remove_file(image_marker(dir));
 }
 
 /// Creates a volume, owned by its user or else like the directory that it covers.
 pub(super) fn create(dir: &Path, covered: &Covered, user: Option<Owner>) -> io::Result<()> {
     forget(dir);
     if let Covered::Image(seed) = covered {
+        let slot = dir.with_file_name("");
+        fs::create_dir_all(&slot).map_err(with_path("make", &slot))?;
+        durable::write(&image_marker(dir), &true)?;
         seed.create(dir)?;
         return reassign(dir, covered, user);
     }

@@ -38,7 +38,9 @@ impl Seed {
             if fs::read_dir(&new)?.next().is_some() {
                 syncfs(&dir)?;
             }
-            fs::rename(&new, path)
+            fs::rename(&new, path)?;
+            // Were the rename lost with the power, the next start would remove the volume under its old name.
+            File::open(path.with_file_name(""))?.sync_all()
         });
         created.inspect_err(|_| _ = remove_all(&new))
     }
@@ -81,7 +83,11 @@ fn copy_entry(source: &File, target: &File, name: &CStr) -> io::Result<Option<(F
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         openat(dir, name, flags, Mode::RUSR).map(File::from)
     };
-    let stat = statat(source, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    let stat = match statat(source, name, AtFlags::SYMLINK_NOFOLLOW) {
+        // Overlayfs lists the whiteouts of a directory that only one layer has.
+        Err(rustix::io::Errno::NOENT) => return Ok(None),
+        stat => stat?,
+    };
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
             mkdirat(target, name, Mode::RWXU)?;
