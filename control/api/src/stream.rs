@@ -81,7 +81,7 @@ pub struct Hello {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<ResumePoint>,
     pub version: String,
-    /// Whether the agent takes [`ToAgent::Call`].
+    /// True if the agent takes [`ToAgent::Call`] for logs and exec. One on Kubernetes does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_calls: bool,
     /// True from 0.2.0 on. An older agent gets no instance with `restart`, or with a field about containers or nodes.
@@ -123,7 +123,7 @@ pub enum ToAgent {
     Tables(BTreeMap<String, Table>),
     /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
-    /// A request for logs, exec or port forwarding. Needs [`Hello::takes_calls`].
+    /// A request for logs, exec or port forwarding. Needs [`Hello::takes_calls`] or [`Hello::takes_port_forwards`].
     Call(Call),
     /// The answer to [`FromAgent::Exports`].
     Addresses(Addresses),

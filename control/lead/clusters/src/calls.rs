@@ -80,13 +80,16 @@ impl Abilities {
         }
     }
 
-    fn check(&self, cluster: &str, operation: &CallOperation) -> Result<(), Refusal> {
-        match operation {
-            CallOperation::PortForward(_) if !self.takes_port_forwards => {
-                Err(Refusal::no_port_forwards(cluster, &self.version))
+    fn check(&self, opening: &Opening) -> Result<(), Refusal> {
+        let cluster = &opening.cluster;
+        match opening.wish {
+            CallOperation::PortForward(_) if self.takes_port_forwards => Ok(()),
+            CallOperation::PortForward(_) => Err(Refusal::no_port_forwards(cluster, &self.version)),
+            _ if self.takes_calls => Ok(()),
+            _ if self.takes_port_forwards => {
+                Err(Refusal::kubernetes_pod(cluster, &opening.instance.service))
             }
-            _ if !self.takes_calls => Err(Refusal::old_agent(cluster, &self.version)),
-            _ => Ok(()),
+            _ => Err(Refusal::old_agent(cluster, &self.version)),
         }
     }
 }
@@ -176,7 +179,7 @@ impl Calls {
         cluster: Name,
         opening: &Opening,
     ) -> Result<CallChannel, Refusal> {
-        agent.abilities.check(cluster.as_str(), &opening.wish)?;
+        agent.abilities.check(opening)?;
         let place = self.places.take(cluster.clone());
         let place = place.ok_or_else(|| Refusal::too_many_calls(cluster.as_str(), CALLS))?;
         let silent = || Refusal::silent_agent(cluster.as_str());
@@ -357,5 +360,45 @@ impl RelayDoor for Clusters {
             shutdown.run_until_cancelled(both).await;
         });
         Ok(Response::new(ReceiverStream::new(passed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{http::StatusCode, response::IntoResponse};
+    use control_api::call::{LogsQuery, PortForwardQuery};
+    use control_core::report::InstanceId;
+
+    use super::*;
+
+    #[test]
+    fn logs_of_a_kubernetes_pod_are_not_implemented_but_its_ports_are_forwarded() {
+        let abilities = Abilities {
+            takes_calls: false,
+            takes_port_forwards: true,
+            version: "0.2.0".to_owned(),
+        };
+        let check = |wish| {
+            abilities.check(&Opening {
+                cluster: "paris".to_owned(),
+                instance: InstanceId {
+                    service: "shop/site/web".to_owned(),
+                    instance: 0,
+                    epoch: 1,
+                },
+                wish,
+            })
+        };
+        assert!(check(CallOperation::PortForward(PortForwardQuery { port: 80 })).is_ok());
+        let refusal = || check(CallOperation::Logs(LogsQuery::default())).unwrap_err();
+        assert_eq!(
+            refusal().into_response().status(),
+            StatusCode::NOT_IMPLEMENTED
+        );
+        let hint = Problem::from(refusal()).hint.unwrap();
+        assert!(
+            hint.ends_with("-n shop get pods -l app.kubernetes.io/name=web"),
+            "{hint}"
+        );
     }
 }

@@ -15,6 +15,7 @@ use control_api::stream::{Assignments, ResumePoint, ToAgent};
 use control_core::{
     assignment,
     base::KnowledgeBase,
+    host::ManagedBy,
     index::DirtyTables,
     migration,
     name::{Atom, Name},
@@ -39,6 +40,8 @@ const SOURCE_HASH: &str = env!("WEFT_TABLES");
 pub(crate) struct SentState {
     /// The agent is older than 0.2.0.
     pub(crate) is_old_agent: bool,
+    /// The agent has no stored state.
+    pub(crate) is_blank_agent: bool,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
     told: Option<String>,
@@ -125,6 +128,10 @@ impl SentState {
 
     /// New orders, if there are any that do not wait for tables.
     fn new_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
+        // A blank agent learns its workers from the tables. Before that it would start their instances again.
+        if self.is_blank_agent && self.seen.is_none() && has_workers(base, cluster) {
+            return None;
+        }
         let orders = self.has_stops(base, cluster);
         let orders = orders.then(|| self.new_orders(base, cluster));
         orders.flatten().map(ToAgent::Assignments)
@@ -232,10 +239,13 @@ impl SentState {
         let awaited = awaited_revision(base);
         let mut new = BTreeMap::new();
         for node in nodes {
-            let Some(table) = table::project(base, cluster, &node) else {
+            let Some(mut table) = table::project(base, cluster, &node) else {
                 self.tables.remove(&node);
                 continue;
             };
+            if self.is_old_agent {
+                withheld::close_published(&mut table);
+            }
             let name = node.to_string();
             if self.is_new(node, &table, awaited) {
                 new.insert(name, table);
@@ -256,6 +266,12 @@ impl SentState {
         self.tables.insert(node, SentTable { revision, hash });
         true
     }
+}
+
+fn has_workers(base: &KnowledgeBase, cluster: &Name) -> bool {
+    let clusters = base.clusters.get(cluster).into_iter();
+    let mut nodes = clusters.flat_map(|it| it.nodes.values());
+    nodes.any(|it| it.report.host.managed_by == Some(ManagedBy::Worker))
 }
 
 fn state(base: &KnowledgeBase) -> State {
@@ -377,6 +393,32 @@ spec:
     }
 
     #[test]
+    fn a_published_port_grants_nothing_to_the_hosts_of_an_old_agent() {
+        let mut base = base();
+        base.level = control_core::feature::LEVEL;
+        report(&mut base, &["n1"], 100);
+        let goal = "\
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: shop }
+spec:
+  services:
+    - { name: web, image: web, ports: [{ name: http, port: 80, publish: { port: 8080, clusters: [edge] } }] }
+";
+        for goal in control_core::goal::parse(goal).unwrap() {
+            apply(&mut base, Command::Apply(Box::new(goal)));
+        }
+        for (is_old_agent, services) in [(false, 1), (true, 0)] {
+            let mut sent = SentState {
+                is_old_agent,
+                ..SentState::default()
+            };
+            let tables = sent.new_tables(&base, &edge(), [Atom::from("n1")].into_iter());
+            assert_eq!(tables["n1"].services.len(), services, "{is_old_agent}");
+        }
+    }
+
+    #[test]
     fn only_what_changed_is_sent_and_a_new_stream_gets_everything() {
         let (mut base, mut sent) = (base(), SentState::default());
         report(&mut base, &["n1"], 100);
@@ -491,6 +533,28 @@ spec:
             assert!(there.has_much());
             assert_eq!(first.is_some(), overtakes, "{first:?}");
             apply(&mut base, revoke("b"));
+        }
+    }
+
+    #[test]
+    fn a_blank_agent_learns_its_workers_before_any_order() {
+        let mut base = base();
+        let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
+        let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        report(&mut base, &nodes, 100);
+        base.owed_stops.entry(edge()).or_default();
+        let cluster = base.clusters.get_mut(&edge()).unwrap();
+        let worker = cluster.nodes.values_mut().next().unwrap();
+        worker.report.host.managed_by = Some(ManagedBy::Worker);
+        for is_blank_agent in [false, true] {
+            let mut sent = SentState {
+                is_blank_agent,
+                ..SentState::default()
+            };
+            let told = news(&base, &edge(), &mut sent);
+            let is_orders = |it: &ToAgent| matches!(it, ToAgent::Assignments(_));
+            let expected = if is_blank_agent { told.len() - 1 } else { 0 };
+            assert_eq!(told.iter().position(is_orders), Some(expected));
         }
     }
 

@@ -59,6 +59,10 @@ impl PodAccess {
 }
 
 impl InstanceAccess for PodAccess {
+    fn has_logs_and_exec(&self) -> bool {
+        false
+    }
+
     fn logs(&self, id: &InstanceId, _: LogsQuery, _: CallChannels) -> CallFuture {
         self.refer_to_kubectl(id, "logs")
     }

@@ -9,6 +9,7 @@ use control_core::{
     assignment::{self, Assignment, Want},
     name::Name,
     report::{InstanceId, InstanceReport, Phase, Report},
+    table::Table,
 };
 use tokio::sync::watch;
 use weft_lead_leader::Lead;
@@ -34,6 +35,20 @@ pub(crate) fn reason(order: &Assignment) -> Option<String> {
     Some(format!(
         "{field}: the agent of this cluster is too old to {ability}: upgrade the agent"
     ))
+}
+
+/// Takes back the hosts' access to published services. An old agent opens no port, and would drop the limit to the
+/// published ones from the tables that it passes on.
+pub(crate) fn close_published(table: &mut Table) {
+    table.services.retain_mut(|service| {
+        let callers = service.callers.as_mut();
+        let Some(callers) = callers.filter(|it| !it.host_ports.is_empty()) else {
+            return true;
+        };
+        callers.hosts = false;
+        callers.host_ports.clear();
+        !callers.services.is_empty() || !callers.namespaces.is_empty()
+    });
 }
 
 /// Passes the agent's reports on with the refusals added, until there are no more.
