@@ -42,6 +42,9 @@ pub(crate) const PARTNER_FAILED: &str = "what must be near it did not come";
 /// The start of [`Migration::failure`] when the target was given up with the rest of a failed update.
 pub(crate) const UPDATE_UNDONE: &str = "the update was undone";
 
+/// The start of [`Migration::failure`] when the target's cluster has no node for the image that it resolved.
+pub(crate) const WRONG_PLATFORM: &str = "its image is for other nodes";
+
 /// The last move of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
@@ -132,10 +135,11 @@ pub struct EventTime {
 }
 
 impl Migration {
-    /// Whether it was rolled back with a failed update, which says nothing against the slot's next move.
+    /// True if it was rolled back with a failed update, or for its image's platforms, which placement knows by now.
+    /// Neither says anything against the slot's next move.
     #[must_use]
     pub fn is_undone(&self) -> bool {
-        self.failure.starts_with(UPDATE_UNDONE)
+        self.failure.starts_with(UPDATE_UNDONE) || self.failure.starts_with(WRONG_PLATFORM)
     }
 }
 

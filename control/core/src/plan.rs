@@ -4,7 +4,7 @@
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
 
 use crate::{
-    base::{ClusterState, KnowledgeBase, LAST},
+    base::{Binding, ClusterState, KnowledgeBase, LAST},
     command::{Command, Reason, Refusal, StartMigration},
     migration::{self, Event, Migration, State},
     name::{Name, Slot},
@@ -147,6 +147,13 @@ fn is_late(
     let pulled_ms = target.map_or(0, |target| kb.pulled_ms(target, now_ms));
     migration.state == State::Starting
         && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
+}
+
+/// True if a starting instance has used up the time that it has by default.
+#[must_use]
+pub fn is_start_overdue(kb: &KnowledgeBase, binding: &Binding, now_ms: u64) -> bool {
+    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    age_ms >= start_limit_ms(&Inputs::default(), binding)
 }
 
 /// Draining bindings outside migrations that may stop.

@@ -6,10 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Binding, BindingState, KnowledgeBase, Service, Template};
 use crate::{
+    assignment::ProgramSource,
     feature::Feature,
+    host::NodeNeeds,
     image::{ImageStatus, ResolvedImage},
     index::{ObjectKey, Touch},
     name::{ServiceName, Slot},
+    placement::{self, Reservation, View},
     report::{InstanceReport, Phase},
 };
 
@@ -35,6 +38,23 @@ impl Binding {
     #[must_use]
     pub fn is_pulling(&self) -> bool {
         self.pull.as_ref().is_some_and(|it| it.since_ms.is_some())
+    }
+
+    /// True if its node has not started its container and pulls nothing, for the binding's `reason`.
+    #[must_use]
+    pub fn lacks_image(&self) -> bool {
+        let Template {
+            image,
+            command,
+            runtime,
+            ..
+        } = &*self.template;
+        ProgramSource::of(image.as_deref(), command, runtime) == ProgramSource::Image
+            && self.phase == Phase::Starting
+            && self.endpoint.is_none()
+            && !self.node.is_empty()
+            && !self.reason.is_empty()
+            && !self.is_pulling()
     }
 
     pub(super) fn enter(&mut self, phase: Phase, now_ms: u64) {
@@ -64,6 +84,45 @@ impl KnowledgeBase {
     pub fn pinned_image(&self, name: &ServiceName, binding: &Binding) -> Option<&ResolvedImage> {
         let pinned = self.services.get(name)?.pinned_image(&binding.template);
         pinned.map(|it| &**it)
+    }
+
+    /// True if the binding's image is known, and no usable node of its cluster can run it.
+    pub(super) fn lacks_platform(&self, name: &ServiceName, binding: &Binding) -> bool {
+        let Template {
+            image,
+            command,
+            runtime,
+            ..
+        } = &*binding.template;
+        let needs = NodeNeeds::of(
+            image.as_deref(),
+            command,
+            runtime,
+            self.pinned_image(name, binding),
+        );
+        let mut nodes = self
+            .clusters
+            .get(&binding.cluster)
+            .into_iter()
+            .flat_map(|it| &it.nodes);
+        needs.image_arch.is_some()
+            && !nodes.any(|(name, node)| {
+                node.report.ready
+                    && self.node_drain(&binding.cluster, name).is_none()
+                    && needs.admits(&node.report.host)
+            })
+    }
+
+    /// True if the binding's image rules out its cluster, and the slot can go to another.
+    pub(super) fn can_follow_image(&mut self, slot: &Slot, binding: &Binding) -> bool {
+        if !self.lacks_platform(&slot.service, binding) || placement::stay(self, slot).is_some() {
+            return false;
+        }
+        self.settle();
+        self.clusters.keys().any(|cluster| {
+            let view = View::around(self, self.log_time_ms, slot, cluster);
+            view.refusals(slot, cluster, Reservation::New).is_empty()
+        })
     }
 
     /// The time that a binding has spent pulling. A pull on a node that is away has stood still since.

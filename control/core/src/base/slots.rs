@@ -88,6 +88,10 @@ impl KnowledgeBase {
             && self.speaks_for_service(&slot.service, binding)
             && !self.is_on_drained_node(binding)
             && !self.is_tied(slot, &cluster);
+        let mut reason = "it did not become ready there".to_owned();
+        if self.supports(Feature::Containers) && binding.lacks_image() {
+            reason = format!("{reason}: {}", binding.reason);
+        }
         if failed
             && !self.is_lost(&cluster)
             && let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut)
@@ -97,7 +101,7 @@ impl KnowledgeBase {
                 return;
             }
             let refused = RefusedBy {
-                reason: "it did not become ready there".to_owned(),
+                reason,
                 until_ms: Some(now + BARRED_MS),
                 times: known.map_or(0, |known| known.times),
             };
@@ -273,6 +277,9 @@ impl KnowledgeBase {
         let seconds = self.log_time_ms.saturating_sub(migration.since_ms) / 1_000;
         let what = match target.phase {
             _ if self.is_lost(to) => return format!("cluster {to} was lost"),
+            Phase::Refused if self.lacks_platform(&slot.service, target) => {
+                format!("{}: {to} refused it", migration::WRONG_PLATFORM)
+            }
             Phase::Refused => format!("{to} refused it"),
             Phase::Stopped | Phase::Completed => format!("it stopped in {to}"),
             Phase::Ready => {

@@ -166,6 +166,9 @@ impl KnowledgeBase {
                     it.target == epoch && it.reason == Reason::Update && it.from == it.to
                 }) =>
             {
+                if self.can_follow_image(slot, before) {
+                    return;
+                }
                 format!("{cluster} refused {slot}: {reason}")
             }
             _ => return,

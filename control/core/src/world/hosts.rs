@@ -64,11 +64,14 @@ impl Registry {
             .resolved
             .entry(id.clone())
             .or_insert_with(|| tagged.clone());
-        report.image.resolved = Some(
-            kb.pinned_image(&slot.service, binding)
-                .unwrap_or(own)
-                .clone(),
-        );
+        let image = kb.pinned_image(&slot.service, binding).unwrap_or(own);
+        let nodes = kb.clusters[&binding.cluster].nodes.values();
+        let mut archs = nodes.map(|it| &it.report.host.arch);
+        if !archs.any(|it| it.is_empty() || image.architectures.contains(it)) {
+            (report.phase, report.endpoint) = (Phase::Refused, None);
+            "it is built for another platform".clone_into(&mut report.reason);
+        }
+        report.image.resolved = Some(image.clone());
     }
 }
 

@@ -310,7 +310,10 @@ fn wait(
                 "it must stay ready for {} s",
                 pace.soak_ms() / 1_000
             )),
-            Phase::Starting => say(slot, SlotState::Starting, Some(live)),
+            Phase::Starting => WaitingSlot {
+                is_stuck: live.lacks_image() && plan::is_start_overdue(base, live, now_ms),
+                ..say(slot, SlotState::Starting, Some(live))
+            },
             Phase::NotReady => say(slot, SlotState::NotReady, Some(live)),
             Phase::Refused => say(slot, SlotState::Refused, Some(live)),
             Phase::Stopped | Phase::Completed => say(slot, SlotState::Stopped, Some(live)),

@@ -255,3 +255,68 @@ fn a_service_waits_for_its_pull_secret_and_gets_each_new_value() {
         assert_eq!(run.secrets, [(name("login"), value)].into());
     }
 }
+
+/// Only fog is arm64, and `web:2` is built for nothing else.
+fn with_arm_in_fog() -> World {
+    let mut world = on_workers();
+    for node in ["fog/n1", "fog/n2"] {
+        "arm64".clone_into(&mut world.host(node).arch);
+    }
+    world.registry.push("web:2", '2', &["arm64"]);
+    world.step();
+    world
+}
+
+#[test]
+fn a_first_instance_follows_its_image_and_bars_no_cluster_for_the_next_version() {
+    let mut world = with_arm_in_fog();
+    world
+        .apply(&single("image: web:2, requests: { cpu: 1 }"))
+        .unwrap();
+    world.run(10);
+    assert_eq!(world.backends(A), ["fog"]);
+    let verdict = |world: &World| {
+        let slots = placement::explain(&world.kb, &service(A), world.now_ms);
+        refused(&slots[0].now[&name("cloud")])
+    };
+    assert!(verdict(&world).contains("another platform"));
+    world
+        .apply(&single("image: web:1, requests: { cpu: 1 }"))
+        .unwrap();
+    assert_eq!(verdict(&world), "");
+}
+
+#[test]
+fn an_update_follows_its_image_to_another_cluster_or_is_undone() {
+    for (fields, arch, cluster, pin) in [
+        ("", "arm64", "fog", "2"),
+        (", writers: one", "arm64", "fog", "2"),
+        (", pinned: true", "arm64", "cloud", "1"),
+        ("", "riscv64", "cloud", "1"),
+    ] {
+        let mut world = with_arm_in_fog();
+        world.registry.push("web:2", '2', &[arch]);
+        let goal = |tag| format!("image: web:{tag}, requests: {{ cpu: 1 }}{fields}");
+        deploy(&mut world, &goal(1));
+        assert_eq!(world.backends(A), ["cloud"]);
+        world.apply(&single(&goal(2))).unwrap();
+        world.run(50);
+        assert_eq!(world.backends(A), [cluster], "{fields} {arch}");
+        assert_eq!(pins(&world), pin, "{fields} {arch}");
+        assert!(world.kb.updates.is_empty(), "{fields} {arch}");
+    }
+}
+
+#[test]
+fn a_cluster_that_could_not_pull_is_barred_with_the_reason() {
+    let mut world = on_workers();
+    world.registry.pull = Pull::Fails;
+    world
+        .apply(&single("image: web:1, requests: { cpu: 1 }"))
+        .unwrap();
+    world.run(70);
+    assert_eq!(
+        world.kb.services[&service(A)].refused_by[&name("cloud")].reason,
+        "it did not become ready there: the registry is down"
+    );
+}
