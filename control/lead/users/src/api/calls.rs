@@ -20,7 +20,10 @@ use control_core::{
     report::Phase,
 };
 use futures::{StreamExt, stream};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
 use weft_lead_access::{
     caller::{Authorisation, TokenCheck},
     limits::Limits,
@@ -269,26 +272,9 @@ impl Call {
     }
 
     /// Passes on `frames` and then those of `body`, and responds with the instance's.
-    fn exchange(mut self, mut frames: Frames, mut body: BodyDataStream) -> Response {
+    fn exchange(mut self, frames: Frames, body: BodyDataStream) -> Response {
         let to = self.line.to.clone();
-        self.listening = Some(tokio::spawn(async move {
-            loop {
-                match frames.take() {
-                    Ok(Some(frame)) => {
-                        if to.send(frame).await.is_err() {
-                            return;
-                        }
-                    }
-                    Ok(None) => match body.next().await {
-                        Some(Ok(more)) => frames.push(&more),
-                        _ => break,
-                    },
-                    Err(_) => break,
-                }
-            }
-            // The input ends with the body, or at a malformed frame.
-            let _ = to.send(Frame::InputEnds).await;
-        }));
+        self.listening = Some(tokio::spawn(pass_input(frames, body, to)));
         let answer = stream::unfold(self, |mut call| async {
             let frame = call.next().await?;
             Some((frame.map(|frame| frame.to_bytes()), call))
@@ -328,5 +314,47 @@ impl Call {
                 return Err(format!("a call lasts {LASTS:?} at the most"));
             }
         }
+    }
+}
+
+/// Sends the caller's frames to the instance. The input ends with the body, or at a malformed frame.
+async fn pass_input(mut frames: Frames, mut body: BodyDataStream, to: mpsc::Sender<Frame>) {
+    loop {
+        match frames.take() {
+            Ok(Some(frame)) => {
+                if to.send(frame).await.is_err() {
+                    return;
+                }
+            }
+            Ok(None) => match body.next().await {
+                Some(Ok(more)) => frames.push(&more),
+                _ => break,
+            },
+            Err(_) => break,
+        }
+    }
+    let _ = to.send(Frame::InputEnds).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use bytes::Bytes;
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_read_after_a_malformed_frame() {
+        let input = Frame::Input(Bytes::from_static(b"ls"));
+        let too_long = Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff]);
+        let chunks = [input.to_bytes(), too_long].map(Ok::<_, Infallible>);
+        let endless = Body::from_stream(stream::iter(chunks).chain(stream::pending()));
+        let (to, mut from) = mpsc::channel(4);
+        let passed = pass_input(Frames::default(), endless.into_data_stream(), to);
+        assert_eq!(passed.now_or_never(), Some(()));
+        assert_eq!(from.try_recv(), Ok(input));
+        assert_eq!(from.try_recv(), Ok(Frame::InputEnds));
     }
 }

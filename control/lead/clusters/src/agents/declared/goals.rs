@@ -186,3 +186,40 @@ fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalSt
         state.message = format!("{}; {warning}", state.message);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use control_core::feature::Feature;
+
+    use super::*;
+    use crate::fixture;
+
+    #[test]
+    fn a_goal_is_not_proposed_before_the_level_of_its_fields() {
+        let name: AppName = "shop/app".parse().unwrap();
+        let (cluster, shared) = ("edge".parse().unwrap(), [name.namespace.clone()].into());
+        let old = Feature::Declarations.level();
+        for (level, fields, is_proposed) in [
+            (old, "image: web", true),
+            (old, "image: web, args: [a]", false),
+            (Feature::Containers.level(), "image: web, args: [a]", true),
+        ] {
+            let document = format!(
+                "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app, namespace: shop }}\n\
+                 spec: {{ services: [{{ name: web, {fields} }}] }}\n"
+            );
+            let mut base = fixture::base();
+            base.level = level;
+            let mut round = Round {
+                base: &base,
+                cluster: &cluster,
+                shared: &shared,
+                refused: &[],
+                due: Vec::new(),
+            };
+            let step = apply(&mut round, &parse(&name, &document).unwrap());
+            assert_eq!(step.is_ok(), is_proposed, "{level} {fields}: {step:?}");
+            assert_eq!(round.due.len(), usize::from(is_proposed));
+        }
+    }
+}
