@@ -15,7 +15,10 @@ mod versions;
 
 use std::collections::BTreeSet;
 
-use control_api::http::{Cluster, Node, Status};
+use control_api::{
+    http::{Cluster, Node, Service, Status},
+    rollout::Rollout,
+};
 use control_core::{feature::Feature, text::listed};
 
 use super::{
@@ -67,6 +70,9 @@ struct Inventory<'a> {
     status: &'a Status,
     clusters: &'a [Cluster],
     nodes: &'a [Node],
+    /// `None` if they could not be read.
+    services: Option<&'a [Service]>,
+    rollouts: &'a [Rollout],
     /// The ready nodes of clusters that are not lost. The reports of other nodes are out of date.
     live: Vec<&'a Node>,
     is_stale: bool,
@@ -82,6 +88,8 @@ impl<'a> Inventory<'a> {
             status: &mesh.status,
             clusters: &clusters.items,
             nodes: &nodes.items,
+            services: mesh.services.as_ref().ok().map(|it| &it.items[..]),
+            rollouts: &mesh.rollouts,
             live: nodes.items.iter().filter(is_live).collect(),
             is_stale: clusters.stale || nodes.stale,
         })

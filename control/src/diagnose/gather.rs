@@ -1,12 +1,16 @@
 //! Takes the snapshot. Each lead is asked on its own and at the same time, so a silent one delays no other.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
     time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::Context;
-use control_api::http::{Lead, List, Status};
+use control_api::{
+    http::{Lead, List, Node, Service, Status},
+    rollout::Rollout,
+};
 use futures::future::join_all;
 use netmanager_api::{dial::HostPort, identity::fingerprint};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -18,12 +22,17 @@ use x509_parser::{parse_x509_certificate, time::ASN1Time};
 
 use super::{
     failure::{Failure, FailureKind},
-    snapshot::{Certificate, LocalCredentials, MeshView, Origin, Probe, Reply, Snapshot},
+    snapshot::{
+        Certificate, Fetched, LocalCredentials, MeshView, Origin, Probe, Reply, Snapshot,
+        takes_no_images,
+    },
 };
 use crate::client::{ApiRequest, Leads, RequestAuth};
 
 /// Limit on the addresses that are taken from the membership; far above the size of any group.
 const MAX_MEMBERS: usize = 32;
+/// Limit on the rollouts that are read; each costs the lead a view of the whole mesh.
+const MAX_ROLLOUTS: usize = 16;
 /// A rejected certificate shows its TLS alert in about half of the attempts, and a bare close in the others.
 const RETRIES_AFTER_CLOSE: usize = 4;
 
@@ -62,6 +71,24 @@ impl LeadClient<'_> {
             return Ok(answer);
         }
         self.get(&format!("{path}?consistent=false")).await
+    }
+
+    /// The rollouts that may wait for a container runtime.
+    async fn rollouts(&self, nodes: &Fetched<Node>, services: &Fetched<Service>) -> Vec<Rollout> {
+        let mut nodes = nodes.iter().flat_map(|it| &it.items);
+        if !nodes.any(takes_no_images) {
+            return Vec::new();
+        }
+        let services = services.iter().flat_map(|it| &it.items);
+        let waiting = services.filter(|it| it.ready < it.wanted.saturating_sub(it.completed));
+        let paths: BTreeSet<_> = waiting
+            .filter_map(|it| Some(format!("/v1/rollouts/{}", it.name.rsplit_once('/')?.0)))
+            .collect();
+        let reads = paths
+            .iter()
+            .take(MAX_ROLLOUTS)
+            .map(|path| self.read::<Rollout>(path));
+        join_all(reads).await.into_iter().flatten().collect()
     }
 
     /// The second request has no handshake in it and waits for no leader, so its round trip bounds the clocks closely.
@@ -144,16 +171,20 @@ pub(super) async fn snapshot<'a>(
     let Some((client, status)) = best else {
         return (snapshot, None);
     };
-    let (leads, clusters, nodes) = tokio::join!(
+    let (leads, clusters, nodes, services) = tokio::join!(
         client.read("/v1/leads"),
         client.read("/v1/clusters"),
         client.read("/v1/nodes"),
+        client.read("/v1/services"),
     );
+    let rollouts = client.rollouts(&nodes, &services).await;
     snapshot.mesh = Some(MeshView {
         status,
         leads,
         clusters,
         nodes,
+        services,
+        rollouts,
     });
     (snapshot, Some(client))
 }

@@ -1,6 +1,9 @@
 //! The input of the checks: the local certificates, and the answers of the leads.
 
-use control_api::http::{Cluster, Lead, List, Node, Status};
+use control_api::{
+    http::{Cluster, Lead, List, Node, Service, Status},
+    rollout::Rollout,
+};
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -94,6 +97,14 @@ pub(super) struct MeshView {
     pub(super) leads: Fetched<Lead>,
     pub(super) clusters: Fetched<Cluster>,
     pub(super) nodes: Fetched<Node>,
+    pub(super) services: Fetched<Service>,
+    /// Some of the applications that lack instances; none while every node has a container runtime.
+    pub(super) rollouts: Vec<Rollout>,
+}
+
+/// True for a ready node that is known to have no container runtime.
+pub(super) fn takes_no_images(node: &Node) -> bool {
+    node.ready && node.arch.is_some() && node.runtime.is_none()
 }
 
 impl MeshView {

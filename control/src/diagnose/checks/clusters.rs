@@ -1,10 +1,13 @@
-//! Lost clusters, nodes that are not ready, and paused failover.
+//! Lost clusters, nodes that are not ready, paused failover, missing container runtimes and closed published ports.
 
 use std::collections::BTreeMap;
 
-use super::{Findings, Inventory, names};
+use super::{Findings, Inventory, is_lost, names, node_name};
 use crate::{
-    diagnose::report::{Verdict, counted},
+    diagnose::{
+        report::{Verdict, counted},
+        snapshot::takes_no_images,
+    },
     show::moment,
 };
 
@@ -57,9 +60,57 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             );
         }
     }
+    check_runtimes(mesh, found);
+    check_published_ports(mesh, found);
     if found.is_empty() {
         let clusters = counted(mesh.clusters.len(), "cluster");
         let nodes = counted(mesh.nodes.len(), "node");
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
+    }
+}
+
+/// A node without a runtime is no problem until an instance waits for one.
+fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
+    let waiting = mesh.rollouts.iter().flat_map(|it| &it.waiting);
+    let waiting = waiting.filter(|it| it.reason.contains("container runtime"));
+    let slots: Vec<_> = waiting.map(|it| &it.slot).collect();
+    let nodes = mesh.live.iter().filter(|it| takes_no_images(it));
+    let nodes: Vec<_> = nodes.map(|it| node_name(it)).collect();
+    if !slots.is_empty() && !nodes.is_empty() {
+        found.warning(
+            format!(
+                "these nodes have no container runtime: {}; waiting for one: {}",
+                names(&nodes),
+                names(&slots)
+            ),
+            "install runc or crun there, and restart weft-agent or weft-worker",
+        );
+    }
+}
+
+fn check_published_ports(mesh: &Inventory<'_>, found: &mut Findings) {
+    let Some(services) = mesh.services else {
+        return found.not_checked("the services' published ports could not be read", "");
+    };
+    // A lost cluster is a finding of its own.
+    let is_in_lost = |name: &str| {
+        mesh.clusters
+            .iter()
+            .any(|it| it.name == name && is_lost(it))
+    };
+    for service in services {
+        let mut ports = service
+            .published
+            .iter()
+            .filter(|it| !is_in_lost(&it.cluster));
+        if let Some((port, error)) = ports.find_map(|it| Some((it, it.errors.first()?))) {
+            found.warning(
+                format!(
+                    "port {}/{} of {} is not open in {}: {error}",
+                    port.port, port.protocol, service.name, port.cluster
+                ),
+                "remove the cause, or publish another port; weft get services lists them all",
+            );
+        }
     }
 }

@@ -123,6 +123,8 @@ impl Mesh {
                 leads: self.list(&self.leads),
                 clusters: self.list(&self.clusters),
                 nodes: self.list(&self.nodes),
+                services: self.list(&[]),
+                rollouts: Vec::new(),
             }),
         };
         (self.last)(&mut snapshot);
@@ -364,4 +366,32 @@ fn a_large_mesh_is_shown_by_its_first_problems() {
         1,
         "{text}"
     );
+}
+
+fn add_waiting_slot(snapshot: &mut Snapshot) {
+    let reason = "edge: image: no node that fits has a container runtime";
+    let slot = json!({ "slot": "a/b/c#0", "state": "pending", "reason": reason, "is_stuck": true });
+    snapshot.mesh.as_mut().unwrap().rollouts.push(parse(json!({
+        "name": "a/b", "generation": 1, "wanted": 1, "updated": 0, "waiting": [slot], "index": 1,
+    })));
+}
+
+fn add_closed_port(snapshot: &mut Snapshot) {
+    let port = json!({
+        "protocol": "TCP", "port": 443, "vip_port": 80, "cluster": "edge", "addresses": [], "errors": ["node n1: taken"],
+    });
+    let services = snapshot.mesh.as_mut().unwrap().services.as_mut().unwrap();
+    services.items.push(parse(json!({
+        "name": "a/b/c", "number": 1, "wanted": 1, "ready": 1, "clusters": [], "ports": [], "vips": [], "published": [port],
+    })));
+}
+
+#[test]
+#[rustfmt::skip]
+fn an_awaited_runtime_and_a_closed_port_are_named() {
+    assert_cases(&[
+        (|m| m.nodes[2].arch = Some("arm64".to_owned()), &[]),
+        (|m| { m.nodes[2].arch = Some("arm64".to_owned()); m.last = add_waiting_slot; }, &["clusters warning: these nodes have no container runtime: edge/n1; waiting for one: a/b/c#0"]),
+        (|m| m.last = add_closed_port, &["clusters warning: port 443/TCP of a/b/c is not open in edge: node n1: taken"]),
+    ]);
 }
