@@ -165,9 +165,11 @@ async fn session(
     }
     let knows = crate::calls::Abilities::of(&hello);
     let takes_jobs = hello.takes_jobs;
+    let is_blank = hello.revision.is_none();
     let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
     sent.is_old_agent = !takes_jobs;
+    sent.is_blank_agent = is_blank;
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
