@@ -96,10 +96,15 @@ impl Site {
 
     /// The part of an agent that is under test.
     fn start(&self) -> Network {
+        self.start_as("network")
+    }
+
+    fn start_as(&self, agent: &str) -> Network {
         let settings = Settings {
             node: "n1".to_owned(),
             netns: Some(self.host().path()),
-            state_file: self.mesh.node(1).path("network.json"),
+            state_file: self.mesh.node(1).path(&format!("{agent}.json")),
+            taken_file: self.mesh.node(1).path(&format!("{agent}-taken.json")),
             egress: Egress::Host,
         };
         let statuses = self.statuses.clone();

@@ -266,3 +266,38 @@ fn iptables_is_opened_and_closed_again_and_another_firewall_is_named() {
     network.detach("a");
     assert_eq!(rules(), before);
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_second_agent_leaves_the_firsts_network_alone() {
+    let site = Site::new("twice", 1);
+    let (first, second) = (site.start(), site.start_as("second"));
+    let pod = site.instance(&first, "a");
+    let _other = site.instance(&second, "b");
+    assert!(second.warning("b").unwrap().contains("another agent"));
+    second.detach("b");
+    assert_eq!(call(&pod.netns, at(LAN[0], ECHO)), "lan");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn podman_keeps_the_ipv6_forwarding_that_it_finds_on() {
+    let site = Site::new("podman", 1);
+    let network = site.start();
+    let _pod = site.instance(&network, "a");
+    let is_guarded = || {
+        site.sh("nft list chain inet weft forward")
+            .contains("nfproto ipv6 drop")
+    };
+    assert!(is_guarded());
+    site.sh(
+        "ip link add podman0 up type veth peer name inner0; ip link set inner0 up
+             ip address add 2001:db8:c::1/64 dev podman0 nodad",
+    );
+    wait_for("the guard yields", SOON, || (!is_guarded()).then_some(()));
+    network.detach("a");
+    assert_eq!(
+        site.sh("cat /proc/sys/net/ipv6/conf/all/forwarding").trim(),
+        "1"
+    );
+}

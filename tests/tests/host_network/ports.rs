@@ -87,7 +87,7 @@ fn a_taken_port_is_refused_by_name_until_it_is_free_and_is_then_reserved() {
     assert_eq!(ask_again(), "holder");
 
     drop(holder);
-    wait_for("the ports open", SOON, || {
+    wait_for("the ports open", 2 * SOON, || {
         (site.publish(&network, &ports) == ["", ""]).then_some(())
     });
     assert_eq!(call(&site.lan, at(HOST[0], 443)), "backend");
@@ -117,4 +117,19 @@ fn a_taken_port_is_refused_by_name_until_it_is_free_and_is_then_reserved() {
     assert_eq!(call(&site.far, at(HOST[0], 443)), "backend");
     assert_eq!(ask(&site.far, at(HOST[0], 53)), "backend");
     assert_eq!(ask_again(), "backend");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_port_that_other_software_translates_stays_its_own() {
+    let site = Site::new("nodeport", 1);
+    site.sh(&format!(
+        "nft add table ip kube
+         nft add chain ip kube pre '{{ type nat hook prerouting priority -100; }}'
+         nft add rule ip kube pre tcp dport 443 dnat to {}:{ECHO}",
+        LAN[0]
+    ));
+    let network = site.start();
+    site.publish(&network, &[publication(Protocol::Tcp, 443)]);
+    assert_eq!(call(&site.far, at(HOST[0], 443)), "lan");
 }

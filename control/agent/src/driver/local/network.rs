@@ -27,6 +27,7 @@ mod resolver;
 mod ruleset;
 mod session;
 mod state;
+mod taken;
 mod veth;
 
 use std::{

@@ -122,7 +122,7 @@ pub(super) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
         containers: ContainerHost::open(config, &data, hosts.clone()).map_err(data_dir)?,
         volumes: VolumeStore::open(&data).map_err(data_dir)?,
         nodes: nodes(config)?,
-        networks: networks(config, &dir, &hosts)?,
+        networks: networks(config, &dir, &data, &hosts)?,
         cgroups,
         recorder,
         statuses: watch::Sender::new(Statuses::new()),
@@ -204,6 +204,7 @@ fn nodes(config: &LocalConfig) -> Result<BTreeMap<String, Plugin>, LocalError> {
 fn networks(
     config: &LocalConfig,
     run_dir: &Path,
+    data_dir: &Path,
     hosts: &watch::Sender<Hosts>,
 ) -> Result<BTreeMap<String, Network>, LocalError> {
     let mut networks = BTreeMap::new();
@@ -212,6 +213,9 @@ fn networks(
             node: node.name.clone(),
             netns: node.netns.clone(),
             state_file: run_dir.join("network").join(format!("{}.json", node.name)),
+            taken_file: data_dir
+                .join("taken-ports")
+                .join(format!("{}.json", node.name)),
             egress: config.egress,
         };
         let (hosts, name) = (hosts.clone(), node.name.clone());

@@ -46,8 +46,7 @@ impl Traffic {
     pub(super) async fn admit(&self) -> Blocked {
         let mut blocked = Blocked::default();
         for (family, tool) in [("ip", "iptables"), ("ip6", "ip6tables")] {
-            let tables = fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"));
-            if !tables.is_ok_and(|tables| tables.lines().any(|table| table == "filter")) {
+            if !has_legacy_filter(family) {
                 continue;
             }
             for chain in IPTABLES_CHAINS {
@@ -177,6 +176,12 @@ impl Traffic {
             ports: link.map(|link| reason(link, &["ct status dnat"])),
         }
     }
+}
+
+/// True if legacy iptables filters the family `ip` or `ip6`.
+pub(super) fn has_legacy_filter(family: &str) -> bool {
+    let tables = fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"));
+    tables.is_ok_and(|tables| tables.lines().any(|table| table == "filter"))
 }
 
 /// The foreign base chains on the forward and input hooks.

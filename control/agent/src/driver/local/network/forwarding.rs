@@ -26,12 +26,20 @@ pub(super) struct Forwarding {
     /// `ip_forward` was set at the last check.
     was_ipv4_router: bool,
     pub(super) has_ipv6: bool,
+    /// [`Host::has_ipv6_containers`] at the last check.
+    #[serde(default)]
+    had_ipv6_containers: bool,
 }
 
 impl Forwarding {
     /// Notes the switches that are to be turned on, and forgets those that others have turned on since.
     pub(super) fn plan(&mut self, host: &Host) {
         self.yield_to_others();
+        let has_containers = host.has_ipv6_containers();
+        if has_containers && !self.had_ipv6_containers {
+            self.has_ipv6 = false;
+        }
+        self.had_ipv6_containers = has_containers;
         self.ipv4_links
             .retain(|link| sysctl(&switch4(link)).is_some());
         for (name, link) in &host.links {

@@ -33,6 +33,8 @@ const RANGES: [Ipv4Net; 4] = [
 ];
 /// Shorter prefixes are default routes, like the two halves that VPNs add.
 const MIN_NETWORK_PREFIX: u8 = 8;
+/// The links of Podman and of CNI plugins begin with these. They write `all/forwarding` only if it is off.
+const CONTAINER_LINKS: [&str; 3] = ["podman", "cni", "cali"];
 const ETHERNET_MTU: u32 = 1_500;
 /// Linux turns IPv6 off on a link below this (RFC 8200, section 5).
 const MIN_MTU: u32 = 1_280;
@@ -123,6 +125,14 @@ impl Host {
     pub(super) fn has_ipv6(&self) -> bool {
         self.uplink_routes()
             .any(|route| route.prefix.addr().is_ipv6())
+    }
+
+    /// True if other software's containers need IPv6 forwarding, and would find it on without leaving a trace.
+    pub(super) fn has_ipv6_containers(&self) -> bool {
+        self.uplink_routes().any(|route| {
+            route.prefix.addr().is_ipv6()
+                && CONTAINER_LINKS.iter().any(|it| route.link.starts_with(it))
+        })
     }
 
     pub(super) fn is_local(&self, address: IpAddr) -> bool {

@@ -13,6 +13,7 @@ use control_core::{
     goal::runtime::Egress,
     publish::{PortStatus, Publication},
 };
+use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::{mpsc::UnboundedReceiver, watch};
 
 use super::{
@@ -36,6 +37,8 @@ pub struct Settings {
     pub netns: Option<PathBuf>,
     /// Should be on a file system that a reboot clears.
     pub state_file: PathBuf,
+    /// Lists the ordered ports that other programs have. Should survive a reboot.
+    pub taken_file: PathBuf,
     /// `driver.local.egress`.
     pub egress: Egress,
 }
@@ -59,8 +62,8 @@ pub(super) enum Order {
 pub(super) struct Node {
     settings: Settings,
     store: Store,
-    /// The namespace's inode, the session in it, and the thread's stay there.
-    session: Option<(u64, Session, Option<NetnsGuard>)>,
+    /// The namespace's inode, the session in it, the thread's stay there, and the lock that keeps other agents out.
+    session: Option<(u64, Session, Option<NetnsGuard>, Flock<File>)>,
     /// The time of the next sync even if nothing changes.
     due: Option<Instant>,
     warnings: watch::Sender<Warnings>,
@@ -108,7 +111,7 @@ impl Node {
                         done,
                     } => {
                         waiting.push(done);
-                        if let Some((_, session, _)) = &mut self.session {
+                        if let Some((_, session, ..)) = &mut self.session {
                             session.forget(&pod);
                         }
                         state.instances.insert(pod, instance);
@@ -178,7 +181,7 @@ impl Node {
             return Ok(Some(Failures::default()));
         }
         let is_new = self.follow_netns()?;
-        let (_, session, _) = self.session.as_mut().expect("following opens a session");
+        let (_, session, ..) = self.session.as_mut().expect("following opens a session");
         let has_changed = session.poll(&self.store.state, self.settings.netns.as_deref());
         if !is_new && !has_changed && self.due.is_none_or(|due| Instant::now() < due) {
             return Ok(None);
@@ -211,6 +214,12 @@ impl Node {
         }
         self.session = None;
         let netns = File::open(path).map_err(missing)?;
+        // Two agents would remove each other's links and rules, and turn off forwarding that the other needs.
+        let netns = Flock::lock(netns, FlockArg::LockExclusiveNonblock).map_err(|_| {
+            io::Error::other(
+                "another agent or worker manages this node's network: stop one of them",
+            )
+        })?;
         let guard = self
             .settings
             .netns
@@ -223,7 +232,12 @@ impl Node {
         if state.netns_id != id {
             (state.netns_id, state.forwarding) = (id, Forwarding::default());
         }
-        self.session = Some((inode, Session::open()?, guard));
+        self.session = Some((
+            inode,
+            Session::open(&self.settings.taken_file)?,
+            guard,
+            netns,
+        ));
         Ok(true)
     }
 

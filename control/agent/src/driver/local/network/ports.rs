@@ -4,48 +4,108 @@ use std::{
     collections::BTreeMap,
     fs, io,
     net::{Ipv6Addr, SocketAddr, SocketAddrV6},
-    path::PathBuf,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
 };
 
 use control_core::{goal::Protocol, publish::Publication};
+use tokio::sync::Semaphore;
 
-use super::{relay::Relay, ruleset::Redirect};
+use super::{
+    relay::{self, Relay},
+    ruleset::Redirect,
+    taken::{Key, TakenPorts, essential_user},
+};
 
 /// The state column of a listener in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// Each ordered port's socket, or the reason why it has none.
-#[derive(Debug, Default)]
-pub(super) struct Ports(BTreeMap<(Protocol, u16), Result<Relay, String>>);
+#[derive(Debug)]
+pub(super) struct Ports {
+    /// Each ordered port's socket, or the reason why it has none.
+    relays: BTreeMap<Key, Result<Relay, String>>,
+    taken: TakenPorts,
+    /// Cached, because finding a port's holder reads every process's descriptors.
+    holders: BTreeMap<Key, String>,
+    /// Shared by all relays, so that clients cannot use up the agent's descriptors and memory.
+    slots: Arc<Semaphore>,
+}
 
 impl Ports {
+    pub(super) fn new(taken_file: &Path) -> Self {
+        Self {
+            relays: BTreeMap::new(),
+            taken: TakenPorts::load(taken_file, Instant::now()),
+            holders: BTreeMap::new(),
+            slots: relay::slots(),
+        }
+    }
+
     /// Binds the ports that are free, and releases those that are no longer ordered.
     pub(super) fn reserve(&mut self, publications: &[Publication]) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut before = std::mem::take(&mut self.relays);
         for publication in publications {
             let key = (publication.protocol, publication.port);
+            if self.relays.contains_key(&key) {
+                continue;
+            }
             let relay = match before.remove(&key) {
                 Some(Ok(relay)) => Ok(relay),
-                previous => bind(publication).map_err(|error| {
-                    // Finding the holder reads every process's descriptors.
-                    let known = previous.and_then(Result::err);
-                    known.unwrap_or_else(|| explain(publication, &error))
-                }),
+                _ => self.open(publication),
             };
             if let Ok(relay) = &relay {
                 relay.set_targets(targets(publication));
             }
-            self.0.entry(key).or_insert(relay);
+            self.relays.insert(key, relay);
         }
+        for key in before.into_keys() {
+            self.taken.remove(key);
+        }
+    }
+
+    fn open(&mut self, publication: &Publication) -> Result<Relay, String> {
+        let (key, now) = ((publication.protocol, publication.port), Instant::now());
+        let port = match key {
+            (Protocol::Tcp, port) => format!("TCP port {port}"),
+            (Protocol::Udp, port) => format!("UDP port {port}"),
+        };
+        if let Some(user) = essential_user(key) {
+            return Err(format!(
+                "{port} is reserved for {user} on hosts: publish another port"
+            ));
+        }
+        // A trial bind could itself stand in the way of the returning server.
+        if !(self.taken.contains(key) && has_server(key)) {
+            self.holders.remove(&key);
+            if self.taken.is_kept(key, now) {
+                return Err(format!(
+                    "{port} is kept for the program that had it: it opens within a minute unless that returns"
+                ));
+            }
+            match bind(publication, self.slots.clone()) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                bound => {
+                    self.taken.remove(key);
+                    return bound.map_err(|error| format!("failed to open {port}: {error}"));
+                }
+            }
+        }
+        self.taken.insert(key, now);
+        let find = || holder(key).unwrap_or_else(|| "another program".to_owned());
+        let holder = self.holders.entry(key).or_insert_with(find);
+        Err(format!(
+            "{port} is taken by {holder}: stop it, or publish another port"
+        ))
     }
 
     /// Makes the next [`Ports::reserve`] look up the holders again.
     pub(super) fn forget_holders(&mut self) {
-        self.0.retain(|_, relay| relay.is_ok());
+        self.holders.clear();
     }
 
     pub(super) fn error(&self, publication: &Publication) -> Option<&String> {
-        let relay = self.0.get(&(publication.protocol, publication.port))?;
+        let relay = self.relays.get(&(publication.protocol, publication.port))?;
         relay.as_ref().err()
     }
 
@@ -74,32 +134,37 @@ fn targets(publication: &Publication) -> Vec<SocketAddr> {
     targets
 }
 
-fn bind(publication: &Publication) -> io::Result<Relay> {
+fn bind(publication: &Publication, slots: Arc<Semaphore>) -> io::Result<Relay> {
     if publication.port == 0 || publication.vips.is_empty() {
         return Err(io::Error::other("the order lacks a port or a VIP"));
     }
     let any = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, publication.port, 0, 0);
-    Relay::bind(publication.protocol, any, |_| false)
+    Relay::bind(publication.protocol, any, |_| false, slots)
 }
 
-fn explain(publication: &Publication, error: &io::Error) -> String {
-    let (table, name) = match publication.protocol {
-        Protocol::Tcp => ("tcp", "TCP"),
-        Protocol::Udp => ("udp", "UDP"),
+/// The namespace's sockets of both families (proc_net(5)).
+fn socket_tables(protocol: Protocol) -> String {
+    let names = match protocol {
+        Protocol::Tcp => ["tcp", "tcp6"],
+        Protocol::Udp => ["udp", "udp6"],
     };
-    let port = publication.port;
-    if error.kind() != io::ErrorKind::AddrInUse {
-        return format!("failed to open {name} port {port}: {error}");
-    }
-    let holder = holder(table, port).unwrap_or_else(|| "another program".to_owned());
-    format!("{name} port {port} is taken by {holder}: stop it, or publish another port")
+    let tables = names.map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")));
+    tables.into_iter().flatten().collect()
 }
 
-/// The name and PID of a process with a socket on that port (proc_net(5)).
-fn holder(table: &str, port: u16) -> Option<String> {
-    let tables = [table.to_owned(), format!("{table}6")];
-    let tables = tables.map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")));
-    let tables: String = tables.into_iter().flatten().collect();
+/// True if the port has a TCP listener or a UDP socket.
+fn has_server((protocol, port): Key) -> bool {
+    let suffix = format!(":{port:04X}");
+    socket_tables(protocol).lines().any(|line| {
+        let columns: Vec<_> = line.split_whitespace().take(4).collect();
+        matches!(columns[..], [_, local, _, state]
+            if local.ends_with(&suffix) && (protocol == Protocol::Udp || state == LISTEN))
+    })
+}
+
+/// The name and PID of a process with a socket on that port.
+fn holder((protocol, port): Key) -> Option<String> {
+    let tables = socket_tables(protocol);
     let link = PathBuf::from(format!("socket:[{}]", socket_inode(&tables, port)?));
     let pids = fs::read_dir("/proc").ok()?.flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -126,4 +191,41 @@ fn socket_inode(tables: &str, port: u16) -> Option<&str> {
         (local.ends_with(&suffix) && inode != "0").then_some((state != LISTEN, inode))
     });
     sockets.min().map(|(_, inode)| inode)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn neither_ssh_nor_a_restarting_server_loses_its_port() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let orders = [22, server.local_addr().unwrap().port()].map(|port| Publication {
+            service: "default/shop/web".to_owned(),
+            protocol: Protocol::Tcp,
+            port,
+            vips: vec!["127.0.0.1".parse().unwrap()],
+            vip_port: 80,
+        });
+        let file = dir.path().join("taken.json");
+        let mut ports = Ports::new(&file);
+        ports.reserve(&orders);
+        assert!(
+            ports
+                .error(&orders[0])
+                .unwrap()
+                .contains("reserved for SSH")
+        );
+        assert!(ports.error(&orders[1]).unwrap().contains("is taken by"));
+
+        // After a reboot, the agent comes first, and has an instance before it has orders.
+        drop(server);
+        let mut ports = Ports::new(&file);
+        ports.reserve(&[]);
+        ports.reserve(&orders);
+        assert_eq!(ports.redirects(&orders), []);
+    }
 }

@@ -6,7 +6,7 @@ use std::{
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
     os::fd::AsRawFd,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -18,10 +18,11 @@ use nix::{
         SockaddrIn6, bind, getsockname, listen, recvmsg, sendmsg, setsockopt, socket, sockopt,
     },
 };
+use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::Interest,
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::watch,
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -31,6 +32,8 @@ use super::kernel::Task;
 /// Limits per relay. Further connections wait, and a further UDP client replaces the least recent one.
 const MAX_CONNECTIONS: usize = 1_024;
 const MAX_UDP_CLIENTS: usize = 256;
+/// The limit for relays that share their slots. A connection has 16 KiB of buffers.
+const MAX_SLOTS: u64 = 2_048;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after an error such as a lack of file descriptors.
@@ -40,6 +43,12 @@ const MAX_DATAGRAM_BYTES: usize = 65_535;
 /// Turns a datagram that its target refused into an answer for the client; false if there is none.
 pub(super) type Refusal = fn(&mut [u8]) -> bool;
 type Targets = watch::Receiver<Vec<SocketAddr>>;
+
+/// One slot per connection or UDP client. At two descriptors each, they take at most a quarter of the process's.
+pub(super) fn slots() -> Arc<Semaphore> {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    Arc::new(Semaphore::new((descriptors / 8).min(MAX_SLOTS) as usize))
+}
 
 #[derive(Debug)]
 pub(super) struct Relay {
@@ -54,6 +63,7 @@ impl Relay {
         protocol: Protocol,
         address: SocketAddrV6,
         refusal: Refusal,
+        slots: Arc<Semaphore>,
     ) -> io::Result<Self> {
         let kind = match protocol {
             Protocol::Tcp => SockType::Stream,
@@ -72,12 +82,16 @@ impl Relay {
             Protocol::Tcp => {
                 setsockopt(&socket, sockopt::KeepAlive, &true)?;
                 listen(&socket, Backlog::MAXCONN)?;
-                Task::spawn(serve_tcp(TcpListener::from_std(socket.into())?, current))
+                Task::spawn(serve_tcp(
+                    TcpListener::from_std(socket.into())?,
+                    current,
+                    slots,
+                ))
             }
             Protocol::Udp => {
                 setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
                 let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-                Task::spawn(serve_udp(socket, current, refusal))
+                Task::spawn(serve_udp(socket, current, refusal, slots))
             }
         };
         Ok(Self {
@@ -93,20 +107,23 @@ impl Relay {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, targets: Targets) {
+async fn serve_tcp(listener: TcpListener, targets: Targets, slots: Arc<Semaphore>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((client, _)) => _ = connections.spawn(connect(client, targets.borrow().clone())),
+                Ok((client, _)) => match slots.clone().try_acquire_owned() {
+                    Ok(slot) => _ = connections.spawn(connect(client, targets.borrow().clone(), slot)),
+                    Err(_) => reset(&client),
+                },
                 Err(_) => sleep(RETRY_DELAY).await,
             },
         }
     }
 }
 
-async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>) {
+async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>, _slot: OwnedSemaphorePermit) {
     for target in targets {
         if let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await {
             let _ = client.set_nodelay(true).and(server.set_nodelay(true));
@@ -119,12 +136,16 @@ async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>) {
             break;
         }
     }
-    // A reset, so that the client does not take the failure for the end of the data.
+    reset(&client);
+}
+
+/// Makes the close a reset, so that the client does not take a failure for the end of the data.
+fn reset(client: &TcpStream) {
     let linger = nix::libc::linger {
         l_onoff: 1,
         l_linger: 0,
     };
-    let _ = setsockopt(&client, sockopt::Linger, &linger);
+    let _ = setsockopt(client, sockopt::Linger, &linger);
 }
 
 /// A UDP client and the local address that it sent to, which must be the source of its answers.
@@ -177,21 +198,29 @@ impl Client {
 /// One client's socket towards the target.
 struct Upstream {
     target: SocketAddr,
-    socket: Arc<UdpSocket>,
+    /// The task owns it, so that it closes when the client is idle.
+    socket: Weak<UdpSocket>,
     used: Instant,
     answers: Task,
 }
 
 impl Upstream {
-    async fn open(target: SocketAddr, client: Client, front: Arc<UdpSocket>) -> io::Result<Self> {
+    async fn open(
+        target: SocketAddr,
+        client: Client,
+        front: Arc<UdpSocket>,
+        slots: Arc<Semaphore>,
+    ) -> io::Result<Self> {
+        let slot = slots.try_acquire_owned().map_err(io::Error::other)?;
         let any = match target {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         };
-        let socket = Arc::new(UdpSocket::bind(SocketAddr::new(any, 0)).await?);
-        socket.connect(target).await?;
-        let back = socket.clone();
+        let back = Arc::new(UdpSocket::bind(SocketAddr::new(any, 0)).await?);
+        back.connect(target).await?;
+        let socket = Arc::downgrade(&back);
         let answers = Task::spawn(async move {
+            let _slot = slot;
             while let Ok(Ok(())) = timeout(UDP_IDLE_TIMEOUT, back.readable()).await {
                 // Idle clients hold no buffer.
                 let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
@@ -210,7 +239,12 @@ impl Upstream {
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, targets: Targets, refusal: Refusal) {
+async fn serve_udp(
+    socket: Arc<UdpSocket>,
+    targets: Targets,
+    refusal: Refusal,
+    slots: Arc<Semaphore>,
+) {
     let mut upstreams = BTreeMap::<Client, Upstream>::new();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
@@ -225,28 +259,55 @@ async fn serve_udp(socket: Arc<UdpSocket>, targets: Targets, refusal: Refusal) {
         upstreams.retain(|_, it| it.target == target && !it.answers.is_finished());
         let upstream = match upstreams.remove(&client) {
             Some(upstream) => Ok(upstream),
-            None => Upstream::open(target, client, socket.clone()).await,
+            None => {
+                if (upstreams.len() >= MAX_UDP_CLIENTS || slots.available_permits() == 0)
+                    && let Some((&oldest, _)) = upstreams.iter().min_by_key(|(_, it)| it.used)
+                {
+                    upstreams.remove(&oldest);
+                    // Its task frees the slot when it next runs.
+                    tokio::task::yield_now().await;
+                }
+                Upstream::open(target, client, socket.clone(), slots.clone()).await
+            }
         };
         let Ok(mut upstream) = upstream else {
             continue;
         };
+        let Some(back) = upstream.socket.upgrade() else {
+            continue;
+        };
         let datagram = &mut buffer[..length];
-        let _ = upstream.socket.send(datagram).await;
+        let _ = back.send(datagram).await;
         // The loopback refuses before `send` returns.
-        if upstream
-            .socket
-            .take_error()
-            .is_ok_and(|error| error.is_some())
-            && refusal(datagram)
-        {
+        if back.take_error().is_ok_and(|error| error.is_some()) && refusal(datagram) {
             client.send(&socket, datagram);
-        }
-        if upstreams.len() >= MAX_UDP_CLIENTS
-            && let Some((&oldest, _)) = upstreams.iter().min_by_key(|(_, it)| it.used)
-        {
-            upstreams.remove(&oldest);
         }
         upstream.used = Instant::now();
         upstreams.insert(client, upstream);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn relays_that_share_their_slots_refuse_a_connection_beyond_them() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let slots = Arc::new(Semaphore::new(1));
+        let relays = [(); 2].map(|()| {
+            let address = SocketAddrV6::new(Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 0, 0, 0);
+            let relay = Relay::bind(Protocol::Tcp, address, |_| false, slots.clone()).unwrap();
+            relay.set_targets(vec![server.local_addr().unwrap()]);
+            relay
+        });
+        let call = |relay: &Relay| TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port));
+        let _first = call(&relays[0]).await.unwrap();
+        let _served = server.accept().await.unwrap();
+        let second = async { call(&relays[1]).await?.read_u8().await };
+        let ended = timeout(Duration::from_secs(60), second).await.unwrap();
+        assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 }

@@ -14,7 +14,11 @@ use std::{
 use control_core::goal::Protocol;
 use nix::net::if_::if_nametoindex;
 
-use super::{relay::Relay, ruleset::Redirect, veth::GATEWAY};
+use super::{
+    relay::{self, Relay},
+    ruleset::Redirect,
+    veth::GATEWAY,
+};
 
 pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(super) const NO_EGRESS: &str = "# This instance has no egress, and so no name server.\n";
@@ -160,7 +164,9 @@ pub(super) struct DnsRelay([(Protocol, Relay); 2]);
 impl DnsRelay {
     pub(super) fn bind() -> io::Result<Self> {
         let address = SocketAddrV6::new(GATEWAY.to_ipv6_mapped(), 0, 0, 0);
-        let bind = |protocol| Relay::bind(protocol, address, refuse).map(|relay| (protocol, relay));
+        let bind = |protocol| {
+            Relay::bind(protocol, address, refuse, relay::slots()).map(|relay| (protocol, relay))
+        };
         Ok(Self([bind(Protocol::Udp)?, bind(Protocol::Tcp)?]))
     }
 

@@ -105,14 +105,15 @@ pub(super) fn render(
     let input = vec![format!(
         "ip daddr {GATEWAY} iifname != {own} iifname != \"lo\" drop"
     )];
+    // NAT comes after that of others (-100), whose ports may have no socket, like Kubernetes' node ports.
     let chains = [
         ("ports", "", redirects.iter().map(Redirect::rule).collect()),
         (
             "prerouting",
-            "type nat hook prerouting priority -100;",
+            "type nat hook prerouting priority -50;",
             to_ports(),
         ),
-        ("output", "type nat hook output priority -100;", to_ports()),
+        ("output", "type nat hook output priority -50;", to_ports()),
         ("input", "type filter hook input priority 0;", input),
         ("forward", "type filter hook forward priority 0;", forward),
         (
@@ -157,7 +158,9 @@ fn router_guard(host: &Host, forwarding: &Forwarding) -> Vec<String> {
             mac.join(":")
         ))
     });
-    bridged.chain(rules).collect()
+    // Docker may start while no agent runs that would lift the guard. Replies and others' NAT open no way by themselves.
+    let foreign = ["ct direction reply accept", "ct status dnat accept"].map(str::to_owned);
+    bridged.chain(foreign).chain(rules).collect()
 }
 
 /// The table as it was last written.

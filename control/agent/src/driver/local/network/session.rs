@@ -15,7 +15,7 @@ use control_core::publish::Publication;
 use super::{
     conntrack::Change,
     events::Events,
-    firewall::{Blocked, Traffic},
+    firewall::{self, Blocked, Traffic},
     host::Host,
     kernel::{Netlink, set_sysctl},
     mount,
@@ -28,6 +28,8 @@ use super::{
 
 /// Finds the changes that send no event: legacy iptables, and another holder of a taken port.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+/// Without legacy iptables, rules are checked on events, and this often. A check runs several programs.
+const RULES_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The reasons why instances have no egress, by pod name.
 pub(super) type Warnings = BTreeMap<String, String>;
@@ -46,6 +48,7 @@ pub(super) struct Session {
     routing_events: Events,
     nftables_events: Events,
     next_resync: Instant,
+    next_rules_check: Instant,
     /// The rules may have been changed by others since they were checked.
     has_unchecked_rules: bool,
     table: Table,
@@ -63,18 +66,19 @@ pub(super) struct Session {
 
 impl Session {
     /// Works on the calling thread's namespace.
-    pub(super) fn open() -> io::Result<Self> {
+    pub(super) fn open(taken_file: &Path) -> io::Result<Self> {
         Ok(Self {
             netlink: Netlink::open()?,
             routing_events: Events::of_routing(),
             nftables_events: Events::of_nftables(),
             next_resync: Instant::now() + RESYNC_INTERVAL,
+            next_rules_check: Instant::now() + RULES_INTERVAL,
             has_unchecked_rules: false,
             table: Table::default(),
             routing_error: None,
             redirects: Vec::new(),
             firewalls: None,
-            ports: Ports::default(),
+            ports: Ports::new(taken_file),
             links: BTreeMap::new(),
             resolver: Resolver::default(),
             dns_relay: None,
@@ -91,7 +95,8 @@ impl Session {
         }
         if Instant::now() >= self.next_resync {
             self.next_resync = Instant::now() + RESYNC_INTERVAL;
-            self.has_unchecked_rules = true;
+            self.has_unchecked_rules |= Instant::now() >= self.next_rules_check
+                || ["ip", "ip6"].into_iter().any(firewall::has_legacy_filter);
             self.ports.forget_holders();
         }
         self.has_unchecked_rules |= self.nftables_events.drain();
@@ -108,6 +113,7 @@ impl Session {
         store.save()?;
         let state = &store.state;
         if std::mem::take(&mut self.has_unchecked_rules) {
+            self.next_rules_check = Instant::now() + RULES_INTERVAL;
             self.table.verify().await;
             self.firewalls = None;
         }
@@ -169,7 +175,8 @@ impl Session {
     pub(super) async fn clear(&mut self, store: &mut Store) -> io::Result<()> {
         let host = Host::read(&self.netlink.handle).await?;
         let state = &mut store.state;
-        (self.ports, self.dns_relay) = (Ports::default(), None);
+        self.ports.reserve(&[]);
+        self.dns_relay = None;
         let removed = self.remove_links(state, &host).await;
         Traffic::default().admit().await;
         allow_localhost(state).and(state.forwarding.undo())?;
@@ -228,6 +235,10 @@ impl Session {
             Some((admitted, blocked)) if admitted == traffic => blocked,
             _ => traffic.admit().await,
         };
+        if blocked != Blocked::default() {
+            // The cause may be an iptables call that failed only once.
+            self.next_rules_check = Instant::now();
+        }
         self.firewalls = Some((traffic, blocked.clone()));
         blocked
     }
