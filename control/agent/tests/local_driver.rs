@@ -29,6 +29,8 @@ use weft_agent::{
     },
 };
 
+#[path = "local_driver/cgroups.rs"]
+mod cgroups;
 #[path = "local_driver/containers.rs"]
 mod containers;
 #[path = "local_driver/egress.rs"]
@@ -184,6 +186,7 @@ impl Drop for Site {
             }
             let _ = Command::new("umount").arg("-l").arg(netns).output();
         }
+        cgroups::clear(&self.path("run"));
         let _ = Command::new("ip")
             .args(["netns", "del", &self.node])
             .output();
@@ -355,6 +358,8 @@ fn an_instance_runs_in_its_own_namespace_with_its_own_hosts_file_and_serves() {
     let cgroups = site.cgroups(&id(1));
     for cgroup in &cgroups {
         assert!(cgroup.is_dir(), "{cgroup:?}");
+        let prefix = cgroups::prefix(&site.path("run"));
+        assert!(cgroup.to_str().unwrap().contains(&prefix), "{cgroup:?}");
     }
 
     let netns = site.pod(&id(1)).join("netns");

@@ -55,6 +55,7 @@ impl Machine {
         let plugin = dir.path().join("weft-cni");
         fs::write(&plugin, PLUGIN).unwrap();
         fs::set_permissions(&plugin, fs::Permissions::from_mode(0o755)).unwrap();
+        // The node is this machine, whose firewall and forwarding egress would change.
         let config = format!(
             "cluster: edge\n\
              facts: {{ tier: edge, region: AT, cpu_price_ueur_h: 1, cpu_power_mw: 1, carbon_g_kwh: 1 }}\n\
@@ -62,6 +63,7 @@ impl Machine {
                local:\n    \
                  run_dir: {run}\n    \
                  cni_plugin: {plugin}\n    \
+                 egress: none\n    \
                  nodes: [{{ name: n1, cni_socket: /nowhere, cpu: 2, memory: 1Gi }}]\n",
             run = dir.path().join("run").display(),
             plugin = plugin.display(),
@@ -150,6 +152,7 @@ impl Drop for Machine {
             let netns = self.pod(epoch).join("netns");
             let _ = Command::new("umount").arg("-l").arg(netns).output();
         }
+        crate::cgroups::clear(&self.dir.path().join("run"));
     }
 }
 

@@ -2,6 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
 mod authority;
+#[path = "../local_driver/cgroups.rs"]
+mod cgroups;
 mod doors;
 mod facts;
 mod fake;

@@ -18,7 +18,11 @@ fn list(bytes: u64) -> Vec<VolumeReport> {
         instance: 0,
         name: "data".parse().unwrap(),
     };
-    vec![VolumeReport { id, bytes, node: String::new() }]
+    vec![VolumeReport {
+        id,
+        bytes,
+        node: String::new(),
+    }]
 }
 
 async fn next_list(stream: &mut AgentStream) -> Vec<VolumeReport> {

@@ -14,8 +14,9 @@ use super::*;
 /// Gives the calling thread, and all that it starts, an `/etc` that it may change.
 fn private_etc() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
-    let script = "mount --make-rprivate /; mount -t tmpfs tmpfs /mnt; mkdir /mnt/upper /mnt/work
-                  mount -t overlay overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work /etc
+    let script = "mount --make-rprivate /; dir=$(mktemp -d); mount -t tmpfs tmpfs $dir; mkdir $dir/upper $dir/work
+                  mount -t overlay overlay -o lowerdir=/etc,upperdir=$dir/upper,workdir=$dir/work /etc
+                  umount -l $dir; rmdir $dir
                   rm -f /etc/resolv.conf; echo 'hosts: files dns' >/etc/nsswitch.conf";
     ok("sh", &["-ec", script]);
 }
