@@ -92,7 +92,8 @@ machine() {
 power() {
   local number pid
   number=$(tr abc 123 <<<"${1#host-}")
-  echo >"$dir/$1/power"
+  # The write would wait for ever if the host's machine has failed.
+  timeout 120 tee "$dir/$1/power" <<<on >/dev/null
   retry init "$1"
   pid=$(init "$1")
   (router sh -c "ip link delete $1 2>/dev/null; ip link add $1 up master lan type veth peer name eth0 netns $pid")

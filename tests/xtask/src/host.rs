@@ -50,9 +50,14 @@ impl Needs {
             ("/usr/share/tomcat10/bin/catalina.sh", "tomcat10"),
         ],
     };
-    /// The local driver's containers, and the program that its tests put into images.
+    /// The local driver's containers and pulls, and the programs that its tests use.
     pub(crate) const RUNTIME: Self = Self {
-        programs: &[("runc", "runc"), ("busybox", "busybox-static")],
+        programs: &[
+            ("runc", "runc"),
+            ("busybox", "busybox-static"),
+            ("kill", "procps"),
+            ("update-ca-certificates", "ca-certificates"),
+        ],
     };
     /// Serving images and running them.
     pub(crate) const REGISTRY: Self = Self {

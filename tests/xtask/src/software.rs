@@ -90,6 +90,7 @@ impl SoftwareArgs {
 
 /// Installs the software, builds Weft as the tests do, and runs the one on the other.
 pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
+    host::check(host::Needs::NETFILTER)?;
     host::check(host::Needs::SOFTWARE)?;
     let binaries = match (&args.lab.binaries, &args.base) {
         (Some(dir), _) => dir.clone(),

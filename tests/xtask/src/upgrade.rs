@@ -49,7 +49,7 @@ pub(crate) struct UpgradeArgs {
 
 /// Builds both versions and upgrades a lab from one to the other.
 pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
-    host::check(host::Needs::NETWORK)?;
+    host::check(host::Needs::NETFILTER)?;
     let commit = mixed::base(args.base.as_deref())?;
     let older = mixed::older(&commit)?;
     let newer = build::debug()?;

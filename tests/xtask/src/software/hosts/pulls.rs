@@ -62,8 +62,7 @@ fn moving_tag(stage: Stage<'_>, registry: &Registry, mut image: Image) -> Result
     stage.claim(
         "a replica that starts after the tag moved runs the same",
         || {
-            app.wait_for(&["scale", &service, "2"])?
-                .succeeded()?;
+            app.wait_for(&["scale", &service, "2"])?.succeeded()?;
             app.runs("nginx", 2, "1")
         },
     );
