@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+pub(crate) use self::install::Page;
 use crate::{
     arch::Arch,
     build::{self, Profile},
@@ -34,9 +35,12 @@ pub(crate) struct PackageArgs {
     /// Packages the binaries in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
-    /// Then runs docs/install.md with the packages on two fresh hosts; needs root.
+    /// Then runs the installation pages with the packages on three fresh hosts; needs root.
     #[arg(long)]
     test: bool,
+    /// Runs only this page.
+    #[arg(long, requires = "test")]
+    page: Option<Page>,
 }
 
 pub(crate) fn run(args: &PackageArgs) -> Result<()> {
@@ -54,18 +58,19 @@ pub(crate) fn run(args: &PackageArgs) -> Result<()> {
         println!("{}", package.display());
     }
     if args.test {
-        install::test(&packages)?;
+        install::test(&packages, args.page)?;
     }
     Ok(())
 }
 
-/// Packages the debug build and tests the packages.
-pub(crate) fn test() -> Result<()> {
+/// Packages the debug build and runs one page with the packages.
+pub(crate) fn test(page: Page) -> Result<()> {
     run(&PackageArgs {
         arch: Arch::HOST,
         profile: Profile::Release,
         binaries: Some(build::debug()?),
         test: true,
+        page: Some(page),
     })
 }
 

@@ -11,8 +11,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Adds what is too slow for CI: the demo, servers as host programs, outages, the long network stories, upgrades from each release, ten
-    /// minutes of faults and 1,000 seeds of the simulation.
+    /// Adds what is too slow for CI: the demo, servers as host programs, outages, the installation by hand, the long
+    /// network stories, upgrades from each release, ten minutes of faults and 1,000 seeds of the simulation.
     #[arg(long)]
     all: bool,
     /// Adds the demo.
@@ -84,10 +84,18 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         plain("network", None),
         plain("software --only images,hosts", None),
         plain("software --only trust,postgres,etcd", None),
-        special("package --test", || package::test().map(|()| Tally::PASSED)),
+        special("package --test --page install", || {
+            package::test(package::Page::Install).map(|()| Tally::PASSED)
+        }),
         plain("kubernetes test", no_kubernetes),
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only servers,outages", slow.clone()),
+        Suite {
+            skip: slow.clone(),
+            ..special("package --test --page install-manual", || {
+                package::test(package::Page::InstallManual).map(|()| Tally::PASSED)
+            })
+        },
         plain("network --long", slow.clone()),
         plain("sim --seeds 1000", slow.clone()),
         plain("faults --minutes 10 --debug", slow.clone()),
@@ -152,12 +160,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "8 passed, 0 failed, 9 skipped"),
-            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 10 skipped"),
-            (&demo, None, "", "9 passed, 0 failed, 8 skipped"),
-            (&all, None, "", "17 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "16 passed, 1 failed, 0 skipped"),
-            (&all, None, "verify", "0 passed, 1 failed, 16 skipped"),
+            (&CI, None, "", "8 passed, 0 failed, 10 skipped"),
+            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 11 skipped"),
+            (&demo, None, "", "9 passed, 0 failed, 9 skipped"),
+            (&all, None, "", "18 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "17 passed, 1 failed, 0 skipped"),
+            (&all, None, "verify", "0 passed, 1 failed, 17 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum;
 
 use crate::{build, debian::output, demo::report::Report, host, manual::Manual};
 
@@ -22,11 +23,22 @@ const C: &str = "host-c";
 
 type Story = fn(&mut Hosts) -> Result<()>;
 
-pub(super) fn test(packages: &[PathBuf]) -> Result<()> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Page {
+    Install,
+    InstallManual,
+}
+
+pub(super) fn test(packages: &[PathBuf], only: Option<Page>) -> Result<()> {
     host::check(host::Needs::CONTAINERS)?;
     host::check(host::Needs::REGISTRY)?;
-    test_page("docs/install.md", by_joining::STORIES, packages)?;
-    test_page("docs/install-manual.md", by_hand::STORIES, packages)
+    if only != Some(Page::InstallManual) {
+        test_page("docs/install.md", by_joining::STORIES, packages)?;
+    }
+    if only != Some(Page::Install) {
+        test_page("docs/install-manual.md", by_hand::STORIES, packages)?;
+    }
+    Ok(())
 }
 
 fn test_page(page: &str, stories: &[Story], packages: &[PathBuf]) -> Result<()> {
