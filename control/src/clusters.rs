@@ -338,7 +338,7 @@ fn node_holders(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
 fn warn_of_certificates(mesh: &str, holders: &[String]) {
     if !holders.is_empty() {
         eprintln!(
-            "warning: these keep their certificates, with which nodes can use the relays; unless they will return, revoke them:\n  \
+            "warning: these keep their certificates, with which nodes can use the relays, and join a later cluster of that name and receive its secrets; unless they will return, revoke them:\n  \
              for holder in {}; do weft certificate revoke weft://{mesh}/$holder; done",
             holders.join(" ")
         );

@@ -172,6 +172,13 @@ pub(super) fn scripted_agent(
     leads: &Leads,
     mut report: impl FnMut(&Assignments) -> Value + Send + 'static,
 ) -> Runtime {
+    // The leads drop the fields of a report that their level does not have yet, and this agent does not repeat it.
+    eventually(|| {
+        let level = &leads.answer(&["status"])["level"];
+        (*level == control_core::feature::LEVEL)
+            .then_some(())
+            .ok_or(level.to_string())
+    });
     cert(leads.dir.path(), "agent", "edge");
     let credentials = Credentials::load(&leads.dir.path().join("agent-edge")).unwrap();
     let lead = leads.addresses[0];

@@ -46,12 +46,6 @@ fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
     let mut leads = Leads::new();
     leads.lease = "60s";
     leads.start(true);
-    eventually(|| {
-        let level = &leads.answer(&["status"])["level"];
-        (*level == control_core::feature::LEVEL)
-            .then_some(())
-            .ok_or(level.to_string())
-    });
     let _agent = scripted_agent(&leads, two_hosts());
     let goal = GOAL.replace("NAME", "one")
         + "    - { name: db, command: [db], volumes: [{ name: data, mountPath: /data }] }\n";

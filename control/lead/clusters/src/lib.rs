@@ -26,7 +26,10 @@ use axum::{Router, extract::DefaultBodyLimit};
 use control_api::{
     announce::{MAX_ANNOUNCEMENT, registry_server::RegistryServer},
     call::{call_door_server::CallDoorServer, relay_door_server::RelayDoorServer},
-    join::{self, join_door_server::JoinDoorServer, membership_server::MembershipServer, renew_door_server::RenewDoorServer},
+    join::{
+        self, join_door_server::JoinDoorServer, membership_server::MembershipServer,
+        renew_door_server::RenewDoorServer,
+    },
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
 };
 use netmanager_api::identity::Credentials;
