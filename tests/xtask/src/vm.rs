@@ -59,7 +59,6 @@ pub(crate) struct VmArgs {
 
 pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
     host::check(host::Needs::GUESTS)?;
-    host::check(host::Needs::RUNTIME)?;
     let arch = args.arch.unwrap_or(Arch::HOST);
     host::provide(match arch {
         Arch::Amd64 => host::Needs::QEMU_AMD64,
