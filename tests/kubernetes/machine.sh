@@ -25,7 +25,7 @@ if [ "$m" = cp ]; then
     --cluster-signing-cert-file="$pki/ca.crt" --cluster-signing-key-file="$pki/ca.key" \
     --flex-volume-plugin-dir="$D/cp"
   start kube-scheduler --kubeconfig="$D/scheduler.kubeconfig" --leader-elect=false
-elif [ "$m" = host ]; then
+elif [ "$m" = plain ]; then
   mount -t bpf bpf /sys/fs/bpf
   mount -t tmpfs tmpfs /run
 else

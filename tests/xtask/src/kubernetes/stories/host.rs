@@ -37,13 +37,13 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     let (join, archive) = (join.trim(), archive.display());
     let variables =
         format!("PATH='{programs}':$PATH JOIN='{join}' LEADS={leads} ARCHIVE='{archive}'");
-    berlin.on("host", &format!("{variables}{START}"))?;
+    berlin.on("plain", &format!("{variables}{START}"))?;
     bed.soon("its node is ready", || {
         let nodes = bed.listed("nodes")?;
         let is_ready = nodes
             .iter()
             .any(|it| it["cluster"] == CLUSTER && it["ready"] == true);
-        ensure!(is_ready, "{}", berlin.on("host", "tail -n 3 /run/*.log")?);
+        ensure!(is_ready, "{}", berlin.on("plain", "tail -n 3 /run/*.log")?);
         Ok(())
     })?;
     load::under(bed, &[(SITE, 50)], || {
