@@ -15,7 +15,7 @@ const SLOT: &str = "shop/site/web/0";
 /// Joins with the string `$JOIN`, and starts the daemons as the units would. The cluster is too dear for anything to
 /// move there by itself, and takes no host programs, since this machine has an nginx of its own.
 const START: &str = r#"
-mkdir -p /run/weft
+mkdir -p /run/weft /run/root/agent/instances
 weft join --root /run/root --name rome-1 "$JOIN"
 cd /run/root/etc/weft
 sed -i -E 's/(cpu_price_ueur_h|carbon_g_kwh): .*/&000/' agent.yaml
@@ -50,7 +50,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         berlin.weft(&format!("migrate --wait {SLOT} --to {CLUSTER}"), "")?;
         bed.soon("the site runs in a container there, and in no pod", || {
             pods::ready(berlin, SITE_PODS, 0)?;
-            let root = berlin.weft(&format!("exec {SLOT} -- ls /bin/busybox /bin/nginx"), "")?;
+            let root = berlin.weft(&format!("exec {SITE} -- ls /bin/busybox /bin/nginx"), "")?;
             says(&root, "/bin/nginx")?;
             goals::serves(bed, SITE)
         })?;
