@@ -38,7 +38,7 @@ const SERVICE: &str = "
       ports: [{ name: http, port: 80 }]
       files:
         - path: /run/nginx.conf
-          content: 'daemon off; master_process off; pid /tmp/pid; events {} http { access_log off; server { listen 80; } }'
+          content: 'daemon off; master_process off; user root; pid /tmp/pid; events {} http { access_log off; server { listen 80; } }'
       ";
 const COMMAND: &str = "[nginx, -e, stderr, -c, /run/nginx.conf]";
 
