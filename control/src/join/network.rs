@@ -100,7 +100,7 @@ pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
     first.context("this host has no default route to take its address from: give --address")
 }
 
-/// Whether a link other than the default route's has this address; the NetManager would not find it by itself.
+/// True if a link other than the default route's has this address. The NetManager would not find it by itself.
 pub(crate) fn is_on_another_link(address: IpAddr) -> bool {
     addresses().is_ok_and(|(_, other)| other.contains(&address))
 }

@@ -157,7 +157,7 @@ impl Renewals {
         }
     }
 
-    /// Whether an agent or a node may ask again already; counts as asked.
+    /// Applies the rate limit of an agent or node: true if it may ask again. The call counts as a request.
     fn may_ask(&self, holder: &Role) -> bool {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.retain(|_, at| at.elapsed() < RENEWS);

@@ -75,7 +75,7 @@ impl CertificateInfo {
     /// The organisational unit in the subject of a certificate that its holder may not renew at a lead.
     pub const NOT_RENEWABLE: &str = "not renewable";
 
-    /// Whether a lead signed this presented certificate, and did not mark it as [`Self::NOT_RENEWABLE`].
+    /// True if a lead signed this presented certificate, and did not mark it as [`Self::NOT_RENEWABLE`].
     #[must_use]
     pub fn is_renewable(&self) -> bool {
         let Some(Ok((_, leaf))) = self.chain.first().map(|it| X509Certificate::from_der(it)) else {
