@@ -369,6 +369,7 @@ async fn accept(
                         let caller = Caller {
                             identity: shown.identity.clone(),
                             marks: shown.marks(),
+                            is_for_kubernetes: shown.is_for_kubernetes(),
                         };
                         let stream = VerifiedStream::new(
                             PrefaceTimeout::new(stream),
@@ -400,6 +401,7 @@ async fn accept(
 pub struct Caller {
     identity: Identity,
     marks: Vec<RevocationKey>,
+    is_for_kubernetes: bool,
 }
 
 /// A connection with its peer's identity.
@@ -413,10 +415,14 @@ impl Connection {
     /// A connection of a transport that authenticates its peer without a certificate.
     #[must_use]
     pub fn new(stream: Box<dyn LeadConnection>, identity: Identity) -> Self {
-        let marks = Vec::new();
+        let caller = Caller {
+            identity,
+            marks: Vec::new(),
+            is_for_kubernetes: false,
+        };
         Self {
             stream,
-            caller: Caller { identity, marks },
+            caller,
             _place: None,
         }
     }

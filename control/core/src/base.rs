@@ -542,6 +542,7 @@ impl KnowledgeBase {
             Command::WithdrawNodes { cluster } => self.withdraw_nodes(cluster),
             Command::JoinNode { node, join } => self.join_node(node, join),
             Command::RenewNode(renewal) => self.renew_node(renewal),
+            Command::SignNode(signing) => self.sign_node(signing),
             Command::NoteCertificate { cluster, ends_ms } => {
                 self.note_certificate(cluster, *ends_ms)
             }

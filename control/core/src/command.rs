@@ -13,7 +13,7 @@ use crate::{
     declared::Declaration,
     goal::Application,
     host::NodePath,
-    invitation::{Join, NodeRenewal, Renewal},
+    invitation::{Join, NodeRenewal, NodeSigning, Renewal},
     migration::Event,
     name::{AppName, Name, ServiceName, Slot},
     once::Once,
@@ -184,6 +184,7 @@ pub enum Command {
         join: Box<Join>,
     },
     RenewNode(Box<NodeRenewal>),
+    SignNode(Box<NodeSigning>),
     /// An agent has shown a certificate.
     NoteCertificate {
         cluster: Name,
@@ -306,6 +307,7 @@ impl Command {
             | Self::WithdrawNodes { .. }
             | Self::JoinNode { .. }
             | Self::RenewNode(_)
+            | Self::SignNode(_)
             | Self::NoteCertificate { .. }
             | Self::SetQuota { .. }
             | Self::RemoveQuota { .. }
@@ -413,6 +415,10 @@ impl Command {
             }
             Self::RenewNode(it) => {
                 format!("renew the certificate of node {}/{}", it.cluster, it.node)
+            }
+            Self::SignNode(it) => {
+                let NodeRenewal { cluster, node, .. } = &it.request;
+                format!("issue a certificate to node {cluster}/{node} on the agent's host")
             }
             Self::LeaveCluster { cluster } => format!("let cluster {cluster} leave"),
             Self::SetQuota { namespace, quota } => {

@@ -13,7 +13,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::nodes::{NodeInvitation, NodeInvitations, NodeRenewal};
+pub use self::{
+    agent_nodes::{AgentNodes, NodeSigning},
+    nodes::{NodeInvitation, NodeInvitations, NodeRenewal},
+};
 use crate::{
     base::{ClusterState, KnowledgeBase},
     command::{Applied, Outcome, Refusal},
@@ -22,6 +25,7 @@ use crate::{
     security::{check_hash, check_length},
 };
 
+mod agent_nodes;
 mod nodes;
 
 /// The limit on open invitations.
@@ -191,6 +195,7 @@ impl KnowledgeBase {
             return Ok(Applied::Unchanged);
         }
         let used = self.supersede(self.agent(cluster), join)?;
+        self.revoke_nodes_of(&self.agent(cluster));
         if let Some(invitation) = self.security.invitations.get_mut(cluster) {
             invitation.used = Some(used);
         }
@@ -257,8 +262,9 @@ impl KnowledgeBase {
         Ok(())
     }
 
-    /// Withdraws the invitation of the cluster whose agent is `holder`: it would readmit the revoked agent.
+    /// Ends what would readmit a revoked `holder`: invitations, and the nodes that an agent had signed.
     pub(crate) fn withdraw_of(&mut self, holder: &str) {
+        self.revoke_nodes_of(holder);
         self.withdraw_nodes_of(holder);
         let invited: Vec<Name> = self.security.invitations.keys().cloned().collect();
         for cluster in invited {

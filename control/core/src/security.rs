@@ -21,7 +21,7 @@ use crate::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome, Refusal},
     feature::Feature,
-    invitation::{Invitations, NodeInvitations},
+    invitation::{AgentNodes, Invitations, NodeInvitations},
     name::Name,
 };
 
@@ -56,6 +56,9 @@ pub struct Security {
     /// The tokens with which hosts join a cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_invitations: NodeInvitations,
+    /// The nodes that are revoked with their agent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub agent_nodes: AgentNodes,
     /// The last changes, oldest first.
     #[serde(default)]
     pub audit: VecDeque<AuditRecord>,
@@ -140,6 +143,10 @@ impl Security {
         }
         let certificates = Arc::make_mut(&mut self.certificates);
         certificates.extend((*older.certificates).clone());
+        for (agent, nodes) in &older.agent_nodes {
+            let known = self.agent_nodes.entry(agent.clone()).or_default();
+            known.extend(nodes.iter().cloned());
+        }
         self
     }
 

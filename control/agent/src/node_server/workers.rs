@@ -16,7 +16,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{HANDSHAKE, NodeServer};
+use super::{Caller, HANDSHAKE, NodeServer};
 use crate::{
     calls::CALLS,
     event::{Downlink, Event, WorkerSenders},
@@ -27,6 +27,20 @@ const READ_INTERVAL: Duration = Duration::from_millis(10);
 
 type Outgoing = mpsc::Sender<Result<ToWorker, Status>>;
 
+impl NodeServer {
+    /// Authorizes a worker and returns its node's name.
+    fn admit_worker(&self, caller: Option<&Caller>) -> Result<String, Status> {
+        let node = self.identify(caller)?;
+        // An agent gets these for any name, and they outlast its revocation.
+        if caller.is_some_and(|it| it.is_for_kubernetes) {
+            return Err(Status::permission_denied(format!(
+                "the certificate of {node} is for a Kubernetes node: a worker gets one by weft node join"
+            )));
+        }
+        Ok(node)
+    }
+}
+
 #[tonic::async_trait]
 impl Workers for NodeServer {
     type FollowStream = ReceiverStream<Result<ToWorker, Status>>;
@@ -35,7 +49,7 @@ impl Workers for NodeServer {
         &self,
         request: Request<Streaming<FromWorker>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let node = self.identify(request.extensions().get());
+        let node = self.admit_worker(request.extensions().get());
         let node = node.inspect_err(|status| {
             tracing::warn!(reason = status.message(), "refused a worker");
         })?;

@@ -1,6 +1,6 @@
 //! An agent and a real worker with a fake driver.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes as Data;
 use control_api::{
@@ -13,14 +13,17 @@ use control_core::{
     publish::Publication,
     volume::{VolumeId, VolumeReport},
 };
-use netmanager_api::identity::Role;
+use netmanager_api::identity::{CertificateInfo, Credentials, Role};
 use weft_agent::{
     store::{Folder, StoreError},
     worker::{TlsAgentConnector, Worker, WorkerNode},
 };
 
 use super::*;
-use crate::fake::{AgentStream, CallEnds};
+use crate::{
+    fake::{AgentStream, CallEnds},
+    log::Log,
+};
 
 /// A worker of node w1 that runs until it is ended.
 struct RunningWorker {
@@ -30,9 +33,17 @@ struct RunningWorker {
 
 impl RunningWorker {
     fn start(authority: &Authority, state: &str, agent: SocketAddr, driver: &FakeDriver) -> Self {
-        let credentials = authority.issue("node/edge/w1");
-        let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Agent { .. }));
         let dir = authority.dir().join(state);
+        Self::start_as(&authority.issue("node/edge/w1"), dir, agent, driver)
+    }
+
+    fn start_as(
+        credentials: &Credentials,
+        dir: PathBuf,
+        agent: SocketAddr,
+        driver: &FakeDriver,
+    ) -> Self {
+        let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Agent { .. }));
         let worker = Worker {
             node: WorkerNode {
                 name: "w1".to_owned(),
@@ -288,4 +299,21 @@ async fn a_revoked_worker_stops_its_instance_which_runs_on_another_host() {
     revoking.await;
     hosts.driver.reaches(&id(1), State::Stopping).await;
     hosts.agent.driver.reaches(&id(1), State::Starting).await;
+}
+
+#[tokio::test]
+async fn the_certificate_of_a_kubernetes_node_admits_no_worker() {
+    Log::start();
+    let authority = Authority::new();
+    let lead = FakeLead::start(&authority.issue("lead/a")).await;
+    let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+    let dir = authority.forge("node/edge/w1", "marked", |params| {
+        let unit = rcgen::DnType::OrganizationalUnitName;
+        params
+            .distinguished_name
+            .push(unit, CertificateInfo::NOT_RENEWABLE);
+    });
+    let credentials = Credentials::load(&dir).unwrap();
+    let _worker = RunningWorker::start_as(&credentials, dir, agent.door, &FakeDriver::new());
+    Log::says(&["refused a worker", "is for a Kubernetes node"]).await;
 }

@@ -44,7 +44,7 @@ pub struct NodeRenewal {
     pub shown_issued_ms: u64,
 }
 
-fn refused(cluster: &Name, why: String) -> Refusal {
+pub(super) fn refused(cluster: &Name, why: String) -> Refusal {
     Refusal::NodeRefused {
         cluster: cluster.clone(),
         why,
@@ -177,6 +177,7 @@ impl KnowledgeBase {
             return Ok(Applied::Unchanged);
         }
         let used = self.supersede(self.node_identity(&join.cluster, node), join)?;
+        self.release_node(&join.cluster, node);
         if let Some(invitation) = self.security.node_invitations.get_mut(&join.hash) {
             invitation.used = Some((node.clone(), used));
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!  JoinRequest{cluster, secret, request} --> the token counts? --> sign --> Join in the log --> what stands there is the answer
 //!  RenewRequest{request}, by certificate ----------------------> sign --> Renew in the log -> the answer
-//!  NodeRequest{node, request}, by the agent's certificate ------> sign --> the answer
+//!  NodeRequest{node, request}, by the agent's certificate ------> sign --> for its own host, SignNode in the log --> the answer
 //! ```
 //!
 //! A certificate for a token or a renewal is released only after the commit. Of two requests with one token only one wins.
@@ -22,7 +22,7 @@ use control_core::{
     base::KnowledgeBase,
     command::{Command, Outcome, Refusal},
     feature::Feature,
-    invitation::{Join, Renewal},
+    invitation::{Join, NodeRenewal, NodeSigning, Renewal},
     name::{Name, NameError},
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
@@ -171,8 +171,7 @@ impl Renewals {
 impl RenewDoor for Renewals {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Certificate>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
-        let shown = request.extensions().get::<Arc<CertificateInfo>>().cloned();
-        let shown = shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
+        let shown = shown_in(&request)?;
         if !self.may_ask(&agent(&cluster)) {
             return Err(Status::resource_exhausted(format!(
                 "cluster {cluster} has asked a moment ago"
@@ -194,22 +193,15 @@ impl RenewDoor for Renewals {
         request: Request<NodeRequest>,
     ) -> Result<Response<Certificate>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
+        let shown = shown_in(&request)?;
         let said = request.into_inner();
-        let node = said.node;
-        if !is_node_name(&node) {
+        let node = &said.node;
+        if !is_node_name(node) {
             return Err(Status::invalid_argument(format!(
                 "{node:?} is no node's name: use a-z, 0-9, '-' and '.'"
             )));
         }
-        let role = Role::Node {
-            cluster: cluster.to_string(),
-            node: node.clone(),
-        };
-        let renewable = match said.is_renewable {
-            true => Renewable::Yes,
-            false => Renewable::No,
-        };
-        let signed = issue(&self.lead, role, &said.request, renewable);
+        let signed = sign_node(&self.lead, &cluster, &shown, &said).await;
         match &signed {
             Ok(_) => tracing::info!(%cluster, node, "a node gets a certificate"),
             Err(status) => {
@@ -220,6 +212,40 @@ impl RenewDoor for Renewals {
         let chain = signed?.chain;
         Ok(Response::new(Certificate { chain }))
     }
+}
+
+fn shown_in<T>(request: &Request<T>) -> Result<Arc<CertificateInfo>, Status> {
+    let shown = request.extensions().get::<Arc<CertificateInfo>>().cloned();
+    shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))
+}
+
+async fn sign_node(
+    lead: &Lead,
+    cluster: &Name,
+    shown: &CertificateInfo,
+    said: &NodeRequest,
+) -> Result<IssuedCertificate, Status> {
+    let role = Role::Node {
+        cluster: cluster.to_string(),
+        node: said.node.clone(),
+    };
+    if !said.is_renewable {
+        return issue(lead, role, &said.request, Renewable::No);
+    }
+    let request = NodeRenewal {
+        cluster: cluster.clone(),
+        node: parse_name(&said.node)?,
+        shown: shown.fingerprint.clone(),
+        shown_issued_ms: shown.issued_ms,
+    };
+    check_level(lead, Feature::Hosts)?;
+    // The join of a moment ago may have revoked this name, and the certificate must be dated after that.
+    lead.catch_up().await.map_err(unavailable)?;
+    let issued = issue(lead, role, &said.request, Renewable::Yes)?;
+    let issued_ms = issued.shown.issued_ms;
+    let signing = Box::new(NodeSigning { request, issued_ms });
+    commit(lead, cluster, Command::SignNode(signing)).await?;
+    Ok(issued)
 }
 
 async fn renew(

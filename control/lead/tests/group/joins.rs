@@ -246,7 +246,7 @@ async fn an_agent_gets_certificates_for_the_nodes_of_its_own_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_s_node_renews_its_own_certificate_until_its_name_is_revoked() {
+async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
     let mesh = start(&["a"], &["a"]).await;
     invite(&mesh, "a", "dune", '1').await;
     let (key, request) = new_key();
@@ -287,7 +287,7 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_name_is_revoked() {
             .await
     };
     assert!(status().await.unwrap().into_inner().not_ready.is_some());
-    let body = r#"{"holder":"weft://demo/node/dune/host"}"#;
+    let body = r#"{"holder":"weft://demo/agent/dune"}"#;
     let _: (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
     status().await.unwrap_err();
     mesh.end().await;

@@ -78,11 +78,17 @@ impl CertificateInfo {
     /// True if a lead signed this presented certificate, and did not mark it as [`Self::NOT_RENEWABLE`].
     #[must_use]
     pub fn is_renewable(&self) -> bool {
-        let Some(Ok((_, leaf))) = self.chain.first().map(|it| X509Certificate::from_der(it)) else {
-            return false;
-        };
-        let mut units = leaf.subject().iter_organizational_unit();
-        self.is_signed_by_a_lead() && !units.any(|it| it.as_str() == Ok(Self::NOT_RENEWABLE))
+        self.is_signed_by_a_lead() && !self.is_for_kubernetes()
+    }
+
+    /// True if this presented certificate is marked as [`Self::NOT_RENEWABLE`], as those of Kubernetes nodes are.
+    #[must_use]
+    pub fn is_for_kubernetes(&self) -> bool {
+        let leaf = self.chain.first().map(|it| X509Certificate::from_der(it));
+        leaf.and_then(Result::ok).is_some_and(|(_, leaf)| {
+            let mut units = leaf.subject().iter_organizational_unit();
+            units.any(|it| it.as_str() == Ok(Self::NOT_RENEWABLE))
+        })
     }
 
     /// Parses a chain, leaf first. The earliest expiry in the chain applies.

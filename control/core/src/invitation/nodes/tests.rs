@@ -2,6 +2,7 @@ use super::*;
 use crate::{
     command::Command,
     host::ManagedBy,
+    invitation::NodeSigning,
     report::{NodeReport, Report, Tier},
     world::{apply, facts, founded, name},
 };
@@ -183,6 +184,60 @@ fn a_revoked_node_is_not_renewed_and_its_name_may_join_again() {
     assert_refused(join(&mut base, 5_000, "n", ('a', '1')), "is unknown");
     join(&mut base, 5_000, "n", ('b', '2')).unwrap();
     apply(&mut base, 6_000, renew(5_000)).unwrap();
+}
+
+/// The agent of edge, with a certificate of `agent_ms`, has one signed for `node`.
+fn sign(base: &mut KnowledgeBase, at_ms: u64, node: &str, agent_ms: u64) -> Outcome {
+    let signing = NodeSigning {
+        request: NodeRenewal {
+            cluster: name("edge"),
+            node: name(node),
+            shown: hash('e'),
+            shown_issued_ms: agent_ms,
+        },
+        issued_ms: at_ms,
+    };
+    apply(base, at_ms, Command::SignNode(Box::new(signing)))
+}
+
+#[test]
+fn the_nodes_that_an_agent_had_signed_end_with_it() {
+    let revoke = Command::RevokeCertificate {
+        holder: "weft://test/agent/edge".to_owned(),
+        certificate: None,
+    };
+    for end in [revoke, Command::Join(signed("edge", 'd', '1', 9_000))] {
+        let mut base = invited();
+        for node in ["first", "thief", "taken"] {
+            sign(&mut base, 2_000, node, 1_000).unwrap();
+        }
+        join(&mut base, 3_000, "taken", ('a', '1')).unwrap();
+        let (cluster, session) = (name("edge"), 7);
+        apply(&mut base, 4_000, Command::Lost { cluster, session }).unwrap();
+        let invite = Command::Invite {
+            cluster: name("edge"),
+            hash: hash('d'),
+            lasts_ms: LASTS_MS,
+        };
+        apply(&mut base, 4_000, invite).unwrap();
+        apply(&mut base, 9_000, end).unwrap();
+        let until = |node| base.revoked_until(&format!("weft://test/node/edge/{node}"));
+        let revoked = ["first", "thief", "taken", "up"].map(until);
+        assert_eq!(revoked, [9_000, 9_000, 2_999, 0]);
+        assert_refused(sign(&mut base, 9_000, "first", 9_001), "is revoked");
+        assert_refused(sign(&mut base, 10_000, "next", 1_000), "is revoked");
+        sign(&mut base, 10_000, "first", 9_001).unwrap();
+    }
+}
+
+#[test]
+fn an_agent_has_few_node_names() {
+    let mut base = invited();
+    for number in 0..16 {
+        sign(&mut base, 2_000, &format!("n{number}"), 1_000).unwrap();
+    }
+    assert_refused(sign(&mut base, 2_000, "n16", 1_000), "16 node names");
+    sign(&mut base, 2_000, "n0", 1_000).unwrap();
 }
 
 #[test]

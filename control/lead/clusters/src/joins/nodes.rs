@@ -16,7 +16,7 @@ use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
 use weft_lead_authority::issuer::Renewable;
 
-use super::{Renewals, check_level, commit, issue, parse_name};
+use super::{Renewals, check_level, commit, issue, parse_name, shown_in};
 use crate::agents::unavailable;
 
 #[derive(Clone, Debug)]
@@ -31,8 +31,7 @@ struct CallingNode {
 
 impl CallingNode {
     fn of<T>(request: &Request<T>) -> Result<Self, Status> {
-        let shown = request.extensions().get::<Arc<CertificateInfo>>();
-        let shown = shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
+        let shown = shown_in(request)?;
         let Role::Node { cluster, node } = &shown.identity.role else {
             return Err(Status::permission_denied("this service is for nodes"));
         };
