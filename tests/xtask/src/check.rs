@@ -24,10 +24,12 @@ use crate::{
 /// The selection that lints and rustdoc share, so that they share the checked dependencies too.
 const CHECKED: [&str; 4] = ["--workspace", "--features", "weft-tests/vm", "--quiet"];
 
-/// Seeds of the simulation in `check`; `test` runs 100.
+/// Seeds of the simulation in `check`; `test` runs 32.
 const QUICK_SEEDS: &str = "8";
 /// The least number of tests that `check` runs at a time: most of them wait for leases and elections.
 const QUICK_THREADS: usize = 6;
+/// The same for `test`.
+const THREADS: usize = 4;
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -155,7 +157,11 @@ fn golden(update: &str) -> Result<()> {
 
 /// The tests that need no capability.
 pub(crate) fn unit() -> Result<Tally> {
-    tests(&["test", "--workspace", "--no-fail-fast"], &[])
+    let threads = thread::available_parallelism()?.get().max(THREADS);
+    tests(
+        &["test", "--workspace", "--no-fail-fast"],
+        &[("RUST_TEST_THREADS", &threads.to_string())],
+    )
 }
 
 /// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.

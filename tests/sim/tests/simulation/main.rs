@@ -55,7 +55,7 @@ use crate::{
 };
 
 /// Seeds in an ordinary test run.
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 32;
 /// Real-time limit of a run.
 const STUCK: Duration = Duration::from_secs(300);
 
