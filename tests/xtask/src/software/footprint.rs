@@ -1,11 +1,17 @@
 //! `cargo xtask bench containers`: nginx as a container against nginx as a process, and an idle host.
 //!
-//! A start lasts from `weft apply` until `--wait` returns. Memory is the proportional set size (proc(5),
+//! A start lasts from `weft apply` until `--wait` returns. An instance's memory is the proportional set size (proc(5),
 //! `smaps_rollup`), so that a page counts once however many processes map it.
 
-use std::{fs, time::Instant};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    os::unix::fs::FileExt,
+    time::Instant,
+};
 
 use anyhow::{Context, Result, ensure};
+use nix::unistd::{SysconfVar, sysconf};
 use serde_json::Value;
 
 use super::{
@@ -102,19 +108,53 @@ fn start(mesh: &Mesh, spec: &str) -> Result<(f64, f64)> {
     Ok((took_s, bytes))
 }
 
-/// The resident MiB of all of Weft's processes on the node. Other nodes of the lab map the same programs, so the
-/// proportional size would flatter it; pages of a program that several of these processes map count for each.
+/// The MiB of memory that all of Weft's processes on the node occupy, each page once. Other nodes of the lab map the
+/// same programs, so the proportional size would be too small; the sum of resident sizes is too large.
 fn idle_host(mesh: &Mesh) -> Result<(f64, String)> {
-    let (mut sum, mut parts) = (0.0, Vec::new());
+    let page = sysconf(SysconfVar::PAGE_SIZE)?.context("there is no page size")?;
+    let page = u64::try_from(page)?;
+    let mib = |pages: usize| pages as f64 * page as f64 / f64::from(1 << 20);
+    let (mut all, mut parts) = (BTreeSet::new(), Vec::new());
     for process in mesh.processes()? {
         if process["machine"] == NODE {
-            let mib = process["rss_kib"].as_f64().unwrap_or_default() / 1024.0;
+            let frames = resident_frames(&process, page)?;
             let name = text(&process, "command").split(' ').nth(1);
-            parts.push(format!("{} {mib:.1}", name.unwrap_or_default()));
-            sum += mib;
+            let name = name.unwrap_or_default();
+            parts.push(format!("{name} {:.1}", mib(frames.len())));
+            all.extend(frames);
         }
     }
-    Ok((sum, format!("{sum:.1} MiB ({})", parts.join(", "))))
+    let sum = mib(all.len());
+    let parts = parts.join(", ");
+    Ok((sum, format!("{sum:.1} MiB (resident: {parts})")))
+}
+
+/// The physical pages that a process maps, from `/proc/PID/pagemap`.
+fn resident_frames(process: &Value, page: u64) -> Result<BTreeSet<u64>> {
+    const PRESENT: u64 = 1 << 63;
+    const FRAME: u64 = (1 << 55) - 1;
+    let pagemap = File::open(format!("/proc/{}/pagemap", process["pid"]))?;
+    let maps = fs::read_to_string(format!("/proc/{}/maps", process["pid"]))?;
+    let mut frames = BTreeSet::new();
+    for line in maps.lines().filter(|line| !line.ends_with("[vsyscall]")) {
+        let range = line.split(' ').next().and_then(|it| it.split_once('-'));
+        let (start, end) = range.with_context(|| format!("no range in {line:?}"))?;
+        let start = u64::from_str_radix(start, 16)? / page;
+        let end = u64::from_str_radix(end, 16)? / page;
+        let mut entries = vec![0; usize::try_from(end - start)? * 8];
+        pagemap.read_exact_at(&mut entries, start * 8)?;
+        let entries = entries
+            .as_chunks()
+            .0
+            .iter()
+            .map(|it| u64::from_ne_bytes(*it));
+        frames.extend(entries.filter(|it| it & PRESENT != 0).map(|it| it & FRAME));
+    }
+    ensure!(
+        frames.len() > 1,
+        "the kernel hides page frame numbers: this needs CAP_SYS_ADMIN"
+    );
+    Ok(frames)
 }
 
 fn pss_kib(process: &Value) -> Result<f64> {
