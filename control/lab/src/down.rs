@@ -118,17 +118,25 @@ fn kill_all(lab: &Lab) -> Result<(), LabError> {
     }
 }
 
-/// Kills the processes on these machines, and those in the pods that the machines are nodes of.
+/// Kills the processes on these machines, and those in the pods that the machines are nodes of. Returns when they have
+/// ended, so that their successors find their ports and locks free.
 pub(crate) fn kill_on(lab: &Lab, machines: &[String], only: Option<&str>) -> Result<(), LabError> {
     let chosen = |found: &LabProcess| {
         found.is_on(machines) && only.is_none_or(|word| found.command.iter().any(|own| own == word))
     };
-    let mut killed = 0;
-    for found in process::of_lab(lab).iter().filter(|found| chosen(found)) {
-        end(found)?;
-        killed += 1;
+    let killed: Vec<_> = process::of_lab(lab).into_iter().filter(chosen).collect();
+    killed.iter().try_for_each(end)?;
+    let start = Instant::now();
+    while let Some(left) = killed.iter().find(|found| process::lives(found.id)) {
+        if start.elapsed() > KILL_TIMEOUT {
+            return Err(LabError::Failed {
+                what: format!("kill the processes on {}", machines.join(", ")),
+                stderr: format!("still there: {}", left.id.pid),
+            });
+        }
+        thread::sleep(Duration::from_millis(10));
     }
-    println!("killed {killed} processes");
+    println!("killed {} processes", killed.len());
     Ok(())
 }
 

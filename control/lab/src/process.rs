@@ -93,12 +93,19 @@ type NetnsId = (u64, u64);
 /// The process of this number, now.
 pub(crate) fn of(pid: i32) -> Option<ProcessId> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    start_time(&stat).map(|started| ProcessId { pid, started })
+}
+
+/// The start time in a line of `/proc/PID/stat`; `None` once every thread has ended. The main thread is a zombie as
+/// soon as it ends, while another one may still wait for the disk and hold the process's ports and locks.
+fn start_time(stat: &str) -> Option<u64> {
     // The second field may hold anything, so that counting begins after its closing parenthesis.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace();
     let state = fields.next()?;
-    let started = fields.nth(18)?.parse().ok()?;
-    (state != "Z").then_some(ProcessId { pid, started })
+    let threads: u32 = fields.nth(16)?.parse().ok()?;
+    let started = fields.nth(1)?.parse().ok()?;
+    (state != "Z" || threads > 1).then_some(started)
 }
 
 /// Whether it still runs.
@@ -300,6 +307,16 @@ mod tests {
         let started = child.stdout.as_mut().unwrap().read_exact(&mut [0]);
         started.unwrap();
         child
+    }
+
+    #[test]
+    fn a_process_lives_until_its_last_thread_has_ended() {
+        let stat = |state: &str, threads: u32| {
+            format!("7 (a) b) {state} 1 7 7 0 -1 4194560 9 0 0 0 1 2 0 0 20 0 {threads} 0 4242 0 0")
+        };
+        assert_eq!(start_time(&stat("S", 1)), Some(4242));
+        assert_eq!(start_time(&stat("Z", 2)), Some(4242));
+        assert_eq!(start_time(&stat("Z", 1)), None);
     }
 
     fn lab_in(dir: &Path) -> Lab {
