@@ -12,7 +12,7 @@ use crate::demo::mesh::Mesh;
 struct LogMarkers {
     /// Logged at every start.
     started: &'static str,
-    /// Logged at every clean shutdown.
+    /// Logged once for every clean shutdown.
     ended: &'static str,
     /// Logged only after a failure.
     broken: &'static [&'static str],
@@ -20,7 +20,9 @@ struct LogMarkers {
 
 const OF_POSTGRES: LogMarkers = LogMarkers {
     started: "starting PostgreSQL",
-    ended: "database system is shut down",
+    // The next start reads this from the control file. The server's own last line is lost at times: the log collector
+    // ends with the container's first process.
+    ended: "database system was shut down at",
     broken: &[
         "not properly shut down",
         "was interrupted",
@@ -99,13 +101,15 @@ mod tests {
 
     #[test]
     fn a_crash_and_an_end_without_a_word_are_not_clean() {
-        let end = "LOG:  database system is shut down\n";
+        let end = "LOG:  database system was shut down at 2026-12-27 00:19:01 UTC\n";
         let start = "LOG:  starting PostgreSQL 15.18\n";
         let crash =
             "LOG:  database system was not properly shut down; automatic recovery in progress\n";
         let judge = |log: &[&str]| judge(&log.concat(), &OF_POSTGRES);
-        assert!(judge(&[end, start]).is_ok());
-        assert_eq!(judge(&[end, start, crash]).unwrap_err(), crash.trim_end());
+        let last_line = "LOG:  database system is shut down\n";
+        assert!(judge(&[last_line, start, end]).is_ok());
+        assert!(judge(&[start, end]).is_ok());
+        assert_eq!(judge(&[start, crash]).unwrap_err(), crash.trim_end());
         assert!(judge(&[start]).is_err());
         assert!(judge(&[]).is_err());
     }
