@@ -1,15 +1,13 @@
-//! The local driver's modules import each other in no cycle.
+//! A driver's modules import each other in no cycle.
 //!
-//! A module counts together with its submodules. `local.rs` declares them all, so importing one of its items closes a
-//! cycle too.
+//! A module counts together with its submodules. The driver's own file declares them all, so importing one of its items
+//! closes a cycle too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
 };
-
-const PARENT: [&str; 3] = ["crate", "driver", "local"];
 
 /// The modules that each module imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
@@ -58,21 +56,22 @@ fn paths(code: &str) -> Vec<Vec<&str>> {
     found
 }
 
-fn graph(sources: &BTreeMap<Vec<String>, String>) -> Graph {
+fn graph(driver: &str, sources: &BTreeMap<Vec<String>, String>) -> Graph {
+    let parent = ["crate", "driver", driver];
     let modules: BTreeSet<_> = sources.keys().map(|module| module[0].clone()).collect();
-    let mut graph = Graph::from([("local".to_owned(), modules.clone())]);
+    let mut graph = Graph::from([(driver.to_owned(), modules.clone())]);
     for (module, code) in sources {
         for path in paths(code) {
-            let mut absolute = PARENT.to_vec();
+            let mut absolute = parent.to_vec();
             absolute.extend(module.iter().map(String::as_str));
             let ups = path.iter().take_while(|name| **name == "super").count();
             let kept = absolute.len().saturating_sub(ups);
             absolute.truncate(if ups == 0 { 0 } else { kept });
             absolute.extend(&path[ups..]);
-            let Some([target, ..]) = absolute.strip_prefix(&PARENT[..]) else {
+            let Some([target, ..]) = absolute.strip_prefix(&parent[..]) else {
                 continue;
             };
-            let target = modules.get(*target).map_or("local", String::as_str);
+            let target = modules.get(*target).map_or(driver, String::as_str);
             if target != module[0] {
                 let imports = graph.entry(module[0].clone()).or_default();
                 imports.insert(target.to_owned());
@@ -101,16 +100,23 @@ fn cycles(mut graph: Graph) -> Graph {
     }
 }
 
-fn driver() -> BTreeMap<Vec<String>, String> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../control/agent/src/driver/local");
+fn driver(name: &str) -> BTreeMap<Vec<String>, String> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../control/agent/src/driver");
     let mut found = BTreeMap::new();
-    sources(&dir, &[], &mut found);
+    sources(&dir.join(name), &[], &mut found);
     found
 }
 
 #[test]
 fn the_local_drivers_modules_import_each_other_in_no_cycle() {
-    assert_eq!(cycles(graph(&driver())), Graph::new());
+    assert_eq!(cycles(graph("local", &driver("local"))), Graph::new());
+}
+
+#[test]
+fn the_kubernetes_drivers_modules_import_each_other_in_no_cycle() {
+    let imports = graph("kubernetes", &driver("kubernetes"));
+    assert!(imports["worker"].contains("fleet"), "{imports:?}");
+    assert_eq!(cycles(imports), Graph::new());
 }
 
 #[test]
@@ -121,10 +127,10 @@ fn a_planted_cycle_is_found() {
         ("volumes/tree", "super::super::mounts::write()", "mounts"),
         ("error", "use crate::{driver::{local::job::Job}};", "job"),
     ] {
-        let mut sources = driver();
+        let mut sources = driver("local");
         let path: Vec<_> = module.split('/').map(str::to_owned).collect();
         sources.get_mut(&path).unwrap().insert_str(0, import);
-        let cycles = cycles(graph(&sources));
+        let cycles = cycles(graph("local", &sources));
         assert!(cycles[&path[0]].contains(through), "{import}: {cycles:?}");
     }
 }

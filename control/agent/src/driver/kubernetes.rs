@@ -16,7 +16,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -35,17 +35,17 @@ use self::{
     fleet::Order,
     manifest::{Attach, Manifest},
     ports::PortPublisher,
+    shared::{Shared, is_over, status},
     worker::{Worker, changes},
 };
 use crate::{
     config::KubernetesConfig,
-    driver::{
-        Driver, ExternalIps, Families, Hosts, InstanceAccess, Scheduler, State, Status, Statuses,
-    },
+    driver::{Driver, ExternalIps, Hosts, InstanceAccess, Scheduler, State, Statuses},
 };
 
 mod access;
 mod actions;
+mod admission;
 mod annotations;
 mod attach;
 mod backoff;
@@ -56,9 +56,12 @@ mod fleet;
 mod goals;
 mod hosts;
 mod manifest;
+mod metadata;
 mod observed;
 mod ports;
 mod prefixes;
+mod request;
+mod shared;
 mod storage;
 mod worker;
 mod writes;
@@ -66,8 +69,6 @@ mod writes;
 pub use controller::withdraw;
 pub(crate) use storage::{ConfigMapStorage, keep_credentials};
 
-/// Limit of services updated concurrently.
-const AT_ONCE: usize = 16;
 /// Timeout for the initial lists.
 const FIRST_LISTS: Duration = Duration::from_secs(30);
 
@@ -103,14 +104,6 @@ pub struct KubernetesDriver {
     hosts: watch::Receiver<Hosts>,
     published: watch::Sender<Option<Vec<Publication>>>,
     tasks: [AbortHandle; 3],
-}
-
-#[derive(Debug)]
-struct Shared {
-    attach: Attach,
-    orders: Mutex<BTreeMap<InstanceId, Order>>,
-    ordered: Notify,
-    statuses: watch::Sender<Statuses>,
 }
 
 impl KubernetesDriver {
@@ -284,52 +277,5 @@ impl Driver for KubernetesDriver {
 
     fn scheduler(&self) -> Option<Scheduler> {
         Some(self.scheduler.clone())
-    }
-}
-
-/// Whether nothing of an instance is left.
-fn is_over(state: State) -> bool {
-    matches!(state, State::Gone | State::Refused)
-}
-
-fn status(state: State, reason: String) -> Status {
-    Status {
-        node: String::new(),
-        state,
-        life: 0,
-        reason,
-        families: Families::BOTH,
-        image: Default::default(),
-    }
-}
-
-impl Shared {
-    fn orders(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Order>> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn publish(&self, id: &InstanceId, status: Status) {
-        self.statuses.send_if_modified(|statuses| {
-            statuses.insert(id.clone(), status.clone()).as_ref() != Some(&status)
-        });
-    }
-
-    /// Sets an instance's state if the current one satisfies `before`. An unknown instance counts as ended.
-    fn publish_if(&self, id: &InstanceId, state: State, before: impl Fn(State) -> bool) {
-        self.statuses.send_if_modified(|statuses| {
-            let have = statuses.get(id);
-            if !before(have.map_or(State::Gone, |it| it.state)) {
-                return false;
-            }
-            let next = match have {
-                Some(have) if !is_over(have.state) => Status {
-                    state,
-                    ..have.clone()
-                },
-                _ => status(state, String::new()),
-            };
-            statuses.insert(id.clone(), next);
-            true
-        });
     }
 }

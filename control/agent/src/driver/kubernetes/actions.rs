@@ -17,20 +17,20 @@ use kube::{
     api::{DeleteParams, Patch, PatchParams},
 };
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::{
     fleet::{INSTANCE, Plan, Step},
-    manifest::{MANAGER, Manifest, object_name},
-    observed::{self, DELETION_COST},
+    manifest::{Manifest, object_name},
+    metadata,
+    observed::DELETION_COST,
+    request::{ANSWER, gone_is_done, put},
     writes::{Kind, Object, Writer},
 };
 
 /// Reason of a refusal that is not the API server's.
 const FOREIGN_NAME: &str = "ForeignName";
-/// Timeout for one API request.
-pub(super) const ANSWER: Duration = Duration::from_secs(10);
 /// Time before a name owned by someone else is checked again.
 const FOREIGN: Duration = Duration::from_secs(30);
 
@@ -147,7 +147,7 @@ impl Actions {
             .map(|it| it.metadata);
         if found
             .as_ref()
-            .is_some_and(|it| observed::service(it).as_ref() != Some(service))
+            .is_some_and(|it| metadata::service(it).as_ref() != Some(service))
         {
             lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
             return Err(refusal(format!(
@@ -193,15 +193,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Server-side apply: fields that others own beside ours stay theirs.
-pub(super) async fn put<K>(api: &Api<K>, name: &str, wanted: &Value) -> Result<K, Error>
-where
-    K: Clone + DeserializeOwned + fmt::Debug,
-{
-    let params = PatchParams::apply(MANAGER).force();
-    api.patch(name, &params, &Patch::Apply(wanted)).await
-}
-
 async fn annotate(pods: &Api<Pod>, pod: &str, key: &str, value: &str) -> Result<(), Error> {
     let patch = json!({ "metadata": { "annotations": { key: value } } });
     let patched = pods
@@ -215,14 +206,6 @@ where
     K: Clone + DeserializeOwned + fmt::Debug + Resource,
 {
     gone_is_done(api.delete(name, params).await.map(|_| ()))
-}
-
-/// Treats "not found" as success.
-pub(super) fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
-    match result {
-        Err(Error::Api(status)) if status.code == 404 => Ok(()),
-        other => other,
-    }
 }
 
 fn refusal(message: String) -> Error {

@@ -7,15 +7,11 @@ use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::O
 
 use super::{
     fleet::INSTANCE,
-    manifest::VERSION,
-    observed::annotation,
+    manifest::{ATTACH, VERSION},
+    metadata::annotation,
     writes::{Kind, Object},
 };
 
-/// On a pod or a namespace: its pods get an interface in the mesh.
-pub(super) const ATTACH: &str = "weft.dev/attach";
-/// Multus' annotation for the same.
-pub(super) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 /// On a Service: it is exported, with a VIP for each of these policies.
 pub(super) const POLICIES: &str = "weft.dev/policies";
 const ALLOW_NAMESPACES: &str = "weft.dev/allow-namespaces";

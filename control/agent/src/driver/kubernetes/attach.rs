@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{
     annotations::{self, NamespaceFacts},
-    observed,
+    metadata,
     writes::{Kind, Object, Op, Write},
 };
 use crate::driver::AttachedPods;
@@ -43,7 +43,7 @@ impl PodFacts {
         Self {
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
-            is_own: observed::service(&pod.metadata).is_some(),
+            is_own: metadata::service(&pod.metadata).is_some(),
             has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
                 && spec.and_then(|it| it.host_network) != Some(true)
                 && pod.metadata.deletion_timestamp.is_none(),

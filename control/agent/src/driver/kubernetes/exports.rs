@@ -25,10 +25,10 @@ use k8s_openapi::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    annotations::{self, ATTACH, VIP},
+    admission::Admission,
+    annotations::{self, VIP},
     attach::{PodInventory, SETTLE},
-    controller::Admission,
-    manifest::{MANAGED_BY, MANAGER},
+    manifest::{ATTACH, MANAGED_BY, MANAGER},
     observed::Mirror,
     writes::{Kind, Object, Op, Write},
 };

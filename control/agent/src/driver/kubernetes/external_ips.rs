@@ -6,17 +6,15 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::{
     annotations,
-    observed::{CachedNode, Mirror},
     writes::{Kind, Object},
 };
-use crate::driver::ExternalIps;
 
 /// Limit of one node's addresses. They come first among its candidates, and must leave room for its own.
 const MAX_ADDRESSES: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(super) struct PublicAddresses {
-    addresses: Vec<IpAddr>,
+    pub(super) addresses: Vec<IpAddr>,
     /// The Node and the first mistake in its annotations.
     pub(super) mistake: Option<(Object, String)>,
 }
@@ -42,14 +40,6 @@ impl PublicAddresses {
             mistake: mistake.map(|it| (Object::of(Kind::Node, &node.metadata), it)),
         }
     }
-}
-
-/// The addresses of each node that has any.
-pub(super) fn by_node(nodes: &Mirror<CachedNode>) -> ExternalIps {
-    let all = nodes.known.iter();
-    all.filter(|(_, node)| !node.public.addresses.is_empty())
-        .map(|(name, node)| (name.clone(), node.public.addresses.clone()))
-        .collect()
 }
 
 #[cfg(test)]
@@ -110,7 +100,7 @@ mod tests {
 
     #[test]
     fn the_addresses_follow_the_node() {
-        let mut nodes = Mirror::default();
+        let mut nodes = observed::Mirror::default();
         for (event, want) in [
             (Event::Apply(node(&["192.0.2.1"], &[])), Some("192.0.2.1")),
             (Event::Apply(node(&[], &[])), None),
@@ -119,7 +109,7 @@ mod tests {
         ] {
             nodes.take(event, observed::node);
             let want = want.map(|it| ("n1".to_owned(), parsed(&[it])));
-            assert_eq!(by_node(&nodes), want.into_iter().collect());
+            assert_eq!(observed::external_ips(&nodes), want.into_iter().collect());
         }
     }
 }

@@ -15,8 +15,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    controller::Admission,
-    observed::{Mirror, annotation},
+    admission::Admission,
+    metadata::annotation,
+    observed::Mirror,
     writes::{Kind, Object, Op, Write},
 };
 

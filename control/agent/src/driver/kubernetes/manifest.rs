@@ -16,10 +16,12 @@ use control_core::{
 use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
 
-use super::annotations::{ATTACH, NETWORKS};
-
 mod image;
 
+/// On a pod or a namespace: its pods get an interface in the mesh.
+pub(super) const ATTACH: &str = "weft.dev/attach";
+/// Multus' annotation for the same.
+pub(super) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
 /// Labels the pods that must not share a node.

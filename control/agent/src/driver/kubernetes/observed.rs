@@ -29,9 +29,10 @@ use super::{
     external_ips::PublicAddresses,
     fleet::{self, INSTANCE, InstanceKey},
     hosts::Machine,
-    manifest::{MANAGED_BY, MANAGER, NAME, PART_OF, VERSION},
+    manifest::VERSION,
+    metadata::{annotation, service},
 };
-use crate::driver::{Capacity, State};
+use crate::driver::{Capacity, ExternalIps, State};
 
 /// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -276,21 +277,12 @@ pub(super) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> 
     capacity
 }
 
-/// The service that labels name, where Weft put them.
-pub(super) fn service(metadata: &ObjectMeta) -> Option<ServiceName> {
-    let labels = metadata.labels.as_ref()?;
-    if labels.get(MANAGED_BY)? != MANAGER {
-        return None;
-    }
-    Some(ServiceName {
-        namespace: metadata.namespace.as_ref()?.parse().ok()?,
-        application: labels.get(PART_OF)?.parse().ok()?,
-        service: labels.get(NAME)?.parse().ok()?,
-    })
-}
-
-pub(super) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    metadata.annotations.as_ref()?.get(key).map(String::as_str)
+/// The public addresses of each node that has any.
+pub(super) fn external_ips(nodes: &Mirror<CachedNode>) -> ExternalIps {
+    let all = nodes.known.iter();
+    all.filter(|(_, node)| !node.public.addresses.is_empty())
+        .map(|(name, node)| (name.clone(), node.public.addresses.clone()))
+        .collect()
 }
 
 fn owner(metadata: &ObjectMeta) -> Option<String> {
@@ -394,7 +386,10 @@ fn less(a: Requests, b: Requests) -> Requests {
 mod tests {
     use serde_json::json;
 
-    use super::*;
+    use super::{
+        super::manifest::{MANAGED_BY, NAME, PART_OF},
+        *,
+    };
 
     fn seen(value: serde_json::Value) -> CachedPod {
         let object: Pod = serde_json::from_value(value).unwrap();

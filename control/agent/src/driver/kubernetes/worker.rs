@@ -22,18 +22,17 @@ use tokio::{
 };
 
 use super::{
-    AT_ONCE, Shared,
     access::{InstancePods, instance_pods},
     actions::{Actions, Failure},
     annotations::{self, NamespaceFacts},
     attach::PodInventory,
     backoff::Backoff,
-    external_ips,
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     hosts::Machines,
-    is_over,
     manifest::{MANAGED_BY, MANAGER, object_name},
     observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
+    request::AT_ONCE,
+    shared::{Shared, is_over},
 };
 use crate::driver::{Capacity, ExternalIps, Families, State, Status, update};
 
@@ -380,7 +379,7 @@ impl Worker {
         update(&self.machines, machines.collect());
         update(&self.instance_pods, instance_pods(&self.seen.pods));
         update(&self.nodes, capacity);
-        update(&self.external_ips, external_ips::by_node(&self.seen.nodes));
+        update(&self.external_ips, observed::external_ips(&self.seen.nodes));
         let pods = self.seen.pods.known.iter();
         let nodes = self.seen.nodes.known.values();
         let residents = PodInventory {

@@ -22,10 +22,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    AT_ONCE,
-    actions::{ANSWER, gone_is_done, put},
     backoff::Backoff,
     manifest::MANAGER,
+    request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
 use crate::lead::chain;
 

@@ -1,0 +1,34 @@
+//! Limits and conventions of requests to the API server.
+
+use std::{fmt, time::Duration};
+
+use kube::{
+    Api, Error,
+    api::{Patch, PatchParams},
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::manifest::MANAGER;
+
+/// Limit of services updated concurrently.
+pub(super) const AT_ONCE: usize = 16;
+/// Timeout for one API request.
+pub(super) const ANSWER: Duration = Duration::from_secs(10);
+
+/// Server-side apply: fields that others own beside ours stay theirs.
+pub(super) async fn put<K>(api: &Api<K>, name: &str, wanted: &Value) -> Result<K, Error>
+where
+    K: Clone + DeserializeOwned + fmt::Debug,
+{
+    let params = PatchParams::apply(MANAGER).force();
+    api.patch(name, &params, &Patch::Apply(wanted)).await
+}
+
+/// Treats "not found" as success.
+pub(super) fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
+    match result {
+        Err(Error::Api(status)) if status.code == 404 => Ok(()),
+        other => other,
+    }
+}
