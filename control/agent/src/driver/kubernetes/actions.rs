@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     fleet::{INSTANCE, Plan, Step},
-    manifest::{Manifest, object_name},
+    manifest::{Manifest, VERSION, object_name},
     metadata,
     observed::DELETION_COST,
     request::{ANSWER, gone_is_done, put},
@@ -116,6 +116,7 @@ impl Actions {
                 instance: (number, epoch),
             } => annotate(&pods(), pod, INSTANCE, &format!("{number}@{epoch}")).await,
             Step::Mark { pod } => annotate(&pods(), pod, DELETION_COST, "-1").await,
+            Step::Pause { next } => self.pause(service, next).await,
             Step::Apply { manifest, replicas } => self.apply(service, manifest, *replicas).await,
             Step::Release { replica_set } => {
                 let sets = Api::<ReplicaSet>::namespaced(self.client.clone(), namespace);
@@ -129,6 +130,25 @@ impl Actions {
                 delete(&deployments, &name, &DeleteParams::background()).await
             }
         }
+    }
+
+    async fn pause(&self, service: &ServiceName, next: &str) -> Result<(), Error> {
+        let (namespace, name) = (service.namespace.as_str(), object_name(service));
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        // The plan may stem from a cache that lags behind the last apply.
+        let found = deployments.get_metadata_opt(&name).await?;
+        let is_due = found.is_some_and(|it| {
+            metadata::service(&it.metadata).as_ref() == Some(service)
+                && metadata::annotation(&it.metadata, VERSION) != Some(next)
+        });
+        if !is_due {
+            return Ok(());
+        }
+        // Without the record, the next plan applies whatever it wants, and reports no repair.
+        lock(&self.applied).remove(&format!("{namespace}/{name}"));
+        let patch = Patch::Merge(json!({ "spec": { "paused": true } }));
+        let params = PatchParams::default();
+        gone_is_done(deployments.patch(&name, &params, &patch).await.map(drop))
     }
 
     async fn apply(

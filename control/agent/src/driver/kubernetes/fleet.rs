@@ -81,7 +81,9 @@ pub(super) enum Step {
     Assign { pod: String, instance: InstanceKey },
     /// The ReplicaSet is to end this pod before others.
     Mark { pod: String },
-    /// Puts the Deployment into this state.
+    /// Pauses the Deployment, unless it has version `next` by now. A paused one makes no ReplicaSet.
+    Pause { next: String },
+    /// Puts the Deployment into this state, and resumes it.
     Apply { manifest: Manifest, replicas: usize },
     /// Deletes a ReplicaSet and leaves its pods.
     Release { replica_set: String },
@@ -146,16 +148,27 @@ pub(super) fn plan(
             let is_so = deployment.is_some_and(|it| {
                 it.is_untouched && it.version == newest.version && it.replicas == replicas
             });
+            let mut released: Vec<_> = releases(orders, &owned, newest)
+                .map(|name| Step::Release {
+                    replica_set: name.to_owned(),
+                })
+                .collect();
+            // The Deployment controller gives a new count to the only active ReplicaSet, even to an old one, and ignores
+            // `maxUnavailable` for that. So the old one is released first, and the pause keeps it from being made again.
+            let scales_old = deployment
+                .is_some_and(|it| it.version != newest.version && it.replicas != replicas);
+            if scales_old && !released.is_empty() {
+                let next = newest.version.clone();
+                plan.steps.push(Step::Pause { next });
+                plan.steps.append(&mut released);
+            }
             if !is_so {
                 plan.steps.push(Step::Apply {
                     manifest: newest.clone(),
                     replicas,
                 });
             }
-            plan.steps
-                .extend(releases(orders, &owned, newest).map(|name| Step::Release {
-                    replica_set: name.to_owned(),
-                }));
+            plan.steps.append(&mut released);
         }
         None if deployment.is_some() && orders.values().all(|it| *it == Order::Stop) => {
             plan.steps.push(Step::Delete);

@@ -250,6 +250,7 @@ impl Manifest {
                 "annotations": { VERSION: self.version },
             },
             "spec": {
+                "paused": false,
                 "replicas": replicas,
                 "selector": { "matchLabels": selector },
                 // New pods first: an old one takes traffic until one is ready.

@@ -26,6 +26,7 @@ struct Cluster {
     deployment: Option<Deployment>,
     pods: Vec<Pod>,
     made: usize,
+    is_paused: bool,
 }
 
 impl Cluster {
@@ -40,7 +41,10 @@ impl Cluster {
                 let at = named(&mut self.pods, pod).unwrap();
                 self.pods[at].goes_first = true;
             }
+            Step::Pause { .. } => self.is_paused = true,
             Step::Apply { manifest, replicas } => {
+                self.scale(&manifest.version, *replicas);
+                self.is_paused = false;
                 self.deployment = Some(Deployment {
                     version: manifest.version.clone(),
                     replicas: *replicas,
@@ -49,6 +53,11 @@ impl Cluster {
                 });
             }
             Step::Release { replica_set } => {
+                let deployment = self.deployment.as_ref();
+                // The controller makes the current ReplicaSet again, which adopts the pods.
+                if !self.is_paused && deployment.is_some_and(|it| it.version == *replica_set) {
+                    return;
+                }
                 for pod in &mut self.pods {
                     pod.replica_set.take_if(|it| it == replica_set);
                 }
@@ -66,6 +75,21 @@ impl Cluster {
                 for pod in self.pods.iter_mut().filter(|pod| pod.replica_set.is_some()) {
                     pod.leaves = true;
                 }
+            }
+        }
+    }
+
+    /// The Deployment controller's scaling event, at its earliest: the only active ReplicaSet gets a changed count even
+    /// if its template is not `version`.
+    fn scale(&mut self, version: &str, replicas: usize) {
+        let deployment = self.deployment.as_ref();
+        let is_changed = deployment.is_some_and(|it| it.replicas != replicas);
+        let is_active = |pod: &&mut Pod| pod.replica_set.is_some() && !pod.leaves;
+        let active: Vec<_> = self.pods.iter_mut().filter(is_active).collect();
+        let is_old = |pod: &Pod| pod.version != version && pod.version == active[0].version;
+        if is_changed && active.iter().all(|pod| is_old(pod)) {
+            for pod in active.into_iter().skip(replicas) {
+                pod.leaves = true;
             }
         }
     }
@@ -179,6 +203,29 @@ fn an_older_version_serves_until_the_leads_end_it() {
     orders.insert((0, 2), Order::Stop);
     cluster.settle(&orders);
     assert_eq!((cluster.pods.len(), cluster.deployment), (0, None));
+}
+
+#[test]
+fn ten_replicas_serve_throughout_an_update_of_two_at_a_time() {
+    let serving = |standings: BTreeMap<InstanceKey, PodInstanceStatus>| {
+        let all = standings.values();
+        all.filter(|it| it.state == State::Serving).count()
+    };
+    let mut cluster = Cluster::default();
+    let first = (0..10).map(|number| ((number, 1), Order::Run(manifest(1))));
+    let mut orders: BTreeMap<_, _> = first.collect();
+    cluster.settle(&orders);
+    cluster.serve();
+    for number in (0..10).step_by(2) {
+        let pair = [number, number + 1];
+        orders.extend(pair.map(|it| ((it, 2), Order::Run(manifest(2)))));
+        assert_eq!(serving(cluster.settle(&orders)), 10);
+        assert!(!cluster.is_paused);
+        cluster.serve();
+        orders.extend(pair.map(|it| ((it, 1), Order::Stop)));
+        assert_eq!(serving(cluster.settle(&orders)), 10);
+    }
+    assert_eq!((cluster.pods.len(), cluster.made), (10, 20));
 }
 
 #[test]
