@@ -241,7 +241,8 @@ fn judge(service: &ServiceName, error: &Error) -> Failure {
         Error::Api(status) if status.code == 404 => Failure::Denied(format!(
             "there is no namespace {namespace} in this cluster: kubectl create namespace {namespace}"
         )),
-        Error::Api(status) if status.code == 403 && status.reason != FOREIGN_NAME => {
+        // The authorizer's wording. Quotas and webhooks answer with 403 too, and the chart cannot mend those.
+        Error::Api(status) if status.code == 403 && status.message.contains(" in API group ") => {
             Failure::Denied(format!(
                 "{}: open namespace {namespace} to Weft by the chart's value namespaces",
                 status.message
@@ -261,6 +262,19 @@ fn judge(service: &ServiceName, error: &Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_missing_permission_points_to_the_chart() {
+        let service = "shop/web/front".parse().unwrap();
+        let said = |message: &str| {
+            let status = kube::core::Status::failure(message, "Forbidden").with_code(403);
+            judge(&service, &Error::Api(Box::new(status))).to_string()
+        };
+        let denied = r#"User "a" cannot get resource "deployments" in API group "apps""#;
+        assert!(said(denied).ends_with("value namespaces"));
+        let quota = "exceeded quota: team, requested: count/deployments.apps=1";
+        assert_eq!(said(quota), quota);
+    }
 
     #[test]
     fn what_the_api_server_refuses_goes_elsewhere_and_what_it_cannot_do_now_waits() {

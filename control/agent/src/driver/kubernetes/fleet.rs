@@ -72,6 +72,8 @@ pub(super) struct Deployment {
     pub(super) is_ours: bool,
     /// Unchanged since Weft last applied it; false if unknown, as after a restart.
     pub(super) is_untouched: bool,
+    /// The API server's reason for refusing its pods.
+    pub(super) refusal: Option<String>,
 }
 
 /// The steps of a plan, in execution order.
@@ -189,8 +191,15 @@ pub(super) fn plan(
     for (life, order) in orders {
         let pod = owned.iter().find(|(owner, _)| owner == life);
         let pod = pod.map(|(_, pod)| *pod);
+        let refusal = deployment.and_then(|it| it.refusal.as_ref());
         let standing = match order {
-            Order::Run(_) | Order::Keep(_) => running(pod),
+            Order::Run(_) | Order::Keep(_) => match refusal.filter(|_| pod.is_none()) {
+                Some(refusal) => PodInstanceStatus {
+                    reason: refusal.clone(),
+                    ..running(None)
+                },
+                None => running(pod),
+            },
             Order::Stop => stopping(pods, *life, pod),
         };
         plan.standings.insert(*life, standing);

@@ -37,6 +37,10 @@ use crate::driver::{Capacity, ExternalIps, State};
 /// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const GPU: &str = "nvidia.com/gpu";
+/// A webhook's message has no limit of its own, and each waiting instance reports it.
+const MAX_REFUSAL_BYTES: usize = 1_024;
+/// Taints for which admission plugins give pods a toleration: those with a GPU, and those with any request.
+const TOLERATED: [&str; 2] = [GPU, "node.kubernetes.io/memory-pressure"];
 
 /// Objects in one page of a list. A parsed pod takes some 30 KiB, and a page is in memory whole.
 const PAGE: u32 = 100;
@@ -126,6 +130,8 @@ pub(super) struct CachedDeployment {
     pub(super) replicas: usize,
     pub(super) service: Option<ServiceName>,
     pub(super) generation: i64,
+    /// The message of its `ReplicaFailure` condition: a quota, a LimitRange, Pod Security or a webhook refuses its pods.
+    pub(super) refusal: Option<String>,
 }
 
 /// A node and its allocatable resources.
@@ -135,7 +141,7 @@ pub(super) struct CachedNode {
     pub(super) public: PublicAddresses,
     pub(super) machine: Machine,
     allocatable: Requests,
-    /// The node is schedulable.
+    /// The node is neither cordoned nor tainted against Weft's pods.
     is_open: bool,
 }
 
@@ -219,11 +225,21 @@ pub(super) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) 
         replicas: usize::try_from(replicas).unwrap_or(0),
         service: service(metadata),
         generation: metadata.generation.unwrap_or(0),
+        refusal: refusal(deployment),
     };
     (
         format!("{}/{}", name(&metadata.namespace), name(&metadata.name)),
         seen,
     )
+}
+
+fn refusal(deployment: &Deployment) -> Option<String> {
+    let status = deployment.status.as_ref()?;
+    let is_current = status.observed_generation == deployment.metadata.generation;
+    let mut conditions = status.conditions.iter().flatten();
+    let failure = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True")?;
+    let message = failure.message.as_ref().filter(|_| is_current)?;
+    Some(message[..message.floor_char_boundary(MAX_REFUSAL_BYTES)].to_owned())
 }
 
 /// A node by its name.
@@ -234,6 +250,9 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
         .as_ref()
         .and_then(|it| it.unschedulable)
         .unwrap_or(false);
+    let mut taints = node.spec.iter().flat_map(|it| it.taints.iter().flatten());
+    let repels =
+        taints.any(|it| it.effect != "PreferNoSchedule" && !TOLERATED.contains(&it.key.as_str()));
     let cidrs = node
         .spec
         .iter()
@@ -243,13 +262,13 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
         public: PublicAddresses::of(node),
         machine: Machine::of(node),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
-        is_open: !cordoned,
+        is_open: !cordoned && !repels,
     };
     (node.metadata.name.clone().unwrap_or_default(), seen)
 }
 
-/// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned node offers only its current
-/// use.
+/// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned or tainted node offers only
+/// its current use.
 pub(super) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> Capacity {
     let mut capacity: Capacity = nodes
         .known
@@ -383,140 +402,4 @@ fn less(a: Requests, b: Requests) -> Requests {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::{
-        super::manifest::{MANAGED_BY, NAME, PART_OF},
-        *,
-    };
-
-    fn seen(value: serde_json::Value) -> CachedPod {
-        let object: Pod = serde_json::from_value(value).unwrap();
-        pod(&object).1
-    }
-
-    fn own(status: serde_json::Value) -> (State, String) {
-        let seen = seen(json!({
-            "metadata": {
-                "name": "p", "namespace": "shop", "uid": "u",
-                "labels": { NAME: "front", PART_OF: "web", MANAGED_BY: "weft" },
-                "annotations": { INSTANCE: "1@7", VERSION: "v" },
-                "ownerReferences": [{ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "x" }],
-            },
-            "spec": { "nodeName": "n1", "containers": [{ "name": "front" }] },
-            "status": status,
-        }));
-        let (service, pod) = seen.own.unwrap();
-        assert_eq!(service.to_string(), "shop/web/front");
-        assert_eq!(
-            (pod.instance, pod.replica_set.as_deref()),
-            (Some((1, 7)), Some("r"))
-        );
-        (pod.state, pod.reason)
-    }
-
-    #[test]
-    fn a_pod_stands_as_its_container_does() {
-        let container = |state: serde_json::Value| {
-            json!({ "containerStatuses": [{
-                "name": "front", "image": "i", "imageID": "", "ready": false, "restartCount": 2, "state": state,
-                "lastState": { "terminated": { "exitCode": 137, "reason": "OOMKilled" } },
-            }]})
-        };
-        let waiting =
-            |reason: &str| container(json!({ "waiting": { "reason": reason, "message": "m" } }));
-        let unscheduled = json!({ "conditions": [{ "type": "PodScheduled", "status": "False", "message": "no room" }] });
-        for (status, state, reason) in [
-            (
-                json!({ "conditions": [{ "type": "Ready", "status": "True" }] }),
-                State::Serving,
-                "",
-            ),
-            (unscheduled, State::Starting, "no room"),
-            (waiting("ContainerCreating"), State::Starting, "m"),
-            (
-                waiting("ImagePullBackOff"),
-                State::Refused,
-                "ImagePullBackOff: m",
-            ),
-            (
-                waiting("CrashLoopBackOff"),
-                State::Restarting,
-                "out of memory (limits.memory)",
-            ),
-            (
-                container(json!({ "running": {} })),
-                State::Starting,
-                "it is not ready yet",
-            ),
-            (
-                container(json!({ "terminated": { "exitCode": 3 } })),
-                State::Restarting,
-                "it ended with exit code 3",
-            ),
-        ] {
-            assert_eq!(own(status.clone()), (state, reason.to_owned()), "{status}");
-        }
-    }
-
-    #[test]
-    fn a_node_has_what_the_pods_of_others_leave_and_a_cordoned_one_what_it_runs() {
-        let (mut nodes, mut pods) = (Mirror::default(), Mirror::default());
-        for (name, cordoned) in [("n1", false), ("n2", true)] {
-            let object: Node = serde_json::from_value(json!({
-                "metadata": { "name": name }, "spec": { "unschedulable": cordoned },
-                "status": { "allocatable": { "cpu": "2", "memory": "4Gi", "pods": "110" } },
-            }))
-            .unwrap();
-            nodes.take(Event::Apply(object), node);
-        }
-        for (at, name, labels) in [
-            ("n1", "a", json!({})),
-            (
-                "n1",
-                "b",
-                json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
-            ),
-            ("n2", "c", json!({})),
-            (
-                "n2",
-                "d",
-                json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
-            ),
-        ] {
-            let resources = json!({ "requests": { "cpu": "500m", "memory": "1Gi" } });
-            let object: Pod = serde_json::from_value(json!({
-                "metadata": { "name": name, "namespace": "shop", "uid": name, "labels": labels },
-                "spec": { "nodeName": at, "containers": [{ "name": "c", "resources": resources }] },
-            }))
-            .unwrap();
-            pods.take(Event::Apply(object), pod);
-        }
-        let capacity = capacity(&nodes, &pods);
-        let cpu = ["n1", "n2"].map(|name| capacity[name].cpu.as_milli());
-        assert_eq!(cpu, [1500, 500]);
-        assert_eq!(capacity["n1"].memory.get(), 3 << 30);
-    }
-
-    #[test]
-    fn a_new_list_takes_the_place_of_all_that_was_known() {
-        let object = |name: &str| Node {
-            metadata: ObjectMeta {
-                name: Some(name.to_owned()),
-                ..ObjectMeta::default()
-            },
-            ..Node::default()
-        };
-        let mut nodes = Mirror::default();
-        nodes.take(Event::Apply(object("old")), node);
-        for event in [Event::Init, Event::InitApply(object("new"))] {
-            nodes.take(event, node);
-            assert_eq!(nodes.known.keys().collect::<Vec<_>>(), ["old"]);
-        }
-        assert!(!nodes.is_complete);
-        nodes.take(Event::InitDone, node);
-        assert_eq!(nodes.known.keys().collect::<Vec<_>>(), ["new"]);
-        assert!(nodes.is_complete);
-    }
-}
+mod tests;

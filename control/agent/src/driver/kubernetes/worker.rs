@@ -22,13 +22,13 @@ use tokio::{
 };
 
 use super::{
-    access::{InstancePods, instance_pods},
     actions::{Actions, Failure},
     annotations::{self, NamespaceFacts},
     attach::PodInventory,
     backoff::Backoff,
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     hosts::Machines,
+    instance_pods::{InstancePods, instance_pods},
     manifest::{MANAGED_BY, MANAGER, object_name},
     observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
     request::AT_ONCE,
@@ -256,12 +256,14 @@ impl Worker {
             // Service b-c of application a has the same name as service c of a-b.
             is_ours: seen.service.as_ref() == Some(service),
             is_untouched: self.actions.applied(&key) == Some(seen.generation),
+            refusal: seen.refusal.clone(),
         });
         let foreign = self.actions.is_foreign(&key).then(|| fleet::Deployment {
             version: String::new(),
             replicas: 0,
             is_ours: false,
             is_untouched: false,
+            refusal: None,
         });
         plan(service, orders, own, deployment.or(foreign).as_ref())
     }

@@ -50,6 +50,7 @@ impl Cluster {
                     replicas: *replicas,
                     is_ours: true,
                     is_untouched: true,
+                    refusal: None,
                 });
             }
             Step::Release { replica_set } => {
@@ -252,6 +253,7 @@ fn somebody_elses_deployment_is_left_alone() {
         replicas: 3,
         is_ours: false,
         is_untouched: false,
+        refusal: None,
     };
     let orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
     let plan = plan(&service(), &orders, &[], Some(&theirs));
@@ -259,6 +261,23 @@ fn somebody_elses_deployment_is_left_alone() {
     let standing = &plan.standings[&(0, 1)];
     assert_eq!(standing.state, State::Refused);
     assert!(standing.reason.contains("shop/web-front"), "{standing:?}");
+}
+
+#[test]
+fn only_an_instance_without_a_pod_quotes_the_refusal_of_pods() {
+    let mut cluster = Cluster::default();
+    let mut orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
+    cluster.settle(&orders);
+    orders.insert((1, 2), Order::Run(manifest(1)));
+    cluster.deployment.as_mut().unwrap().refusal = Some("exceeded quota".to_owned());
+    let plan = plan(
+        &service(),
+        &orders,
+        &cluster.pods,
+        cluster.deployment.as_ref(),
+    );
+    let reasons: Vec<_> = plan.standings.values().map(|it| &*it.reason).collect();
+    assert_eq!(reasons, ["", "exceeded quota"]);
 }
 
 #[test]
