@@ -33,9 +33,12 @@ use self::{
     access::PodAccess,
     controller::Controller,
     fleet::Order,
-    manifest::{Attach, Manifest},
+    logs::PodLogs,
+    manifest::Attach,
     ports::PortPublisher,
     shared::{Shared, is_over, status},
+    usage::CpuCounters,
+    variants::Variants,
     worker::{Worker, changes},
 };
 use crate::{
@@ -52,9 +55,13 @@ mod backoff;
 mod controller;
 mod exports;
 mod external_ips;
+#[cfg(test)]
+mod fake_api;
 mod fleet;
 mod goals;
 mod hosts;
+mod instance_pods;
+mod logs;
 mod manifest;
 mod metadata;
 mod observed;
@@ -63,6 +70,8 @@ mod prefixes;
 mod request;
 mod shared;
 mod storage;
+mod usage;
+mod variants;
 mod worker;
 mod writes;
 
@@ -103,7 +112,8 @@ pub struct KubernetesDriver {
     access: Arc<PodAccess>,
     hosts: watch::Receiver<Hosts>,
     published: watch::Sender<Option<Vec<Publication>>>,
-    tasks: [AbortHandle; 3],
+    cpu: watch::Receiver<CpuCounters>,
+    tasks: [AbortHandle; 4],
 }
 
 impl KubernetesDriver {
@@ -125,6 +135,7 @@ impl KubernetesDriver {
             },
             orders: Mutex::default(),
             ordered: Notify::new(),
+            restricted: watch::Sender::default(),
             statuses: watch::Sender::new(Statuses::new()),
         });
         let mut worker = Worker::new(shared.clone(), client.clone());
@@ -153,11 +164,21 @@ impl KubernetesDriver {
             hosts: watch::Sender::new(facts.collect()),
         };
         let hosts = publisher.hosts.subscribe();
-        let access = Arc::new(PodAccess(worker.instance_pods.subscribe()));
+        let access = Arc::new(PodAccess(PodLogs {
+            client: client.clone(),
+            pods: worker.instance_pods.subscribe(),
+            statuses: shared.statuses.subscribe(),
+        }));
+        let (counters, cpu) = watch::channel(CpuCounters::default());
+        let usage = usage::poll(client.clone(), worker.instance_pods.subscribe(), counters);
         let controller = Controller::new(
             client,
             config.namespaces.clone(),
             worker.residents.subscribe(),
+            match config.network {
+                None => config.namespaces.clone(),
+                Some(_) => Default::default(),
+            },
         );
         let scheduler = Scheduler {
             nodes: worker.nodes.subscribe(),
@@ -170,6 +191,7 @@ impl KubernetesDriver {
             tokio::spawn(worker.run(changes)),
             tokio::spawn(controller.run()),
             tokio::spawn(publisher.run()),
+            tokio::spawn(usage),
         ];
         Ok(Self {
             shared,
@@ -179,6 +201,7 @@ impl KubernetesDriver {
             access,
             hosts,
             published,
+            cpu,
             tasks: tasks.map(|it| it.abort_handle()),
         })
     }
@@ -202,9 +225,9 @@ impl Driver for KubernetesDriver {
         let manifest = service
             .map_err(|error| error.to_string())
             .and_then(|service| {
-                let plain = Manifest::of(&service, run, &self.shared.attach)?;
-                let pinned = Manifest::pinned(&service, run, &self.shared.attach)?;
-                Ok(fleet::choose(&self.shared.orders(), id, plain, pinned))
+                let variants = Variants::of(&service, run, &self.shared.attach)?;
+                let wanted = self.shared.profile(service.namespace.as_str());
+                Ok(variants.choose(&self.shared.orders(), id, wanted))
             });
         match manifest {
             Ok(manifest) => {
@@ -250,9 +273,8 @@ impl Driver for KubernetesDriver {
         }
     }
 
-    /// Kubernetes reports no CPU time without add-ons.
     fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        BTreeMap::new()
+        self.cpu.borrow().read(crate::now())
     }
 
     fn statuses(&self) -> watch::Receiver<Statuses> {

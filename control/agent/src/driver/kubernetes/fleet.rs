@@ -33,7 +33,7 @@ pub(super) enum Order {
 
 impl Order {
     /// The version that it is to run.
-    fn version(&self) -> Option<&str> {
+    pub(super) fn version(&self) -> Option<&str> {
         match self {
             Self::Run(manifest) => Some(&manifest.version),
             Self::Keep(version) => Some(version),

@@ -16,7 +16,11 @@ use control_core::{
 use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
 
+pub(super) use self::security::Profile;
+use self::security::Security;
+
 mod image;
+mod security;
 
 /// On a pod or a namespace: its pods get an interface in the mesh.
 pub(super) const ATTACH: &str = "weft.dev/attach";
@@ -86,15 +90,21 @@ impl Manifest {
         service: &ServiceName,
         run: &Run,
         attach: &Attach,
+        profile: Profile,
     ) -> Result<Option<Self>, String> {
         let pinned = image::pinned(run);
         pinned
-            .map(|run| Self::of(service, &run, attach))
+            .map(|run| Self::of(service, &run, attach, profile))
             .transpose()
     }
 
     /// Builds the objects for `run`, or explains why it cannot run as a pod.
-    pub(super) fn of(service: &ServiceName, run: &Run, attach: &Attach) -> Result<Self, String> {
+    pub(super) fn of(
+        service: &ServiceName,
+        run: &Run,
+        attach: &Attach,
+        profile: Profile,
+    ) -> Result<Self, String> {
         let image = run.image.as_ref().ok_or(
             "image: there is none, and a Kubernetes cluster runs images only: name one, or keep the service out by its constraints",
         )?;
@@ -128,6 +138,7 @@ impl Manifest {
                 volume.name
             ));
         }
+        let security = Security::of(runtime, profile)?;
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
         for (number, volume) in runtime.volumes.iter().enumerate() {
@@ -160,9 +171,10 @@ impl Manifest {
                 }));
             }
             if let Some(path) = &used.path {
-                mounts.push(secret.mount(&key, path, 0o400));
+                mounts.push(secret.mount(&key, path, security.secret_mode()));
             }
         }
+        let group = security.share(&mut secret.items);
         if !secret.items.is_empty() {
             volumes.push(json!({
                 "name": "files", "secret": { "secretName": name, "items": secret.items }
@@ -181,11 +193,7 @@ impl Manifest {
         put("resources", resources(run));
         put("workingDir", json!(runtime.working_dir));
         put("volumeMounts", json!(mounts));
-        let mut security = user(runtime.user.as_deref())?;
-        if runtime.read_only_root {
-            security["readOnlyRootFilesystem"] = json!(true);
-        }
-        put("securityContext", security);
+        put("securityContext", security.container(runtime));
         put("readinessProbe", readiness(run));
         put("livenessProbe", probe(runtime.liveness.as_ref()));
         put("startupProbe", startup(run));
@@ -205,6 +213,9 @@ impl Manifest {
         });
         if !volumes.is_empty() {
             spec["volumes"] = json!(volumes);
+        }
+        if let Some(group) = group {
+            spec["securityContext"] = json!({ "fsGroup": group });
         }
         let login = image::login(run)?;
         if login.is_some() {
@@ -416,26 +427,6 @@ fn resources(run: &Run) -> Value {
         }
     }
     resources.into()
-}
-
-fn user(user: Option<&str>) -> Result<Value, String> {
-    let Some(user) = user else {
-        return Ok(Value::Null);
-    };
-    let number = |text: &str| {
-        text.parse::<u32>().map_err(|_| {
-            format!("user: {user:?} has a name, and Kubernetes takes numbers only: write 1000 or 1000:1000")
-        })
-    };
-    let (user, group) = match user.split_once(':') {
-        Some((user, group)) => (number(user)?, Some(number(group)?)),
-        None => (number(user)?, None),
-    };
-    let mut context = json!({ "runAsUser": user });
-    if let Some(group) = group {
-        context["runAsGroup"] = json!(group);
-    }
-    Ok(context)
 }
 
 /// Names of the services that are called, in /etc/hosts.

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{ContainerState, Event as PodEvent, Node, Pod},
+        core::v1::{ContainerState, Event as PodEvent, Namespace, Node, Pod},
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
 };
@@ -240,6 +240,14 @@ fn refusal(deployment: &Deployment) -> Option<String> {
     let failure = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True")?;
     let message = failure.message.as_ref().filter(|_| is_current)?;
     Some(message[..message.floor_char_boundary(MAX_REFUSAL_BYTES)].to_owned())
+}
+
+/// A namespace by its name, as true if it enforces the Pod Security Standard `restricted`.
+pub(super) fn is_restricted(namespace: &Namespace) -> (String, bool) {
+    let labels = namespace.metadata.labels.as_ref();
+    let level = labels.and_then(|it| it.get("pod-security.kubernetes.io/enforce"));
+    let name = namespace.metadata.name.clone().unwrap_or_default();
+    (name, level.is_some_and(|it| it == "restricted"))
 }
 
 /// A node by its name.

@@ -1,14 +1,17 @@
 //! The orders and statuses that the driver shares with its worker.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use control_core::report::InstanceId;
 use tokio::sync::{Notify, watch};
 
-use super::{fleet::Order, manifest::Attach};
+use super::{
+    fleet::Order,
+    manifest::{Attach, Profile},
+};
 use crate::driver::{Families, State, Status, Statuses};
 
 #[derive(Debug)]
@@ -16,6 +19,8 @@ pub(super) struct Shared {
     pub(super) attach: Attach,
     pub(super) orders: Mutex<BTreeMap<InstanceId, Order>>,
     pub(super) ordered: Notify,
+    /// The namespaces that enforce the Pod Security Standard `restricted`.
+    pub(super) restricted: watch::Sender<BTreeSet<String>>,
     pub(super) statuses: watch::Sender<Statuses>,
 }
 
@@ -36,6 +41,14 @@ pub(super) fn status(state: State, reason: String) -> Status {
 }
 
 impl Shared {
+    /// The profile of new pods in a namespace.
+    pub(super) fn profile(&self, namespace: &str) -> Profile {
+        match self.restricted.borrow().contains(namespace) {
+            true => Profile::Restricted,
+            false => Profile::Standard,
+        }
+    }
+
     pub(super) fn orders(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Order>> {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }

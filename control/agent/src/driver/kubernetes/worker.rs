@@ -65,6 +65,7 @@ pub(super) fn changes(
 #[derive(Debug, Default)]
 pub(super) struct ObjectCache {
     namespaces: Mirror<NamespaceFacts>,
+    restricted: Mirror<bool>,
     pods: Mirror<CachedPod>,
     deployments: Mirror<CachedDeployment>,
     pub(super) nodes: Mirror<CachedNode>,
@@ -153,7 +154,12 @@ impl Worker {
         change: Result<Change, watcher::Error>,
     ) -> Result<(), watcher::Error> {
         match change? {
-            Change::Namespace(event) => self.seen.namespaces.take(event, annotations::namespace),
+            Change::Namespace(event) => {
+                self.seen
+                    .restricted
+                    .take(event.clone(), observed::is_restricted);
+                self.seen.namespaces.take(event, annotations::namespace);
+            }
             Change::Pod(event) => self.seen.pods.take(event, observed::pod),
             Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
             Change::Node(event) => self.seen.nodes.take(event, observed::node),
@@ -376,6 +382,9 @@ impl Worker {
             }
         }
         update(&self.pods, instances);
+        let restricted = self.seen.restricted.known.iter().filter(|(_, it)| **it);
+        let restricted = restricted.map(|(name, _)| name.clone());
+        update(&self.shared.restricted, restricted.collect());
         let nodes = self.seen.nodes.known.iter();
         let machines = nodes.map(|(name, it)| (name.clone(), it.machine.clone()));
         update(&self.machines, machines.collect());

@@ -4,7 +4,7 @@ use control_core::assignment::Run;
 use proptest::prelude::*;
 
 use super::{
-    super::manifest::{Attach, tests::run},
+    super::manifest::{Attach, Profile, tests::run},
     *,
 };
 
@@ -17,7 +17,7 @@ fn manifest(version: u64) -> Manifest {
         image: Some(format!("front:{version}")),
         ..run()
     };
-    Manifest::of(&service(), &run, &Attach::Chained).unwrap()
+    Manifest::of(&service(), &run, &Attach::Chained, Profile::Standard).unwrap()
 }
 
 /// A model of one Deployment's ReplicaSets and pods, advanced one controller step at a time.

@@ -51,7 +51,7 @@ fn service() -> ServiceName {
 }
 
 fn of(run: &Run) -> Result<Manifest, String> {
-    Manifest::of(&service(), run, &Attach::Chained)
+    Manifest::of(&service(), run, &Attach::Chained, Profile::Standard)
 }
 
 #[test]
@@ -110,6 +110,58 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
     let other = control_core::secret::Value::new(b"other");
     run.secrets.insert("key".parse().unwrap(), other);
     assert_eq!(of(&run).unwrap().version, manifest.version);
+}
+
+#[test]
+fn a_restricted_namespace_gets_the_context_that_it_demands() {
+    let manifest = Manifest::of(&service(), &run(), &Attach::Chained, Profile::Restricted);
+    assert_eq!(
+        manifest.unwrap().template["spec"]["containers"][0]["securityContext"],
+        json!({
+            "allowPrivilegeEscalation": false,
+            "capabilities": { "add": ["NET_BIND_SERVICE"], "drop": ["ALL"] },
+            "runAsNonRoot": true,
+            "seccompProfile": { "type": "RuntimeDefault" },
+        })
+    );
+}
+
+#[test]
+fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
+    use Profile::{Legacy, Restricted, Standard};
+    let mut run = run();
+    run.runtime.files = vec![ConfigFile {
+        path: "/bin/start".to_owned(),
+        content: "x".to_owned(),
+        mode: 0o700,
+    }];
+    run.runtime.secrets = vec![control_core::goal::runtime::SecretUse {
+        name: "key".parse().unwrap(),
+        env: None,
+        path: Some("/etc/key".to_owned()),
+    }];
+    let value = control_core::secret::Value::new(b"hush");
+    run.secrets.insert("key".parse().unwrap(), value);
+    for (profile, user, group, modes) in [
+        (Standard, Some("1000:2000"), Some(2_000), [0o750, 0o440]),
+        (Standard, Some("1000"), Some(1_000), [0o750, 0o440]),
+        (Standard, Some("0"), None, [0o700, 0o400]),
+        (Standard, None, None, [0o700, 0o444]),
+        (Restricted, None, Some(65_534), [0o750, 0o440]),
+        (Legacy, Some("1000"), None, [0o700, 0o400]),
+        (Legacy, None, None, [0o700, 0o400]),
+    ] {
+        run.runtime.user = user.map(str::to_owned);
+        let manifest = Manifest::of(&service(), &run, &Attach::Chained, profile).unwrap();
+        let spec = &manifest.template["spec"];
+        let items = &spec["volumes"][0]["secret"]["items"];
+        let found = [0_usize, 1].map(|at| items[at]["mode"].as_u64().unwrap());
+        assert_eq!(
+            (spec["securityContext"]["fsGroup"].as_u64(), found),
+            (group, modes),
+            "{profile:?} {user:?}"
+        );
+    }
 }
 
 #[test]
@@ -204,7 +256,8 @@ fn a_digest_is_used_unless_it_would_replace_pods_or_no_registry_knows_it() {
         architectures: ["arm64".to_owned()].into(),
         is_loaded: false,
     });
-    let pinned = |run: &Run| Manifest::pinned(&service(), run, &Attach::Chained).unwrap();
+    let pinned =
+        |run: &Run| Manifest::pinned(&service(), run, &Attach::Chained, Profile::Standard).unwrap();
     let with_digest = pinned(&run).unwrap();
     let spec = &with_digest.template["spec"];
     assert_eq!(
