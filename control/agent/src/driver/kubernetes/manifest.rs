@@ -2,7 +2,10 @@
 //!
 //! All instances of a service share one pod template, so that nothing in it names a single one.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use control_core::{
@@ -195,7 +198,7 @@ impl Manifest {
         put("volumeMounts", json!(mounts));
         put("securityContext", security.container(runtime));
         put("readinessProbe", readiness(run));
-        put("livenessProbe", probe(runtime.liveness.as_ref()));
+        put("livenessProbe", liveness(run));
         put("startupProbe", startup(run));
         let mut grace_s = runtime.stop_grace_ms() / 1_000;
         if !run.ports.is_empty() {
@@ -382,13 +385,18 @@ fn is_empty(value: &Value) -> bool {
 fn ports(run: &Run) -> Value {
     /// The longest name of a container's port.
     const LONGEST: usize = 15;
-    let ports = run.ports.iter().map(|port| {
+    // Server-side apply refuses two entries with one number and protocol.
+    let mut listed = BTreeSet::new();
+    let ports = run.ports.iter();
+    let ports = ports.filter(|port| listed.insert((port.target_port, port.protocol)));
+    let ports = ports.map(|port| {
         let protocol = match port.protocol {
             Protocol::Tcp => "TCP",
             Protocol::Udp => "UDP",
         };
         let mut shown = json!({ "containerPort": port.target_port, "protocol": protocol });
         if port.name.as_str().len() <= LONGEST
+            && !port.name.as_str().contains("--")
             && port.name.as_str().bytes().any(|it| it.is_ascii_lowercase())
         {
             shown["name"] = json!(port.name);
@@ -406,7 +414,9 @@ fn resources(run: &Run) -> Value {
             amounts.insert("cpu".to_owned(), json!(cpu.to_string()));
         }
         if memory > Bytes::default() {
-            amounts.insert("memory".to_owned(), json!(memory.to_string()));
+            // A quantity has no suffix for bytes.
+            let text = memory.to_string();
+            amounts.insert("memory".to_owned(), json!(text.trim_end_matches('B')));
         }
         amounts
     };
@@ -429,11 +439,14 @@ fn resources(run: &Run) -> Value {
     resources.into()
 }
 
-/// Names of the services that are called, in /etc/hosts.
+/// Names of the services that are called, in /etc/hosts. Kubernetes allows no underscore there, as in `least_loaded`.
 fn host_aliases(run: &Run) -> Value {
     let lines = run.hosts.iter();
     lines
-        .map(|line| json!({ "ip": line.address, "hostnames": line.names }))
+        .map(|line| {
+            let names: Vec<_> = line.names.iter().map(|it| it.replace('_', "-")).collect();
+            json!({ "ip": line.address, "hostnames": names })
+        })
         .collect()
 }
 
@@ -447,6 +460,15 @@ fn readiness(run: &Run) -> Value {
         Value::Null,
         |port| json!({ "tcpSocket": { "port": port.target_port }, "periodSeconds": 1 }),
     )
+}
+
+/// Kubernetes allows a liveness probe no `successThreshold` but 1.
+fn liveness(run: &Run) -> Value {
+    let mut shown = probe(run.runtime.liveness.as_ref());
+    if let Some(threshold) = shown.get_mut("successThreshold") {
+        *threshold = json!(1);
+    }
+    shown
 }
 
 /// The startup probe, which suspends liveness checks until the instance first answers.

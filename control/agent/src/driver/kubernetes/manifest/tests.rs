@@ -5,6 +5,8 @@ use control_core::{
 
 use super::*;
 
+mod validity;
+
 pub(in super::super) fn run() -> Run {
     let mut env = BTreeMap::from([
         ("LEVEL", "$(x)"),
@@ -167,7 +169,7 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
 #[test]
 fn what_a_pod_cannot_be_is_refused_by_its_field() {
     type Change = fn(&mut Run);
-    let cases: [(&str, Change); 6] = [
+    let cases: [(&str, Change); 7] = [
         ("image:", |run| run.image = None),
         ("writers: one", |run| run.writers = Writers::One),
         ("restart: onFailure", |run| {
@@ -178,6 +180,9 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
         }),
         ("user: \"www-data\"", |run| {
             run.runtime.user = Some("www-data".to_owned());
+        }),
+        ("user: \"2147483648\"", |run| {
+            run.runtime.user = Some("2147483648".to_owned());
         }),
         ("volumes.data", |run| {
             run.runtime.volumes = vec![control_core::goal::runtime::Volume {
