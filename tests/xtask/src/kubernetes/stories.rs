@@ -3,6 +3,7 @@
 mod annotated;
 mod attachments;
 mod chart;
+mod failed_install;
 mod faults;
 mod goals;
 mod host;
@@ -12,7 +13,10 @@ mod partition;
 mod paths;
 pub(super) mod pods;
 mod published;
+mod reboots;
 mod refusals;
+mod restricted;
+mod services;
 mod values;
 
 use anyhow::{Result, ensure};
@@ -47,19 +51,26 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     }
     chart::upgrade(bed)?;
     let partition = Partition::begin(bed)?;
+    let mut rebooted = None;
     if scope == Scope::Faults {
         // These fill the five minutes for which paris is cut off.
         host::show(bed)?;
         attachments::exhaust(bed)?;
         refusals::show(bed)?;
+        restricted::show(bed);
+        services::show(bed);
         faults::show(bed)?;
         nodes::plugin(bed)?;
         attachments::without_ipv4(bed)?;
+        rebooted = Some(reboots::begin(bed));
         attachments::with_clsact(bed)?;
         partition.last(bed)?;
     }
     partition.heal(bed)?;
     goals::delete(bed)?;
+    if let Some(begun) = rebooted {
+        reboots::end(bed, begun);
+    }
     if scope == Scope::Faults {
         attachments::served_by_ipv6(bed)?;
         paths::with_public_address(bed)?;
@@ -67,6 +78,7 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     }
     chart::uninstall(bed, &before)?;
     if scope == Scope::Faults {
+        failed_install::show(bed);
         values::show(bed);
     }
     let manual = bed.manual.borrow();
