@@ -11,11 +11,12 @@
 //! A rerun keeps existing objects and creates the missing ones. `leave` runs before `helm uninstall` deletes the
 //! objects.
 
+mod leave;
+
 use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Context, ensure};
@@ -24,25 +25,17 @@ use control_api::join::JoinString;
 use ipnet::Ipv4Net;
 use k8s_openapi::{
     ByteString,
-    api::{
-        apps::v1::{DaemonSet, Deployment},
-        core::v1::{ConfigMap, Container, Secret},
-    },
+    api::core::v1::{ConfigMap, Secret},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::{
-    Api, Client,
-    api::{DeleteParams, Patch, PatchParams, PostParams},
-    runtime::wait::delete::delete_and_finalize,
-};
+use kube::{Api, Client, api::PostParams};
 use netmanager_api::{
     dial::HostPort,
     identity::{Access, Role},
 };
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions};
 
+use self::leave::{Leave, Withdraw};
 use crate::daemon::runtime;
 
 const AUTHORITY: &str = "weft-authority";
@@ -59,18 +52,10 @@ pub(crate) enum Kubernetes {
     Join(Join),
     /// Removes every node from the mesh before the chart is uninstalled.
     Leave(Leave),
+    /// Removes annotations, DNS names and finalizers from namespaces that are no longer open to Weft.
+    Withdraw(Withdraw),
     /// Prints the CustomResourceDefinition of MeshApplication.
     Crd,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Leave {
-    /// The namespace of the chart.
-    #[arg(long, value_name = "NAMESPACE")]
-    namespace: String,
-    /// A namespace that is open to Weft: its annotations, DNS names and finalizers are removed there.
-    #[arg(long, value_name = "NAMESPACE")]
-    open: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -114,6 +99,7 @@ impl Kubernetes {
                 Self::Init(init) => init.run(&client().await?).await,
                 Self::Join(join) => join.run(&client().await?).await,
                 Self::Leave(leave) => leave.run(&client().await?).await,
+                Self::Withdraw(withdraw) => withdraw.run(&client().await?).await,
                 Self::Crd => {
                     print!(
                         "{}",
@@ -130,8 +116,24 @@ impl Kubernetes {
 type Contents = BTreeMap<String, Vec<u8>>;
 
 impl Init {
+    /// Fails if the Secret of an earlier install lacks one of the leads.
+    fn check(&self, files: &Contents) -> anyhow::Result<()> {
+        for name in &self.leads {
+            ensure!(
+                files.contains_key(&format!("{name}.tls.crt")),
+                "leads.count is {}, but Secret {LEADS} of an earlier install has no certificate for {name}: \
+                 restore the earlier count, or delete Weft's namespace to start a new mesh",
+                self.leads.len()
+            );
+        }
+        Ok(())
+    }
+
     async fn run(&self, client: &Client) -> anyhow::Result<()> {
         let objects = Objects::new(client, &self.namespace);
+        if let Some(files) = objects.read(LEADS).await? {
+            self.check(&files)?;
+        }
         let dir = tempdir()?;
         let ca = dir.path().join("ca");
         match objects.read(AUTHORITY).await? {
@@ -208,95 +210,6 @@ impl Join {
         let authorities = String::from_utf8_lossy(authorities);
         objects.publish(&authorities, &leads).await
     }
-}
-
-/// The DaemonSet of the NetManagers.
-const NETMANAGER: &str = "weft-netmanager";
-/// Polling interval and timeout while the nodes leave; an unavailable node never cleans up.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(120);
-
-impl Leave {
-    async fn run(&self, client: &Client) -> anyhow::Result<()> {
-        // The agent would put everything back.
-        let agents: Api<Deployment> = Api::namespaced(client.clone(), &self.namespace);
-        if agents.get_opt(AGENT).await?.is_some() {
-            let ended = timeout(
-                PATIENCE,
-                delete_and_finalize(agents, AGENT, &DeleteParams::foreground()),
-            )
-            .await;
-            ended.context("Deployment weft-agent does not end")??;
-        }
-        for namespace in &self.open {
-            // Deleting a namespace also deletes this job's permissions in it.
-            if let Err(error) = weft_agent::driver::kubernetes::withdraw(client, namespace).await {
-                eprintln!(
-                    "namespace {namespace} may keep annotations and finalizers of Weft: {error}"
-                );
-            }
-        }
-        self.remove_nodes(client).await
-    }
-
-    /// Cleans up through the NetManagers' own pods, which have the privileges and mounts for it.
-    async fn remove_nodes(&self, client: &Client) -> anyhow::Result<()> {
-        let sets: Api<DaemonSet> = Api::namespaced(client.clone(), &self.namespace);
-        let Some(set) = sets.get_opt(NETMANAGER).await? else {
-            println!("there is no DaemonSet {NETMANAGER}");
-            return Ok(());
-        };
-        let pod = set.spec.and_then(|spec| spec.template.spec);
-        let runs = pod.and_then(|pod| pod.containers.into_iter().next());
-        let runs = runs.context("DaemonSet weft-netmanager has no container")?;
-        let patch = Patch::Strategic(leaving(&runs)?);
-        let set = sets
-            .patch(NETMANAGER, &PatchParams::default(), &patch)
-            .await?;
-        let wanted = set.metadata.generation.unwrap_or_default();
-        let end = Instant::now() + PATIENCE;
-        loop {
-            let status = sets.get(NETMANAGER).await?.status.unwrap_or_default();
-            let all = status.desired_number_scheduled;
-            let done = status
-                .updated_number_scheduled
-                .unwrap_or(0)
-                .min(status.number_ready);
-            if status.observed_generation >= Some(wanted) && done >= all {
-                println!("{done} nodes have left the mesh");
-                return Ok(());
-            }
-            ensure!(
-                Instant::now() < end,
-                "{done} of {all} nodes have left the mesh within {} s: on the others run weft-netmanager remove",
-                PATIENCE.as_secs()
-            );
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// Turns a NetManager's pod into one that removes what it made, and then waits.
-fn leaving(runs: &Container) -> anyhow::Result<Value> {
-    let said = runs.command.iter().flatten();
-    let kept = said.filter(|word| {
-        let options = ["--state=", "--tunnels=", "--cni-bin=", "--cni-conf="];
-        options.iter().any(|option| word.starts_with(option))
-    });
-    let command: Vec<&str> = ["weft-netmanager", "remove"]
-        .into_iter()
-        .chain(kept.map(String::as_str))
-        .collect();
-    let mut leaves = serde_json::to_value(runs)?;
-    leaves["name"] = json!("leave");
-    leaves["command"] = json!(command);
-    Ok(json!({ "spec": {
-        "updateStrategy": { "rollingUpdate": { "maxUnavailable": "100%", "maxSurge": 0 } },
-        "template": { "spec": {
-            "initContainers": [leaves],
-            "containers": [{ "name": runs.name, "command": ["sleep", "2147483647"] }],
-        }},
-    }}))
 }
 
 fn tempdir() -> anyhow::Result<Folder> {
@@ -415,31 +328,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_leaves_with_the_folders_and_rights_that_it_ran_with() {
-        let words = [
-            "weft-netmanager",
-            "run",
-            "--node=$(NODE)",
-            "--state=/s",
-            "--cni-bin=/b",
-            "--cni-conf=/c",
-        ];
-        let runs: Container = serde_json::from_value(json!({
-            "name": "netmanager", "image": "i", "command": words,
-            "volumeMounts": [{ "name": "state", "mountPath": "/s" }],
-        }))
-        .unwrap();
-        let patch = leaving(&runs).unwrap();
-        let leaves = &patch["spec"]["template"]["spec"]["initContainers"][0];
-        let command = [
-            "weft-netmanager",
-            "remove",
-            "--state=/s",
-            "--cni-bin=/b",
-            "--cni-conf=/c",
-        ];
-        assert_eq!(leaves["command"], json!(command));
-        assert_eq!(leaves["volumeMounts"][0]["mountPath"], "/s");
-        assert_eq!(leaves["image"], "i");
+    fn leads_without_certificates_are_refused() {
+        let init = |leads: &[&str]| Init {
+            mesh: "weft".to_owned(),
+            cluster: "berlin".to_owned(),
+            leads: leads.iter().map(|it| (*it).to_owned()).collect(),
+            prefix4: DEFAULT_PREFIX4,
+            namespace: "weft-system".to_owned(),
+        };
+        let files = Contents::from([("weft-lead-0.tls.crt".to_owned(), Vec::new())]);
+        init(&["weft-lead-0"]).check(&files).unwrap();
+        let error = init(&["weft-lead-0", "weft-lead-1"]).check(&files);
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("leads.count is 2"), "{error}");
+        assert!(error.contains("weft-lead-1"), "{error}");
     }
 }
