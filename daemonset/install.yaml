@@ -1,7 +1,9 @@
 # Made by cargo xtask kubernetes render.
 apiVersion: v1
 kind: Namespace
-metadata: { name: weft-system }
+metadata:
+  name: weft-system
+  labels: { pod-security.kubernetes.io/enforce: privileged }
 ---
 # Source: weft/templates/agent.yaml
 # Services with `egress: none`. Their links use net1, to which no policy applies.
@@ -43,7 +45,10 @@ metadata: { name: weft-netmanager, namespace: weft-system }
 # Source: weft/templates/agent.yaml
 apiVersion: v1
 kind: ConfigMap
-metadata: { name: weft-agent, namespace: weft-system }
+metadata:
+  name: weft-agent
+  namespace: weft-system
+  annotations: { weft.dev/fixed-values: "{\"cluster\":\"first\",\"join\":\"empty\",\"leads.count\":\"3\",\"leads.lease\":\"30s\",\"leads.prefix4\":\"10.16.0.0/12\"}" }
 data:
   agent.yaml: |
     cluster: first
@@ -803,6 +808,7 @@ metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
@@ -820,11 +826,25 @@ kind: ClusterRole
 metadata: { name: weft-services }
 rules:
   - { apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete] }
+  # Pods that asked for net1 and started before their node had Weft.
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
   - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
+  # For kube-dns, which reads no slices.
+  - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
+  - { apiGroups: [""], resources: [pods/log], verbs: [get] }
+  - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
+---
+# Source: weft/templates/leave.yaml
+# Nodes that are not ready are not waited for.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-leave }
+rules:
+  - { apiGroups: [""], resources: [nodes], verbs: [list] }
 ---
 # Source: weft/templates/leave.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -841,6 +861,13 @@ kind: ClusterRoleBinding
 metadata: { name: weft-agent }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-agent }
 subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: weft-system }]
+---
+# Source: weft/templates/leave.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: weft-leave }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-leave }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: weft-system }]
 ---
 # Source: weft/templates/agent.yaml
 # Its session, so that the leads know its next pod for the same agent, and its renewed certificate.
@@ -865,7 +892,8 @@ kind: Role
 metadata: { name: weft-leave, namespace: weft-system }
 rules:
   - { apiGroups: [apps], resources: [daemonsets], resourceNames: [weft-netmanager], verbs: [get, patch] }
-  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, list, watch, delete] }
+  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, delete] }
+  - { apiGroups: [""], resources: [pods], verbs: [list] }
 ---
 # Source: weft/templates/agent.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -901,6 +929,7 @@ kind: RoleBinding
 metadata: { name: weft-withdraw, namespace: "default" }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-withdraw }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: weft-system }]
+
 ---
 # Source: weft/templates/agent.yaml
 apiVersion: v1
@@ -940,14 +969,23 @@ spec:
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-netmanager } }
   template:
-    metadata: { labels: { app.kubernetes.io/name: weft-netmanager } }
+    metadata:
+      labels: { app.kubernetes.io/name: weft-netmanager }
     spec:
       serviceAccountName: weft-netmanager
       automountServiceAccountToken: false
       hostNetwork: true
-      priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 5
-      tolerations: [{ operator: Exists }]
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
+      priorityClassName: "system-node-critical"
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - { key: type, operator: NotIn, values: [virtual-kubelet] }
+                  - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: netmanager
           image: localhost/weft:1
@@ -964,22 +1002,27 @@ spec:
             - --authority=/etc/weft/ca.crt
             - --credentials=/var/lib/weft/credentials
             - --state=/var/lib/weft/node
+            - --bpffs=/host/bpf/weft
             - --tunnel-port=27460
             - --tunnels=/run/weft/tunnels.sock
             - --cni-bin=/host/cni/bin
             - --cni-conf=/host/cni/net.d
-          resources: {"limits":{"memory":"256Mi"},"requests":{"cpu":"50m","memory":"64Mi"}}
+          # Ready while the node attaches new pods. The agent replaces pods without net1 only then.
+          readinessProbe: { exec: { command: [weft-netmanager, ready] }, periodSeconds: 5, timeoutSeconds: 5 }
+          resources: {"requests":{"cpu":"50m","memory":"128Mi"}}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
-            # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so.
-            capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW] }
+            # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so. DAC_OVERRIDE: Kubespray gives the CNI
+            # folders to another user.
+            capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW, DAC_OVERRIDE] }
           volumeMounts:
             - { name: token, mountPath: /var/run/secrets/weft, readOnly: true }
             - { name: authority, mountPath: /etc/weft, readOnly: true }
             - { name: state, mountPath: /var/lib/weft }
             - { name: run, mountPath: /run/weft }
             - { name: run, mountPath: /var/run/wireguard, subPath: wireguard }
-            - { name: bpf, mountPath: /sys/fs/bpf }
+            # AppArmor's default profile denies writes below /sys/fs.
+            - { name: bpf, mountPath: /host/bpf }
             - { name: tun, mountPath: /dev/net/tun }
             - { name: sysctl, mountPath: /host/sys/net }
             - { name: cni-bin, mountPath: /host/cni/bin }
@@ -995,24 +1038,37 @@ spec:
         - { name: sysctl, hostPath: { path: /proc/sys/net, type: Directory } }
         - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: DirectoryOrCreate } }
         - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
+
 ---
-# Source: weft/templates/netmanager.yaml
-# The path manager, and userspace tunnels for nodes whose kernel has no WireGuard. An upgrade leaves these pods as they are, so
-# that it cuts no connection; delete them one by one to take their new version.
+# Source: weft/templates/tunnels.yaml
+# The path manager, and userspace tunnels for nodes whose kernel has no WireGuard.
 apiVersion: apps/v1
 kind: DaemonSet
-metadata: { name: weft-tunnels, namespace: weft-system }
+metadata:
+  name: weft-tunnels
+  namespace: weft-system
+  annotations: { weft.dev/settings: "c4a8af1525" }
 spec:
-  updateStrategy: { type: OnDelete }
+  minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-tunnels } }
+  updateStrategy: { type: OnDelete }
   template:
-    metadata: { labels: { app.kubernetes.io/name: weft-tunnels } }
+    metadata:
+      labels: { app.kubernetes.io/name: weft-tunnels }
     spec:
       automountServiceAccountToken: false
       hostNetwork: true
-      priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 5
-      tolerations: [{ operator: Exists }]
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
+      priorityClassName: "system-node-critical"
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - { key: type, operator: NotIn, values: [virtual-kubelet] }
+                  - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: tunnels
           image: localhost/weft:1
@@ -1048,10 +1104,12 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: f81d40ac70 }
+      annotations: { checksum/configuration: "2c8c7e2474" }
     spec:
       serviceAccountName: weft-agent
-      priorityClassName: system-cluster-critical
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":10},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":10}]
+      priorityClassName: "system-cluster-critical"
       terminationGracePeriodSeconds: 5
       containers:
         - name: agent
@@ -1065,9 +1123,11 @@ spec:
             - --listen=0.0.0.0:7100
             - --state=/var/lib/weft
             - --lead=$(WEFT_LEADS_SERVICE_HOST):7000
-          ports: [{ name: nodes, containerPort: 7100 }, { name: enrolment, containerPort: 7101 }]
+          ports:
+            - { name: nodes, containerPort: 7100 }
+            - { name: enrolment, containerPort: 7101 }
           readinessProbe: { tcpSocket: { port: nodes }, periodSeconds: 2 }
-          resources: { requests: { cpu: 50m, memory: 48Mi } }
+          resources: {"requests":{"cpu":"50m","memory":"48Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: configuration, mountPath: /etc/weft/agent, readOnly: true }
@@ -1099,7 +1159,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      priorityClassName: "system-cluster-critical"
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
@@ -1135,7 +1196,8 @@ spec:
             - --peer=weft-lead-0=weft-lead-0.weft-lead.weft-system.svc:7000
             - --peer=weft-lead-1=weft-lead-1.weft-lead.weft-system.svc:7000
             - --peer=weft-lead-2=weft-lead-2.weft-lead.weft-system.svc:7000
-          ports: [{ name: weft, containerPort: 7000 }]
+          ports:
+            - { name: weft, containerPort: 7000 }
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
           resources: {"requests":{"cpu":"100m","memory":"128Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
@@ -1179,7 +1241,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: weft-init-1
+  name: weft-init-1-edd7c4a473
   namespace: weft-system
   labels: { app.kubernetes.io/name: weft-init }
 spec:
@@ -1189,6 +1251,7 @@ spec:
     spec:
       restartPolicy: OnFailure
       serviceAccountName: weft-init
+      nodeSelector: {"kubernetes.io/os":"linux"}
       containers:
         - name: init
           image: localhost/weft:1
@@ -1203,4 +1266,43 @@ spec:
             - --lead=weft-lead-1
             - --lead=weft-lead-2
             - --namespace=weft-system
+          resources: {}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+
+---
+# Source: weft/templates/autoscalers.yaml
+# The leads decide how many pods a service has, so an autoscaler and the agent would undo each other's changes forever.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: { name: weft-autoscalers }
+spec:
+  failurePolicy: Ignore
+  paramKind: { apiVersion: apps/v1, kind: Deployment }
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [autoscaling], apiVersions: ["*"], operations: [CREATE], resources: [horizontalpodautoscalers] }
+      - { apiGroups: [apps], apiVersions: [v1], operations: [UPDATE], resources: [deployments/scale] }
+  validations:
+    - expression: >-
+        request.resource.resource != 'horizontalpodautoscalers' ||
+        object.spec.scaleTargetRef.kind != 'Deployment' || object.spec.scaleTargetRef.name != params.metadata.name
+      reason: Forbidden
+      message: "spec.scaleTargetRef names a Deployment that Weft scales: set replicas in its MeshApplication or goal file instead"
+    # An autoscaler that is older than the Deployment.
+    - expression: >-
+        request.resource.resource != 'deployments' || request.name != params.metadata.name ||
+        !(request.userInfo.username in ['system:serviceaccount:kube-system:horizontal-pod-autoscaler', 'system:kube-controller-manager'])
+      reason: Forbidden
+      message: "Weft scales this Deployment: delete the autoscaler, and set replicas in the MeshApplication or goal file instead"
+---
+# Source: weft/templates/autoscalers.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: { name: weft-autoscalers }
+spec:
+  policyName: weft-autoscalers
+  validationActions: [Deny]
+  # Each of Weft's Deployments in the namespace of the request.
+  paramRef:
+    selector: { matchLabels: { app.kubernetes.io/managed-by: weft } }
+    parameterNotFoundAction: Allow

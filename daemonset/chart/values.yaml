@@ -6,6 +6,18 @@ join: ""
 
 image: localhost/weft:1
 imagePullPolicy: IfNotPresent
+# Secrets of the chart's namespace with logins to the image's registry: [{ name: login }]
+imagePullSecrets: []
+
+# The cluster's first address family, IPv4 or IPv6. When it is empty, Helm asks the cluster; helm template takes IPv4.
+ipFamily: ""
+# The Pod Security level of namespaces without a label. Unless it is privileged, Helm insists on that label on the chart's.
+defaultPodSecurity: privileged
+# A ResourceQuota that admits the classes system-node-critical and system-cluster-critical, as GKE demands.
+criticalPodsQuota: false
+# The Job that cleans the nodes before an uninstall. auto leaves it out of helm template, because kubectl would run it at once.
+# always is for tools that know pre-delete hooks, such as Argo CD 3.3.
+uninstallHook: auto
 
 # Namespaces in which Weft runs services, exports Services and takes MeshApplications. Each must exist.
 namespaces: [default]
@@ -19,12 +31,13 @@ facts:
   carbon_g_kwh: 0
 
 leads:
-  # One for a first look, three to outlive the loss of one.
+  # One for a first look, three to outlive the loss of one. Only the first install sets it.
   count: 3
   # A cluster whose agent is silent for so long is lost. The agent's next pod must start within it, image pull included. Only
   # the first install sets it.
   lease: 30s
-  # IPv4 space of the mesh, /12 to /16. Neither pods, Services nor nodes of any cluster may be in it.
+  # IPv4 space of the mesh, /12 to /16. Neither pods, Services nor nodes of any cluster may be in it. Only the first
+  # install sets it.
   prefix4: 10.16.0.0/12
   # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
   # NAMESPACE@CLUSTER for one. Without this value: the value namespaces, for every cluster.
@@ -34,6 +47,7 @@ leads:
   nodePort: 30700
   # The addresses at which those clusters reach that Service, such as a load balancer or a router that forwards to the node port:
   # NAME:PORT, IPv4:PORT or [IPv6]:PORT. When it is empty: the node port, at one node's ExternalIP and then at a lead's node.
+  # In a cluster that joins, they replace the addresses of the join string.
   addresses: []
   # Each lead relays sealed datagrams between nodes that have no direct path (docs/relay.md).
   relay:
@@ -48,6 +62,32 @@ leads:
     size: 1Gi
     # The cluster's default class when it is empty.
     className: ""
+  priorityClassName: system-cluster-critical
+  nodeSelector: {}
+  tolerations: []
+
+agent:
+  resources:
+    requests: { cpu: 50m, memory: 48Mi }
+  priorityClassName: system-cluster-critical
+  # These two place the chart's Jobs too.
+  nodeSelector: {}
+  # Unless these name the taint, the agent tolerates a node that is not ready or unreachable for 10 s.
+  tolerations: []
+
+# Resources of the chart's Jobs.
+jobResources: {}
+
+metrics:
+  # Leads, agent and NetManagers serve Prometheus metrics on their port "metrics", without authentication.
+  enabled: false
+  # This one is a port of each node.
+  netmanagerPort: 9103
+  # For the Prometheus Operator; it turns the metrics on.
+  podMonitor:
+    enabled: false
+    labels: {}
+    interval: ""
 
 node:
   # The host's folders for CNI; see presets/.
@@ -57,9 +97,17 @@ node:
   tunnelPort: 27460
   # More relays for this cluster's nodes (HOST:PORT), besides the leads and the relays that they list.
   relays: []
+  # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container.
+  mountBpffs: false
+  # The data path's maps count as the pod's memory, and grow with the node's CPUs. So no limit suits every node.
   resources:
-    requests: { cpu: 50m, memory: 64Mi }
-    limits: { memory: 256Mi }
+    requests: { cpu: 50m, memory: 128Mi }
+  # The image of weft-tunnels. When it is empty: the value image, but a new tag alone does not restart those pods.
+  tunnelImage: ""
+  # For both DaemonSets. A node without them attaches no pods.
+  priorityClassName: system-node-critical
+  nodeSelector: {}
+  tolerations: [{ operator: Exists }]
   # Relayed traffic gets this share of a busy node; without WireGuard in the kernel, all traffic between nodes.
   tunnelResources:
     requests: { cpu: 200m, memory: 32Mi }

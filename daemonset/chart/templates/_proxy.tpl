@@ -12,3 +12,8 @@ kubelet expands the Services' variables. The Secret is optional because a weft-t
 - { name: NO_PROXY, value: {{ concat $direct (.Values.proxy.noProxy | default list) | join "," | quote }} }
 {{- end }}
 {{- end }}
+
+{{- /* A pod's annotations, which restart it when the Secret changes. */}}
+{{- define "weft.proxyAnnotations" }}
+{{- with (.Values.proxy).httpsProxy }}{ checksum/proxy: {{ sha256sum . | trunc 10 | quote }} }{{ end }}
+{{- end }}

@@ -1,4 +1,6 @@
 {{- $namespace := .Release.Namespace }}
+{{- $family := include "weft.family" . | fromJson }}
+{{- $hasMetrics := include "weft.hasMetrics" . }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
@@ -9,6 +11,7 @@ metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
@@ -46,11 +49,17 @@ kind: ClusterRole
 metadata: { name: weft-services }
 rules:
   - { apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete] }
+  # Pods that asked for net1 and started before their node had Weft.
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
   - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
+  # For kube-dns, which reads no slices.
+  - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
+  - { apiGroups: [""], resources: [pods/log], verbs: [get] }
+  - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 {{- range .Values.namespaces }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -77,7 +86,10 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata: { name: weft-agent, namespace: {{ $namespace }} }
+metadata:
+  name: weft-agent
+  namespace: {{ $namespace }}
+  annotations: { weft.dev/fixed-values: {{ include "weft.fixedValues" . | quote }} }
 data:
   agent.yaml: |
     cluster: {{ .Values.cluster }}
@@ -89,7 +101,7 @@ data:
         {{- with .Values.multusNetwork }}
         network: {{ . }}
         {{- end }}
-        enrolment: { listen: "0.0.0.0:7101", service_account: {{ $namespace }}/weft-netmanager }
+        enrolment: { listen: "{{ $family.any }}:7101", service_account: {{ $namespace }}/weft-netmanager }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -102,10 +114,10 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: {{ .Values | toJson | sha256sum | trunc 10 }} }
+      annotations: { checksum/configuration: {{ .Values | toJson | sha256sum | trunc 10 | quote }} }
     spec:
       serviceAccountName: weft-agent
-      priorityClassName: system-cluster-critical
+      {{- include "weft.agentPlacement" . | nindent 6 }}
       terminationGracePeriodSeconds: 5
       containers:
         - name: agent
@@ -121,16 +133,24 @@ spec:
             - agent
             - --config=/etc/weft/agent/agent.yaml
             - --credentials=/etc/weft/credentials
-            - --listen=0.0.0.0:7100
+            - --listen={{ $family.any }}:7100
             - --state=/var/lib/weft
             {{- if .Values.join }}
-            - --lead=$(LEADS)
+            - --lead={{ .Values.leads.addresses | default list | compact | join "," | default "$(LEADS)" }}
             {{- else }}
-            - --lead=$(WEFT_LEADS_SERVICE_HOST):7000
+            - --lead={{ printf $family.host "$(WEFT_LEADS_SERVICE_HOST)" }}:7000
             {{- end }}
-          ports: [{ name: nodes, containerPort: 7100 }, { name: enrolment, containerPort: 7101 }]
+            {{- if $hasMetrics }}
+            - --metrics={{ $family.any }}:9102
+            {{- end }}
+          ports:
+            - { name: nodes, containerPort: 7100 }
+            - { name: enrolment, containerPort: 7101 }
+            {{- if $hasMetrics }}
+            - { name: metrics, containerPort: 9102 }
+            {{- end }}
           readinessProbe: { tcpSocket: { port: nodes }, periodSeconds: 2 }
-          resources: { requests: { cpu: 50m, memory: 48Mi } }
+          resources: {{ (.Values.agent).resources | default (dict "requests" (dict "cpu" "50m" "memory" "48Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: configuration, mountPath: /etc/weft/agent, readOnly: true }

@@ -1,4 +1,4 @@
-{{- /* Makes the certificates, once; what is there stays. A Job cannot be changed, so that each revision has its own. */}}
+{{- /* Makes the certificates, once; what is there stays. */}}
 apiVersion: v1
 kind: ServiceAccount
 metadata: { name: weft-init, namespace: {{ .Release.Namespace }} }
@@ -22,43 +22,51 @@ metadata: { name: weft-join, namespace: {{ .Release.Namespace }} }
 stringData: { join: {{ .Values.join | quote }} }
 ---
 {{- end }}
+{{- /* A Job cannot be changed, so each spec has its own name. The revision alone does not do: helm template always says 1. */}}
+{{- $spec := include "weft.initSpec" . }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: weft-init-{{ .Release.Revision }}
+  name: weft-init-{{ .Release.Revision }}-{{ print $spec .Values.join | sha256sum | trunc 10 }}
   namespace: {{ .Release.Namespace }}
   labels: { app.kubernetes.io/name: weft-init }
 spec:
-  backoffLimit: 20
-  template:
-    metadata: { labels: { app.kubernetes.io/name: weft-init } }
-    spec:
-      restartPolicy: OnFailure
-      serviceAccountName: weft-init
-      containers:
-        - name: init
-          image: {{ .Values.image }}
-          imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command:
-            - weft
-            - kubernetes
-            {{- if .Values.join }}
-            - join
-            - --string=/join/join
-            {{- else }}
-            - init
-            - --cluster={{ .Values.cluster }}
-            - --prefix4={{ .Values.leads.prefix4 }}
-            {{- range $number := until (int .Values.leads.count) }}
-            - --lead=weft-lead-{{ $number }}
-            {{- end }}
-            {{- end }}
-            - --namespace={{ .Release.Namespace }}
-          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+  {{- $spec | nindent 2 }}
+
+{{- define "weft.initSpec" -}}
+backoffLimit: 20
+template:
+  metadata: { labels: { app.kubernetes.io/name: weft-init } }
+  spec:
+    restartPolicy: OnFailure
+    serviceAccountName: weft-init
+    {{- include "weft.jobPlacement" . | nindent 4 }}
+    containers:
+      - name: init
+        image: {{ .Values.image }}
+        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        command:
+          - weft
+          - kubernetes
           {{- if .Values.join }}
-          {{- with include "weft.proxyEnv" . }}
-          env: {{- nindent 12 . }}
+          - join
+          - --string=/join/join
+          {{- else }}
+          - init
+          - --cluster={{ .Values.cluster }}
+          - --prefix4={{ .Values.leads.prefix4 }}
+          {{- range $number := until (int .Values.leads.count) }}
+          - --lead=weft-lead-{{ $number }}
           {{- end }}
-          volumeMounts: [{ name: join, mountPath: /join, readOnly: true }]
-      volumes: [{ name: join, secret: { secretName: weft-join } }]
-      {{- end }}
+          {{- end }}
+          - --namespace={{ .Release.Namespace }}
+        resources: {{ .Values.jobResources | default dict | toJson }}
+        securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+        {{- if .Values.join }}
+        {{- with include "weft.proxyEnv" . }}
+        env: {{- nindent 10 . }}
+        {{- end }}
+        volumeMounts: [{ name: join, mountPath: /join, readOnly: true }]
+    volumes: [{ name: join, secret: { secretName: weft-join } }]
+    {{- end }}
+{{- end }}

@@ -1,5 +1,7 @@
 {{- if not .Values.join }}
 {{- $namespace := .Release.Namespace }}
+{{- $family := include "weft.family" . | fromJson }}
+{{- $hasMetrics := include "weft.hasMetrics" . }}
 {{- $addresses := .Values.leads.addresses | default list | compact }}
 {{- /* After helm upgrade --reuse-values, the values of an older chart lack "relay" and "resources". */}}
 {{- $relay := .Values.leads.relay | default dict }}
@@ -10,6 +12,10 @@ metadata: { name: weft-leads, namespace: {{ $namespace }} }
 spec:
   selector: { app.kubernetes.io/name: weft-lead }
   type: {{ .Values.leads.expose }}
+  {{- if eq $family.any "[::]" }}
+  # Clusters without IPv6 can join a dual-stack one.
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   {{- if eq .Values.leads.expose "NodePort" }}
   ports: [{ name: weft, port: 7000, nodePort: {{ .Values.leads.nodePort }} }]
   {{- else }}
@@ -49,7 +55,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
+      {{- include "weft.placement" (list . .Values.leads (dict "priorityClassName" "system-cluster-critical")) | nindent 6 }}
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
@@ -72,7 +78,7 @@ spec:
             - { name: WEFT_LEADS_OUTSIDE, value: {{ join "," $addresses | quote }} }
             {{- else if eq .Values.leads.expose "NodePort" }}
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
-            - { name: WEFT_LEADS_OUTSIDE, value: "{{ include "weft.externalNodePorts" . }}$(HOST):{{ .Values.leads.nodePort }}" }
+            - { name: WEFT_LEADS_OUTSIDE, value: "{{ include "weft.externalNodePorts" . }}{{ printf $family.host "$(HOST)" }}:{{ .Values.leads.nodePort }}" }
             {{- end }}
           command:
             - weft
@@ -81,9 +87,12 @@ spec:
             - --data=/var/lib/weft
             - --credentials=/etc/weft/lead
             - --mesh=/etc/weft/lead/mesh.json
-            - --listen=0.0.0.0:7000
+            - --listen={{ $family.any }}:7000
             # Its name may still lead to its last pod.
-            - --advertise=$(POD):7000
+            - --advertise={{ printf $family.host "$(POD)" }}:7000
+            {{- if $hasMetrics }}
+            - --metrics={{ $family.any }}:9101
+            {{- end }}
             - --lease={{ .Values.leads.lease }}
             {{- if not (dig "enabled" true $relay) }}
             - --no-relay
@@ -101,7 +110,11 @@ spec:
             {{- range $number := until (int .Values.leads.count) }}
             - --peer=weft-lead-{{ $number }}=weft-lead-{{ $number }}.weft-lead.{{ $namespace }}.svc:7000
             {{- end }}
-          ports: [{ name: weft, containerPort: 7000 }]
+          ports:
+            - { name: weft, containerPort: 7000 }
+            {{- if $hasMetrics }}
+            - { name: metrics, containerPort: 9101 }
+            {{- end }}
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
           resources: {{ .Values.leads.resources | default (dict "requests" (dict "cpu" "100m" "memory" "128Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

@@ -8,12 +8,26 @@ kind: Role
 metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 rules:
   - { apiGroups: [apps], resources: [daemonsets], resourceNames: [weft-netmanager], verbs: [get, patch] }
-  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, list, watch, delete] }
+  - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, delete] }
+  - { apiGroups: [""], resources: [pods], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-leave }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
+---
+# Nodes that are not ready are not waited for.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: weft-leave }
+rules:
+  - { apiGroups: [""], resources: [nodes], verbs: [list] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: weft-leave }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-leave }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -31,6 +45,8 @@ metadata: { name: weft-withdraw, namespace: {{ quote . }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-withdraw }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ $.Release.Namespace }} }]
 {{- end }}
+{{- /* kubectl knows no hooks: it would run the Job at once. */}}
+{{- if or (eq (toString .Values.uninstallHook) "always") (include "weft.isConnected" .) }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -43,11 +59,17 @@ spec:
   template:
     metadata: { labels: { app.kubernetes.io/name: weft-leave } }
     spec:
-      restartPolicy: OnFailure
+      # A failed pod stays, with its log.
+      restartPolicy: Never
       serviceAccountName: weft-leave
+      # It must start even if the plugin keeps other pods from starting.
+      hostNetwork: true
+      {{- include "weft.jobPlacement" . | nindent 6 }}
       containers:
         - name: leave
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ range .Values.namespaces }}, --open={{ . }}{{ end }}]
+          resources: {{ .Values.jobResources | default dict | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+{{- end }}

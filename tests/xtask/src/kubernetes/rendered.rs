@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use crate::{build, debian::output};
 
 const HEAD: &str = "# Made by cargo xtask kubernetes render.\n";
-const NAMESPACE: &str = "apiVersion: v1\nkind: Namespace\nmetadata: { name: weft-system }\n";
+const NAMESPACE: &str = "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: weft-system\n  labels: { pod-security.kubernetes.io/enforce: privileged }\n";
 
 /// Hands each file with its right content to `take`, the CRD first: the other holds it.
 fn render(
@@ -25,7 +25,7 @@ fn render(
         folder.join("chart/templates/crd.yaml"),
         format!("{HEAD}{crd}\n"),
     )?;
-    let words = "template weft chart -n weft-system --no-hooks --set cluster=first".split(' ');
+    let words = "template weft chart -n weft-system --set cluster=first".split(' ');
     let all = output(
         Command::new(programs.join("helm"))
             .args(words)

@@ -61,6 +61,11 @@ pub(super) fn upgrade(bed: &Testbed) -> Result<()> {
         )
     };
     let before = sessions()?;
+    let tunnels = || {
+        let selector = "app.kubernetes.io/name=weft-tunnels -n weft-system";
+        pods::ready(&bed.berlin, selector, NODES.len())
+    };
+    let tunnels_before = tunnels()?;
     load::under(bed, &[(SITE, 20), (NGINX, 20), (BOOKS, 5)], || {
         bed.follow("Upgrade")?;
         bed.berlin
@@ -86,9 +91,19 @@ pub(super) fn upgrade(bed: &Testbed) -> Result<()> {
         ensure!(sessions()? == before, "one has another session");
         Ok("")
     });
+    bed.check("the tunnels' pods were not replaced", || {
+        ensure!(tunnels()? == tunnels_before, "there are others");
+        Ok("")
+    });
+    bed.check("an upgrade to another number of leads is refused", || {
+        let line = "upgrade weft daemonset/chart -n weft-system --reuse-values --dry-run=server";
+        let changed = bed.berlin.helm(&format!("{line} --set leads.count=5"));
+        refuses(changed, "leads.count is 5")
+    });
     bed.check("the upgrade made no second key for the mesh", || {
-        bed.berlin
-            .kubectl("-n weft-system wait --for=condition=Complete job/weft-init-2")?;
+        bed.berlin.kubectl(
+            "-n weft-system wait --for=condition=Complete job -l app.kubernetes.io/name=weft-init",
+        )?;
         refuses(
             bed.berlin.get("-n weft-system secret weft-authority"),
             "NotFound",

@@ -1,0 +1,21 @@
+{{- /* Stops an install or upgrade that would succeed without working. Makes no object. */}}
+{{- if include "weft.isConnected" . }}
+{{- $namespace := .Release.Namespace }}
+
+{{- $label := "pod-security.kubernetes.io/enforce" }}
+{{- $level := lookup "v1" "Namespace" "" $namespace | dig "metadata" "labels" $label (.Values.defaultPodSecurity | default "privileged") }}
+{{- if ne $level "privileged" }}
+{{- fail (printf "Pod Security enforces %q in namespace %s, which forbids Weft's DaemonSets. Create the namespace, then: kubectl label --overwrite namespace %s %s=privileged" $level $namespace $namespace $label) }}
+{{- end }}
+
+{{- /* The init Job makes weft-authority last. Until then any value may be corrected. */}}
+{{- if lookup "v1" "ConfigMap" $namespace "weft-authority" }}
+{{- $before := lookup "v1" "ConfigMap" $namespace "weft-agent" | dig "metadata" "annotations" "weft.dev/fixed-values" "{}" | fromJson }}
+{{- range $name, $value := include "weft.fixedValues" . | fromJson }}
+{{- $first := get $before $name }}
+{{- if and $first (ne $first $value) }}
+{{- fail (printf "%s is %s, but was %s at the first install, which alone reads it. Restore it, or uninstall and delete namespace %s to start anew" $name $value $first $namespace) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
