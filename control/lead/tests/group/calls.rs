@@ -99,10 +99,15 @@ async fn any_lead_shows_the_output_of_an_instance_whose_agent_is_at_one_of_them(
             ..Problem::default()
         }));
         let asked = mesh.ask("a", "GET", LOGS, "");
-        let answered = answer(&mesh, "b", &mut agent, vec![refused]);
+        let answered = answer(&mesh, "b", &mut agent, vec![refused.clone()]);
         let ((status, text), _) = tokio::join!(asked, answered);
         assert_eq!(status, StatusCode::CONFLICT, "{text}");
         assert!(text.contains("written nothing"), "{text}");
+        // A failure after the first output breaks the response off.
+        let asked = mesh.ask_now("b", ("GET", LOGS), "", None);
+        let frames = vec![Frame::Taken, output("one\n"), refused];
+        let ((status, text), _) = tokio::join!(asked, answer(&mesh, "b", &mut agent, frames));
+        assert_ne!(status, StatusCode::OK, "{text}");
         mesh.end().await;
         Ok(())
     })

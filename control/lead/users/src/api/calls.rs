@@ -102,6 +102,8 @@ pub(super) async fn logs(
         loop {
             match call.next().await? {
                 Ok(Frame::Output(text)) => return Some((Ok(text), call)),
+                // A log that fails midway must not look complete.
+                Ok(Frame::Refused(problem)) => return Some((Err(problem.error), call)),
                 Ok(_) => {}
                 Err(cut) => return Some((Err(cut), call)),
             }
