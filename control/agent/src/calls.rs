@@ -42,10 +42,6 @@ impl CallHandler {
         }
     }
 
-    pub(crate) fn has_logs_and_exec(&self) -> bool {
-        self.inside.has_logs_and_exec()
-    }
-
     /// Serves a call from `lead` in a background task.
     pub(crate) fn answer(&self, lead: HostPort, lines: Arc<dyn LeadConnector>, call: Call) {
         let to = lead.clone();

@@ -154,11 +154,6 @@ pub type CallFuture = BoxFuture<'static, Result<i32, String>>;
 
 /// Log and exec access to instances. Dropping a call's future cancels it.
 pub trait InstanceAccess: fmt::Debug + Send + Sync {
-    /// False if it only forwards ports. The leads then refuse logs and exec themselves.
-    fn has_logs_and_exec(&self) -> bool {
-        true
-    }
-
     /// Streams an instance's logs.
     fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture;
 

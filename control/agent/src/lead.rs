@@ -271,7 +271,7 @@ impl LeadClient {
             revision: outbox.revision,
             reached,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            takes_calls: (self.calls.as_ref()).is_some_and(CallHandler::has_logs_and_exec),
+            takes_calls: self.calls.is_some(),
             takes_jobs: true,
             takes_port_forwards: self.calls.is_some(),
         });

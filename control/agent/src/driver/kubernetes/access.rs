@@ -1,74 +1,49 @@
-//! Calls to pods. The agent forwards ports over the cluster's own network, and leaves logs and exec to kubectl.
+//! Calls to pods. The agent reads logs from the API server, forwards ports over the cluster's own network, and leaves
+//! exec to kubectl.
 
-use std::{collections::BTreeMap, io, net::IpAddr};
+use std::{fmt, io};
 
 use control_api::call::{ExecQuery, LogsQuery, PortForwardQuery};
 use control_core::report::InstanceId;
-use tokio::{net::TcpStream, sync::watch, time::timeout};
+use tokio::{net::TcpStream, time::timeout};
 
-use super::observed::{CachedPod, Mirror};
+use super::{instance_pods::InstancePod, logs::PodLogs};
 use crate::driver::{
     CallChannels, CallFuture, InstanceAccess,
     port_forward::{CONNECT_TIMEOUT, bridge, connect_error},
 };
 
-/// The pod of each instance that has one.
-pub(super) type InstancePods = BTreeMap<InstanceId, InstancePod>;
+pub(super) struct PodAccess(pub(super) PodLogs);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct InstancePod {
-    namespace: String,
-    name: String,
-    addresses: Vec<IpAddr>,
+impl fmt::Debug for PodAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PodAccess").finish_non_exhaustive()
+    }
 }
-
-pub(super) fn instance_pods(pods: &Mirror<CachedPod>) -> InstancePods {
-    let of = |cached: &CachedPod| {
-        let (service, pod) = cached.own.as_ref().filter(|(_, it)| !it.leaves)?;
-        let (instance, epoch) = pod.instance?;
-        let pod = InstancePod {
-            namespace: service.namespace.to_string(),
-            name: pod.name.clone(),
-            addresses: cached.addresses.clone(),
-        };
-        Some((service.slot(instance).at(epoch), pod))
-    };
-    pods.known.values().filter_map(of).collect()
-}
-
-#[derive(Debug)]
-pub(super) struct PodAccess(pub(super) watch::Receiver<InstancePods>);
 
 impl PodAccess {
     fn pod(&self, id: &InstanceId) -> Result<InstancePod, String> {
-        let pod = self.0.borrow().get(id).cloned();
-        pod.ok_or_else(|| "it has no pod".to_owned())
+        let pod = self.0.pods.borrow().get(id).cloned();
+        pod.filter(|it| !it.leaves)
+            .ok_or_else(|| "it has no pod".to_owned())
+    }
+}
+
+impl InstanceAccess for PodAccess {
+    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture {
+        Box::pin(self.0.clone().stream(id.clone(), query, ends.to))
     }
 
-    fn refer_to_kubectl(&self, id: &InstanceId, verb: &'static str) -> CallFuture {
+    fn exec(&self, id: &InstanceId, _: ExecQuery, _: CallChannels) -> CallFuture {
         let pod = self.pod(id);
         Box::pin(async move {
             let InstancePod {
                 namespace, name, ..
             } = pod?;
             Err(format!(
-                "it is a pod on Kubernetes: use kubectl -n {namespace} {verb} {name}"
+                "it is a pod on Kubernetes: use kubectl -n {namespace} exec {name}"
             ))
         })
-    }
-}
-
-impl InstanceAccess for PodAccess {
-    fn has_logs_and_exec(&self) -> bool {
-        false
-    }
-
-    fn logs(&self, id: &InstanceId, _: LogsQuery, _: CallChannels) -> CallFuture {
-        self.refer_to_kubectl(id, "logs")
-    }
-
-    fn exec(&self, id: &InstanceId, _: ExecQuery, _: CallChannels) -> CallFuture {
-        self.refer_to_kubectl(id, "exec")
     }
 
     fn port_forward(
