@@ -24,6 +24,8 @@ use k8s_openapi::{
 };
 use serde_json::{Map, Value, json};
 
+pub(super) use self::endpoints::NameEndpoints;
+use self::spec::Backends;
 use super::{
     admission::Admission,
     annotations::{self, VIP},
@@ -34,6 +36,8 @@ use super::{
 };
 use crate::driver::AttachedPods;
 
+mod endpoints;
+mod spec;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +52,7 @@ pub(super) struct CachedService {
     created_s: i64,
     wish: Option<Export>,
     mistake: Option<String>,
+    backends: Backends,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
     has_ipv6: bool,
@@ -64,6 +69,8 @@ pub(super) struct CachedSlice {
     targets: BTreeMap<String, u16>,
     /// The UID of each pod, and its readiness.
     pods: Vec<(String, bool)>,
+    /// Some endpoint names no pod.
+    has_other_targets: bool,
     /// Kept only for the slices behind DNS names.
     addresses: Vec<String>,
     name_of: Option<String>,
@@ -78,7 +85,11 @@ pub(super) fn service(service: &Service) -> (String, CachedService) {
     let (metadata, spec) = (&service.metadata, service.spec.clone().unwrap_or_default());
     let mut vips = metadata.annotations.clone().unwrap_or_default();
     vips.retain(|key, _| key.starts_with(VIP));
-    let (wish, mistake) = annotations::export(metadata);
+    let (mut wish, mistake) = annotations::export(metadata);
+    // An export without policies keeps its VIPs, so a misspelt annotation must leave it without any.
+    if let Some(wish) = wish.as_mut().filter(|it| !it.policies.is_empty()) {
+        wish.policies.extend(spec::policies(&spec));
+    }
     let seen = CachedService {
         object: Object::of(Kind::Service, metadata),
         created_s: metadata
@@ -87,6 +98,7 @@ pub(super) fn service(service: &Service) -> (String, CachedService) {
             .map_or(0, |it| it.0.as_second()),
         wish,
         mistake,
+        backends: Backends::of(&spec),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
         vips,
@@ -138,6 +150,7 @@ pub(super) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
             })
             .collect(),
         pods: slice.endpoints.iter().filter_map(pod).collect(),
+        has_other_targets: slice.endpoints.iter().any(|it| pod(it).is_none()),
         addresses: own.flat_map(|it| it.addresses.clone()).collect(),
         name_of,
     };
@@ -149,6 +162,7 @@ pub(super) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
 pub(super) struct Services {
     pub(super) services: Mirror<CachedService>,
     pub(super) slices: Mirror<CachedSlice>,
+    pub(super) endpoints: NameEndpoints,
 }
 
 impl Services {
@@ -196,6 +210,7 @@ impl Services {
             };
             export.ports = service.ports.iter().map(|(_, it)| it.clone()).collect();
             export.pods = service.pods(&slices, residents, attached);
+            writes.extend(service.backends.warning(object, &slices));
             if export.ports.is_empty() {
                 writes.push(warn(
                     "NoPorts",
@@ -293,9 +308,14 @@ impl Services {
             manifest["spec"] = json!({ "clusterIP": "None" });
             writes.push(headless.write(Op::Apply(manifest)));
         }
-        let mut objects = vec![headless];
         // The pods of an IPv4 Service may listen on nothing else.
         let addr6 = (service.has_ipv6 || vip.addr4.is_none()).then_some(vip.addr6);
+        if known.is_some() {
+            let addresses = [vip.addr4.map(IpAddr::V4), addr6.map(IpAddr::V6)];
+            let addresses: BTreeSet<_> = addresses.into_iter().flatten().collect();
+            writes.extend(self.endpoints.write(&headless, owner, &addresses));
+        }
+        let mut objects = vec![headless];
         for (family, address) in [
             ("IPv4", vip.addr4.map(IpAddr::V4)),
             ("IPv6", addr6.map(IpAddr::V6)),

@@ -109,3 +109,109 @@ fn a_name_outlives_the_leads_and_goes_with_its_export() {
             .write(Op::Delete)]
     );
 }
+
+/// The policies and the warnings of a Service with this annotation, these fields and one slice.
+fn declared(policies: &str, mut spec: Value, endpoints: Value) -> (String, Vec<&'static str>) {
+    spec["ports"] = json!([{ "port": 80 }]);
+    let mut all = Services::default();
+    let said = json!({ "spec": spec, "metadata": {
+        "name": "web", "namespace": "shop", "annotations": { "weft.dev/policies": policies },
+    }});
+    all.services
+        .known
+        .extend([service(&from_value(said).unwrap())]);
+    let said = json!({
+        "metadata": { "name": "web-x", "namespace": "shop", "labels": { SERVICE_NAME: "web" } },
+        "addressType": "IPv4", "endpoints": endpoints,
+    });
+    all.slices.known.extend([slice(&from_value(said).unwrap())]);
+    let (_, export) = exports(&all).pop_first().unwrap();
+    let mut names: Vec<_> = export.policies.iter().map(ToString::to_string).collect();
+    names.sort();
+    let (open, mut writes) = (["shop".to_owned()].into(), Vec::new());
+    all.declare(
+        &PodInventory::default(),
+        &AttachedPods::new(),
+        Admission::new(&open),
+        &mut writes,
+    );
+    let reasons = writes.iter().filter_map(|it| match it.op {
+        Op::Warn(reason, _) => Some(reason),
+        _ => None,
+    });
+    (names.join(","), reasons.collect())
+}
+
+#[test]
+fn kubernetes_own_fields_add_to_the_annotated_policies() {
+    let both = json!({ "sessionAffinity": "ClientIP", "trafficDistribution": "PreferClose" });
+    for (annotated, spec, wanted) in [
+        ("balanced", json!({ "sessionAffinity": "None" }), "balanced"),
+        (
+            "balanced",
+            json!({ "sessionAffinity": "ClientIP" }),
+            "balanced,sticky",
+        ),
+        (
+            "greenest",
+            json!({ "trafficDistribution": "PreferSameZone" }),
+            "closest,greenest",
+        ),
+        ("sticky", both.clone(), "closest,sticky"),
+        // Without policies, the export keeps the VIPs that it has.
+        ("closet", both, ""),
+    ] {
+        assert_eq!(declared(annotated, spec, json!([])).0, wanted);
+    }
+}
+
+#[test]
+fn a_service_whose_backends_are_no_pods_says_so() {
+    let address = json!({ "addresses": ["192.0.2.1"] });
+    let pod = json!({ "addresses": ["192.0.2.2"], "targetRef": { "uid": "ready" } });
+    let alias = json!({ "type": "ExternalName", "externalName": "db.example" });
+    for (spec, endpoints, wanted) in [
+        (json!({ "selector": { "app": "web" } }), json!([]), &[][..]),
+        (alias, json!([]), &["ExternalName"][..]),
+        (json!({}), json!([]), &["NoSelector"][..]),
+        (json!({}), json!([address]), &["NoSelector"][..]),
+        (json!({}), json!([pod]), &["NotAttached"][..]),
+    ] {
+        assert_eq!(declared("balanced", spec, endpoints).1, wanted);
+    }
+}
+
+#[test]
+fn a_name_gets_endpoints_that_are_not_mirrored() {
+    use kube::runtime::watcher::Event;
+
+    let mut all = services();
+    add(
+        &mut all,
+        json!({ "name": "web-closest", "labels": { NAME_OF: "web" } }),
+    );
+    let written = |all: &Services| {
+        let addresses = json!({ "shop/kubernetes/web": { "Ok": [{ "policy": "closest", "addr6": "fd00::1" }] } });
+        let mut writes = Vec::new();
+        all.publish(&exports(all), &from_value(addresses).unwrap(), &mut writes);
+        let write = writes
+            .into_iter()
+            .find(|it| it.object.kind == Kind::Endpoints);
+        write.map(|it| it.op)
+    };
+    assert_eq!(written(&all), None, "the API may not be served");
+    all.endpoints.take(Event::InitDone);
+    let Some(Op::Apply(mut object)) = written(&all) else {
+        panic!("no Endpoints are written");
+    };
+    assert_eq!(object["metadata"]["labels"][endpoints::SKIP_MIRROR], "true");
+    assert_eq!(
+        object["subsets"],
+        json!([{ "addresses": [{ "ip": "fd00::1" }] }])
+    );
+    assert_eq!(Kind::Endpoints.resource().plural, "endpoints");
+    object["metadata"]["namespace"] = json!("shop");
+    all.endpoints
+        .take(Event::Apply(from_value(object).unwrap()));
+    assert_eq!(written(&all), None);
+}
