@@ -55,12 +55,19 @@ pub(crate) async fn add(
     if let Err((error, step)) = make(&key, &netns, &reserved, door).await {
         return Err(undo(error, step, &key, &netns, door).await);
     }
+    // CRI-O reports every address of the cluster network's result as the pod's, and runs CHECK after ADD, in which
+    // `bridge` and `ptp` look for each of them on eth0.
+    let legs = if config.is_by_annotation && config.prev_result.is_some() {
+        Vec::new()
+    } else {
+        wiring::legs(&reserved)
+    };
     let made = NewAttachment {
         version: config.version,
         key: &key,
         sandbox: &sandbox,
         reserved: &reserved,
-        legs: &wiring::legs(&reserved),
+        legs: &legs,
     };
     match result::success(&made, config.prev_result) {
         Ok(answer) => Ok(answer),

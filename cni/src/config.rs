@@ -9,6 +9,7 @@
 //!   "capabilities": { "mac": true, "io.kubernetes.cri.pod-annotations": true } }
 //! ```
 //!
+//! With "annotated", a chained ADD lists its interfaces in the result, but not their addresses and routes.
 //! Unknown keys belong to other components and are ignored.
 
 use std::{collections::BTreeMap, path::PathBuf};
@@ -48,7 +49,7 @@ pub(crate) struct Config {
     pub(crate) ifname: String,
     pub(crate) prev_result: Option<Map<String, Value>>,
     /// Only pods with the annotation [`ATTACH`] are attached.
-    is_by_annotation: bool,
+    pub(crate) is_by_annotation: bool,
     /// The namespaces whose pods need no annotation.
     namespaces: Vec<String>,
     /// `cni.dev/valid-attachments`; `None` when the key is missing.

@@ -22,6 +22,7 @@ pub(crate) struct NewAttachment<'a> {
     /// `CNI_NETNS`.
     pub(crate) sandbox: &'a str,
     pub(crate) reserved: &'a Reserved,
+    /// The addresses and routes that the result lists.
     pub(crate) legs: &'a [Leg],
 }
 

@@ -65,6 +65,11 @@ pub(crate) async fn differences(
     let addresses = addresses(netlink, index).await?;
     let routes = routes(netlink).await?;
     let neighbours = permanent_neighbours(netlink, index).await?;
+    // The result of the cluster's chain lists no addresses of ours.
+    let uses_link = |route: &RouteMessage| route.attributes.contains(&RouteAttribute::Oif(index));
+    if expected.ips.is_empty() && !routes.iter().any(uses_link) {
+        differences.push(format!("{name} has lost its routes to the mesh"));
+    }
     for (address, gateway) in &expected.ips {
         if !addresses.contains(&address.addr()) {
             differences.push(format!("{name} has lost its address {address}"));

@@ -80,3 +80,34 @@ fn check_fails_without_registration_result_or_netmanager() {
     let (code, message) = check.fail();
     assert_eq!((code, &*message), (101, "not published"));
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_clusters_chain_keeps_its_addresses_and_routes_and_passes_check() {
+    let (host, pod) = host_and_pod();
+    let door = FakeCniServer::open();
+    let prev = json!({
+        "cniVersion": "1.1.0",
+        "interfaces": [{"name": "eth0", "sandbox": pod.path()}],
+        "ips": [{"address": "10.244.0.7/24", "gateway": "10.244.0.1", "interface": 0}],
+        "routes": [{"dst": "0.0.0.0/0"}],
+    });
+    let annotations = json!({"io.kubernetes.cri.pod-annotations": {"weft.dev/attach": "true"}});
+    let add = Plugin::new("ADD", &door)
+        .on(&host, &pod)
+        .env("CNI_IFNAME", "eth0")
+        .set("attach", "annotated")
+        .set("runtimeConfig", annotations)
+        .set("prevResult", prev.clone());
+    let result = add.succeed();
+    assert_eq!(result["ips"], prev["ips"]);
+    assert_eq!(result["routes"], prev["routes"]);
+    assert_eq!(result["interfaces"][2]["name"], "weft0");
+    let check = add.command("CHECK").set("prevResult", result);
+    check.succeed();
+    pod.ip("route del 10.16.0.0/12 metric 10");
+    pod.ip("-6 route del fd00:1:2::/48 metric 10");
+    let (code, message) = check.fail();
+    assert_eq!(code, 101, "{message}");
+    assert!(message.contains("routes to the mesh"), "{message}");
+}
