@@ -109,9 +109,18 @@ pub enum DatapathError {
     Capability(&'static str),
     /// There is no BPF file system where pins should go, and none can be mounted.
     #[error(
-        "no bpf file system at {path}: mount one (mount -t bpf bpf {path}) or name another with --bpffs"
+        "no bpf file system at {path}: mount one on the host, not in a container (mount -t bpf bpf /sys/fs/bpf), and start again; --bpffs must name a folder in it"
     )]
     NoBpffs {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// The file system is there, and refuses the folder.
+    #[error(
+        "failed to create {path} on its bpf file system: it must be mounted read-write, and AppArmor or SELinux must allow it; a container's default AppArmor profile denies /sys/fs/bpf, so mount it outside /sys and name it with --bpffs"
+    )]
+    BpffsDenied {
         path: PathBuf,
         #[source]
         source: io::Error,

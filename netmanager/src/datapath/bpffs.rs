@@ -23,7 +23,15 @@ pub(super) fn ensure(path: &Path) -> Result<(), DatapathError> {
         path: path.to_owned(),
         source,
     };
-    fs::create_dir_all(path).map_err(failed)?;
+    fs::create_dir_all(path).map_err(|source| {
+        match path.ancestors().find_map(|it| is_bpffs(it).ok()) {
+            Some(true) => DatapathError::BpffsDenied {
+                path: path.to_owned(),
+                source,
+            },
+            _ => failed(source),
+        }
+    })?;
     if is_bpffs(path).map_err(failed)? {
         return Ok(());
     }
@@ -114,7 +122,8 @@ pub fn remove_pins(path: &Path) -> Result<(), DatapathError> {
     for folder in ["links", "programs"] {
         remove(&path.join(folder))?;
     }
-    if !is_mounted(path) {
+    // A missing folder is no mount point, and seccomp would refuse to unmount it.
+    if !path.exists() || !is_mounted(path) {
         // The file system is shared, so others may have pins in this folder.
         let _ = fs::remove_dir(path);
         return Ok(());
@@ -137,4 +146,18 @@ fn is_mounted(path: &Path) -> bool {
 
 fn is_bpffs(path: &Path) -> io::Result<bool> {
     Ok(statfs(path)?.filesystem_type() == BPF_FS_MAGIC)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_file_system_is_to_be_mounted_on_the_host() {
+        // No folder can be made below a file, as none can in an empty /sys/fs/bpf.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = ensure(&file.path().join("weft")).unwrap_err().to_string();
+        assert!(error.contains("on the host"), "{error}");
+        assert!(error.contains("mount -t bpf bpf /sys/fs/bpf)"), "{error}");
+    }
 }
