@@ -17,9 +17,10 @@ use crate::{
     enrol::Enrolment,
     follow::Agent,
     guard,
-    install::Install,
+    install::{Chainer, Install, unchain},
     links::Links,
     paths::{self, candidates::Advertised},
+    ready,
     store::{Store, StoreError},
     tunnel,
     wireguard::{Tunnels, WireGuard},
@@ -45,6 +46,8 @@ enum Command {
     Tunnels(tunnel::KeeperOptions),
     /// Checks that the kernel and the caller's capabilities suffice for `run`; changes nothing.
     Check,
+    /// Exits with 0 if the running daemon can attach new pods, and else prints the reason; for readiness probes.
+    Ready(Ready),
     /// Blocks mesh traffic from leaving by a default route until `run` starts; use it early in boot.
     Guard(Guard),
     /// Removes what `run` left in the kernel; the node leaves the mesh.
@@ -110,6 +113,9 @@ struct Run {
     relay: Vec<HostPort>,
     #[command(flatten)]
     install: CniFolders,
+    /// Take the plugin out of the configurations in this host folder at the start, because Multus calls it now.
+    #[arg(long, value_name = "DIR", conflicts_with = "cni_conf")]
+    cni_unchain: Option<PathBuf>,
     /// Serve Prometheus metrics on this address (IP:PORT).
     #[arg(long)]
     metrics: Option<SocketAddr>,
@@ -152,7 +158,7 @@ struct CniFolders {
     /// Copy the plugin into this folder of the host (/opt/cni/bin).
     #[arg(long, value_name = "DIR")]
     cni_bin: Option<PathBuf>,
-    /// Append the plugin to the first *.conflist in this host folder (/etc/cni/net.d) once the node can attach pods.
+    /// Append the plugin to the first configuration in this host folder (/etc/cni/net.d), which must be a *.conflist.
     #[arg(long, value_name = "DIR", requires = "cni_bin")]
     cni_conf: Option<PathBuf>,
     /// The plugin that is copied.
@@ -181,6 +187,13 @@ enum Hook {
     Tcx,
     /// Classifiers of the clsact qdisc.
     Clsact,
+}
+
+#[derive(Debug, Args)]
+struct Ready {
+    /// The CNI socket, as given to `run`.
+    #[arg(long, default_value = DEFAULT_SOCKET)]
+    socket: PathBuf,
 }
 
 #[derive(Debug, Args)]
@@ -254,6 +267,9 @@ impl Cli {
                 if options.splice_cgroup.is_some() {
                     tracing::warn!("--splice-cgroup does nothing: all connections use TCP");
                 }
+                if let Some(Err(error)) = options.cni_unchain.as_deref().map(unchain) {
+                    tracing::warn!(%error, "the plugin may still be chained");
+                }
                 let settings = options.settings();
                 current_thread()?.block_on(daemon::run(settings))?;
                 Ok(())
@@ -262,6 +278,7 @@ impl Cli {
             Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
             Command::Check => Ok(crate::datapath::preflight().map(drop)?),
+            Command::Ready(options) => Ok(ready::probe(&options.socket)?),
             Command::Guard(options) => current_thread()?.block_on(options.execute()),
             Command::Downgrade(options) => options.execute(),
             Command::Remove(options) => current_thread()?.block_on(options.execute()),
@@ -309,7 +326,10 @@ impl Remove {
             };
             tunnel = tunnel.and(removed);
         }
-        let installed = self.install.install().map_or(Ok(()), |it| it.remove());
+        let (installed, forgotten) = match self.install.install() {
+            Some(install) => (install.remove(), Chainer::forget(&store)),
+            None => (Ok(()), Ok(())),
+        };
         let links = Links::connect()?;
         let node = links.remove_node(&self.endpoint_device).await;
         let pods = links.remove_links(&daemon::attached(&store)?).await;
@@ -318,6 +338,7 @@ impl Remove {
         node?;
         pods?;
         installed?;
+        forgotten?;
         stopped.context("failed to stop the path manager")?;
         Ok(tunnel?)
     }

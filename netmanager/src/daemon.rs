@@ -1,8 +1,8 @@
 //! The daemon: one event loop that reconciles the kernel with the desired state.
 //!
-//! Startup order: check the machine, lock the state directory, restore the guard routes, load or take over the
-//! programs, read the maps back, bind the CNI socket, apply the saved table, connect to the agent. Each event then
-//! updates the state in [`node`] and triggers the same reconciliation.
+//! Startup order: check the machine, lock the state directory, chain the CNI plugin, restore the guard routes, load or
+//! take over the programs, read the maps back, bind the CNI socket, apply the saved table, connect to the agent. Each
+//! event then updates the state in [`node`] and triggers the same reconciliation.
 
 use std::{
     io,
@@ -28,7 +28,7 @@ use crate::{
     enrol::Enrolment,
     follow::{self, Agent, FollowError, Inbox, Outbox},
     guard::{self, GuardError},
-    install::{Install, InstallError},
+    install::{Chainer, Install, InstallError},
     links::{self, Links, LinksError},
     metrics::{self, Gauges},
     observe,
@@ -114,6 +114,8 @@ pub enum DaemonError {
         #[source]
         source: io::Error,
     },
+    #[error("failed to start the thread that chains the plugin")]
+    Chainer(#[source] io::Error),
     #[error("failed to handle signals")]
     Signal(#[source] io::Error),
 }
@@ -135,6 +137,11 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         install.copy()?;
     }
     let store = Arc::new(Store::open(&settings.state)?);
+    let chained = settings.install.clone().filter(|it| it.conf.is_some());
+    let chainer = chained
+        .map(|install| Chainer::start(install, settings.socket.clone(), store.clone()))
+        .transpose()
+        .map_err(DaemonError::Chainer)?;
     let links = Links::connect()?;
     guard::raise(&store, &links).await?;
     if let Some(agent) = &settings.agent {
@@ -217,6 +224,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         datapath,
         links,
         store,
+        chainer,
         tables: kept,
         mtu,
         underlay,

@@ -5,17 +5,23 @@
 //!  CONF/10-x.conflist        { "plugins": [ ..., { "type": "weft-cni", "attach": "annotated", ... } ] }
 //! ```
 //!
-//! The entry is added only once the node can attach pods, and is restored when the primary CNI rewrites its file.
-//! Uninstalling removes only that entry. Runtimes read the first file of the folder.
+//! Runtimes read only the first `*.conf`, `*.conflist` or `*.json` of the folder. An entry whose binary the runtime does not find
+//! fails every pod of the node, so it is added only if BIN holds the list's other plugins. [`Chainer`] restores it when the
+//! primary CNI rewrites its file. Uninstalling removes only that entry.
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs::{self, File},
+    io::{self, Write},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use serde_json::{Value, json};
+
+mod chainer;
+
+pub use chainer::Chainer;
 
 const PLUGIN: &str = "weft-cni";
 
@@ -41,9 +47,23 @@ pub enum InstallError {
     },
     /// There is no plugin list to append to.
     #[error(
-        "{0} has no *.conflist yet: the cluster's own network writes one; a single plugin's *.conf cannot be chained to"
+        "{0} has no *.conflist yet: the cluster's own network writes one; if it writes to another folder, name that one in --cni-conf (chart value node.cniConf)"
     )]
     NoChain(PathBuf),
+    /// The runtime's configuration is a single plugin's.
+    #[error(
+        "the runtime uses {0}, a single plugin's configuration, which cannot be chained to: make it a *.conflist, or, if it is Multus', set the chart value multusNetwork"
+    )]
+    SinglePlugin(PathBuf),
+    /// Nothing shows that the runtime looks for binaries in `bin`.
+    #[error(
+        "{bin} lacks the plugin {plugin:?} of {list}, so the runtime would not find weft-cni there: name the runtime's folder in --cni-bin (chart value node.cniBin); if it searches several, link that plugin into this one"
+    )]
+    WrongBin {
+        bin: PathBuf,
+        plugin: String,
+        list: PathBuf,
+    },
     /// The file is not a valid plugin list.
     #[error("{path} is no list of plugins: {why}")]
     Form { path: PathBuf, why: String },
@@ -54,15 +74,21 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> InstallE
     move |source| InstallError::File { what, path, source }
 }
 
-/// Replaces a file whole.
+/// Replaces a file whole. After a power cut it has the old content or the new.
 fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), InstallError> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     // Runtimes do not read hidden files.
     let beside = path.with_file_name(format!(".{name}.weft"));
-    let written = fs::write(&beside, content)
-        .and_then(|()| fs::set_permissions(&beside, fs::Permissions::from_mode(mode)))
-        .and_then(|()| fs::rename(&beside, path));
-    written.map_err(failed("write", path))
+    let write = || {
+        let mut file = File::create(&beside)?;
+        file.write_all(content)?;
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        file.sync_all()?;
+        fs::rename(&beside, path)?;
+        // The entry must not outlast a power cut that its binary does not.
+        File::open(path.with_file_name("."))?.sync_all()
+    };
+    write().map_err(failed("write", path))
 }
 
 impl Install {
@@ -85,7 +111,7 @@ impl Install {
     /// leaves them as they are.
     ///
     /// # Errors
-    /// When there is no such file, or it cannot be changed.
+    /// When there is no such file, it cannot be changed, or the plugin would not work in it.
     pub fn chain(
         &self,
         socket: &Path,
@@ -94,7 +120,23 @@ impl Install {
         let Some(conf) = &self.conf else {
             return Ok(false);
         };
-        self.change(conf, |text| with_plugin(text, socket, namespaces))
+        let first = configurations(conf).into_iter().next();
+        let list = first.ok_or_else(|| InstallError::NoChain(conf.clone()))?;
+        if !is_list(&list) {
+            return Err(InstallError::SinglePlugin(list));
+        }
+        let text = fs::read_to_string(&list).map_err(failed("read", &list))?;
+        if let Some(plugin) = self.missing_plugin(&text) {
+            return Err(InstallError::WrongBin {
+                bin: self.bin.clone(),
+                plugin,
+                list,
+            });
+        }
+        if !self.bin.join(PLUGIN).exists() {
+            self.copy()?;
+        }
+        rewrite(&list, with_plugin(&text, socket, namespaces))
     }
 
     /// Takes the plugin out of every configuration, then its binary.
@@ -102,11 +144,7 @@ impl Install {
     /// # Errors
     /// The first failure; the remaining steps still run.
     pub fn remove(&self) -> Result<(), InstallError> {
-        let lists = self.conf.iter().flat_map(|conf| lists(conf));
-        let mut result = Ok(());
-        for path in lists {
-            result = result.and(change(&path, without_plugin).map(|_| ()));
-        }
+        let result = self.conf.as_deref().map_or(Ok(()), unchain);
         let path = self.bin.join(PLUGIN);
         let removed = match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -117,40 +155,54 @@ impl Install {
         result.and(removed)
     }
 
-    fn change(
-        &self,
-        conf: &Path,
-        edit: impl Fn(&str) -> Result<Option<String>, String>,
-    ) -> Result<bool, InstallError> {
-        let first = lists(conf).into_iter().next();
-        change(
-            &first.ok_or_else(|| InstallError::NoChain(conf.to_owned()))?,
-            edit,
-        )
+    /// The first of a list's other plugins that is not in the folder of binaries.
+    fn missing_plugin(&self, text: &str) -> Option<String> {
+        let list: Value = serde_json::from_str(text).ok()?;
+        let others = list["plugins"].as_array()?.iter().filter(|it| !is_own(it));
+        // A link counts: k3s' links lead to paths that only the host has.
+        others
+            .filter_map(|it| it["type"].as_str())
+            .find(|name| self.bin.join(name).symlink_metadata().is_err())
+            .map(str::to_owned)
     }
 }
 
-/// The lists of plugins in the order in which runtimes read them.
-fn lists(conf: &Path) -> Vec<PathBuf> {
+/// Takes the plugin out of every configuration in a folder.
+///
+/// # Errors
+/// The first failure; the remaining files are still changed.
+pub fn unchain(conf: &Path) -> Result<(), InstallError> {
+    let mut result = Ok(());
+    for path in configurations(conf).iter().filter(|path| is_list(path)) {
+        let text = fs::read_to_string(path).map_err(failed("read", path));
+        let changed = text.and_then(|text| rewrite(path, without_plugin(&text)));
+        result = result.and(changed.map(drop));
+    }
+    result
+}
+
+fn is_list(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "conflist")
+}
+
+/// The network configurations in the order in which runtimes read them.
+fn configurations(conf: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(conf).into_iter().flatten().flatten();
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
     paths.retain(|path| {
         let is_hidden = path
             .file_name()
             .is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
-        path.extension().is_some_and(|it| it == "conflist") && !is_hidden
+        let extension = path.extension().and_then(|it| it.to_str());
+        matches!(extension, Some("conf" | "conflist" | "json")) && !is_hidden && !path.is_dir()
     });
     paths.sort();
     paths
 }
 
-/// Applies `edit` to a file. Returns whether it changed.
-fn change(
-    path: &Path,
-    edit: impl Fn(&str) -> Result<Option<String>, String>,
-) -> Result<bool, InstallError> {
-    let text = fs::read_to_string(path).map_err(failed("read", path))?;
-    let edited = edit(&text).map_err(|why| InstallError::Form {
+/// Writes the result of an edit to its file. Returns whether it changed.
+fn rewrite(path: &Path, edited: Result<Option<String>, String>) -> Result<bool, InstallError> {
+    let edited = edited.map_err(|why| InstallError::Form {
         path: path.to_owned(),
         why,
     })?;
@@ -215,98 +267,4 @@ fn edit(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LIST: &str = r#"{"cniVersion":"1.0.0","name":"b","disableCheck":true,"plugins":[{"type":"bridge","x":1}]}"#;
-
-    struct Host {
-        dir: tempfile::TempDir,
-        install: Install,
-    }
-
-    impl Host {
-        fn new() -> Self {
-            let dir = tempfile::tempdir().unwrap();
-            let path = |name: &str| dir.path().join(name);
-            for name in ["bin", "conf"] {
-                fs::create_dir(path(name)).unwrap();
-            }
-            fs::write(path("own"), "new").unwrap();
-            let install = Install {
-                plugin: path("own"),
-                bin: path("bin"),
-                conf: Some(path("conf")),
-            };
-            Self { dir, install }
-        }
-
-        fn write(&self, name: &str, text: &str) {
-            fs::write(self.dir.path().join("conf").join(name), text).unwrap();
-        }
-
-        fn read(&self, name: &str) -> Value {
-            let text = fs::read_to_string(self.dir.path().join("conf").join(name)).unwrap();
-            serde_json::from_str(&text).unwrap()
-        }
-
-        fn chain(&self) -> Result<bool, InstallError> {
-            self.install.chain(Path::new("/run/weft/cni.sock"), None)
-        }
-    }
-
-    #[test]
-    fn the_plugin_stands_behind_the_first_list_once_and_is_taken_out_alone() {
-        let host = Host::new();
-        let error = host.chain().unwrap_err().to_string();
-        assert!(error.contains("no *.conflist yet"), "{error}");
-        host.write("10-b.conflist", LIST);
-        host.write("20-c.conflist", LIST);
-        host.write("05-x.conf", "{}");
-        host.write(".01-half.conflist", "{");
-        assert!(host.chain().unwrap());
-        assert!(!host.chain().unwrap());
-        let chained = host.read("10-b.conflist");
-        assert_eq!(chained["disableCheck"], true);
-        assert_eq!(chained["plugins"][1]["type"], PLUGIN);
-        assert_eq!(chained["plugins"].as_array().unwrap().len(), 2);
-        let untouched: Value = serde_json::from_str(LIST).unwrap();
-        assert_eq!(host.read("20-c.conflist"), untouched);
-        host.install.copy().unwrap();
-        host.install.remove().unwrap();
-        host.install.remove().unwrap();
-        assert_eq!(host.read("10-b.conflist"), untouched);
-        assert!(!host.install.bin.join(PLUGIN).exists());
-    }
-
-    #[test]
-    fn an_older_plugin_is_replaced_whole_and_can_be_executed() {
-        let host = Host::new();
-        let path = host.install.bin.join(PLUGIN);
-        fs::write(&path, "old").unwrap();
-        // A process that runs the old binary is unaffected.
-        let old = fs::File::open(&path).unwrap();
-        host.install.copy().unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
-        assert_eq!(
-            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
-            0o755
-        );
-        assert_eq!(io::read_to_string(old).unwrap(), "old");
-        assert_eq!(fs::read_dir(&host.install.bin).unwrap().count(), 1);
-    }
-
-    #[test]
-    fn a_file_that_is_no_list_is_left_as_it_is() {
-        let host = Host::new();
-        for text in ["", "[]", r#"{"plugins":{}}"#] {
-            host.write("10-b.conflist", text);
-            assert!(
-                matches!(host.chain(), Err(InstallError::Form { .. })),
-                "{text}"
-            );
-            let path = host.dir.path().join("conf/10-b.conflist");
-            assert_eq!(fs::read_to_string(path).unwrap(), text);
-        }
-    }
-}
+mod tests;

@@ -26,6 +26,7 @@ pub mod plan;
 pub mod policy;
 pub mod probe;
 pub mod quota;
+mod ready;
 pub mod routes;
 pub mod socket;
 pub mod store;

@@ -15,6 +15,7 @@ use crate::{
     attachments::{AttachError, Attachment, Attachments},
     datapath::{Datapath, Hook},
     follow::chain,
+    install::Chainer,
     links::Link,
     socket::pending_releases,
 };
@@ -99,9 +100,11 @@ impl Node {
         let mut next = self.attachments.clone();
         if let Some(pods) = &pods {
             next.identify(&pods.instances);
+            if let Some(chainer) = &self.parts.chainer {
+                chainer.set_namespaces(pods.namespaces.clone());
+            }
         }
         self.pods = pods;
-        self.install_plugin();
         if next == self.attachments {
             return;
         }
@@ -189,33 +192,18 @@ impl Node {
         }
     }
 
-    /// Adds or restores the plugin's entry in the host's CNI configuration once pods can be attached.
-    pub(super) fn install_plugin(&mut self) {
-        let Some(install) = &self.parts.settings.install else {
-            return;
-        };
-        if self.status().is_err() {
-            return;
-        }
-        let namespaces = self.pods.as_ref().map(|pods| &pods.namespaces);
-        let said = match install.chain(&self.parts.settings.socket, namespaces) {
-            Ok(true) => {
-                tracing::info!("the plugin stands behind the cluster's own");
-                None
-            }
-            Ok(false) => None,
-            Err(error) => Some(chain(&error)),
-        };
-        if said != self.uninstalled {
-            if let Some(why) = &said {
-                tracing::warn!(why, "the plugin has no place: pods are not attached");
-            }
-            self.uninstalled = said;
-        }
-    }
-
     fn status(&self) -> Result<(), Refused> {
+        let chainer = self.parts.chainer.as_ref();
+        if let Some(error) = chainer.and_then(Chainer::error) {
+            return Err(refused(CODE_NOT_AVAILABLE, error));
+        }
+        // The entry lacks its namespaces until the agent has named them.
+        let is_untold =
+            chainer.is_some() && self.parts.settings.enrolment.is_some() && self.pods.is_none();
         let why = match (&self.table, &self.trouble) {
+            (Some(_), None) if is_untold => {
+                "its agent has not named the attached namespaces yet".to_owned()
+            }
             (Some(_), None) => return Ok(()),
             (Some(_), Some(trouble)) => trouble.clone(),
             (None, _) => self.why_no_table(),

@@ -25,6 +25,7 @@ use crate::{
     datapath::{BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook},
     follow::{Outbox, chain},
     guard,
+    install::Chainer,
     janitor::{Census, Janitor, Limits},
     links::{Links, LinksError, NodeEndpointSpec},
     metrics::Gauges,
@@ -51,6 +52,8 @@ pub(super) struct Parts {
     pub(super) datapath: BpfDatapath,
     pub(super) links: Links,
     pub(super) store: Arc<Store>,
+    /// `None` where another component writes the CNI configuration.
+    pub(super) chainer: Option<Chainer>,
     /// Sends tables to the task that persists them.
     pub(super) tables: watch::Sender<Option<Arc<Table>>>,
     pub(super) mtu: u32,
@@ -78,8 +81,6 @@ pub(super) struct Node {
     is_only6: bool,
     /// Whether the endpoint numbers used so far are known. Otherwise a table gives a lower bound.
     has_numbers: bool,
-    /// The last error of installing the plugin.
-    pub(super) uninstalled: Option<String>,
     /// The last reconciliation error; `None` while the kernel is up to date.
     pub(super) trouble: Option<String>,
     pub(super) planner: Planner,
@@ -169,7 +170,6 @@ impl Node {
             table: None,
             is_only6: false,
             has_numbers,
-            uninstalled: None,
             trouble: None,
             planner,
             endpoint: None,
@@ -343,7 +343,6 @@ impl Node {
     /// Periodic work: flow sweep, slot reclamation, retries, full resync.
     pub(super) async fn tick(&mut self) {
         self.ticks += 1;
-        self.install_plugin();
         self.sweep();
         self.age().await;
         let is_resync = self.ticks.is_multiple_of(RESYNC_TICKS);
