@@ -28,6 +28,8 @@ const MAX_ALLOWED: usize = 256;
 pub(super) struct NamespaceFacts {
     pub(super) object: Object,
     pub(super) attaches: bool,
+    /// See [`attach_time`].
+    pub(super) annotated_at: Option<i64>,
     pub(super) mistake: Option<String>,
 }
 
@@ -40,9 +42,21 @@ pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
         NamespaceFacts {
             object,
             attaches: attaches == Some(true),
+            annotated_at: attach_time(&namespace.metadata),
             mistake,
         },
     )
+}
+
+/// A time by which an object had its [`ATTACH`] annotation, in seconds since the epoch: the last write of the field's manager.
+pub(super) fn attach_time(metadata: &ObjectMeta) -> Option<i64> {
+    annotation(metadata, ATTACH)?;
+    let key = format!("f:{ATTACH}");
+    let times = metadata.managed_fields.iter().flatten().filter_map(|it| {
+        it.fields_v1.as_ref()?.0["f:metadata"]["f:annotations"].get(&key)?;
+        Some(it.time.as_ref()?.0.as_second())
+    });
+    times.min()
 }
 
 /// The attachment request of a pod or namespace, as the CNI plugin reads it, and any annotation error.

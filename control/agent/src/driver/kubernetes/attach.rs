@@ -1,4 +1,8 @@
 //! Compares the interfaces that pods request with those that their nodes list: a pure function.
+//!
+//! A pod gets its interface only at its start, so one that beat the plugin to its node must be replaced. Of other people's pods
+//! only those are evicted that their node took on before it could attach them. A successor is younger than that, so evictions
+//! cannot loop, even across restarts of the agent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,15 +16,35 @@ use control_core::{
 };
 use k8s_openapi::api::core::v1::Pod;
 
+use self::lifecycle::Lifecycle;
 use super::{
     annotations::{self, NamespaceFacts},
+    manifest::NAME,
     metadata,
     writes::{Kind, Object, Op, Write},
 };
 use crate::driver::AttachedPods;
 
+mod lifecycle;
+#[cfg(test)]
+mod tests;
+
 /// The time in which a node's list catches up with the API server, with a wide margin.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
+
+/// The time in which a namespace's annotation reaches the nodes, with a wide margin; less than [`SETTLE`].
+const PROPAGATION_S: i64 = 10;
+/// The name label of the NetManagers' pods, which are ready while their node can attach pods.
+const NETMANAGER: &str = "weft-netmanager";
+
+/// The namespaces that matter for replacing pods.
+#[derive(Debug)]
+pub(super) struct ReplacementScope {
+    /// The namespace of the NetManagers.
+    pub(super) system_namespace: String,
+    /// Namespaces in which the agent may evict. Empty with Multus, which ignores Weft's annotation.
+    pub(super) evictable: BTreeSet<String>,
+}
 
 /// Any pod, as far as its interface is concerned.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,13 +57,18 @@ pub(super) struct PodFacts {
     has_sandbox: bool,
     /// True if it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
+    /// The time of its own annotation, in seconds since the epoch.
+    annotated_at: Option<i64>,
     mistake: Option<String>,
+    is_netmanager: bool,
+    lifecycle: Lifecycle,
 }
 
 impl PodFacts {
     pub(super) fn of(pod: &Pod) -> Self {
         let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
         let (asks, mistake) = annotations::attach(&pod.metadata);
+        let name = pod.metadata.labels.as_ref().and_then(|it| it.get(NAME));
         Self {
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
@@ -48,7 +77,10 @@ impl PodFacts {
                 && spec.and_then(|it| it.host_network) != Some(true)
                 && pod.metadata.deletion_timestamp.is_none(),
             asks,
+            annotated_at: annotations::attach_time(&pod.metadata),
             mistake,
+            is_netmanager: name.is_some_and(|it| it == NETMANAGER),
+            lifecycle: Lifecycle::of(pod),
         }
     }
 
@@ -107,8 +139,68 @@ impl PodInventory {
         pod.is_own || pod.asks.unwrap_or_else(inherited)
     }
 
-    /// Warns of pods that lack what they ask for, and replaces Weft's own.
-    pub(super) fn review(&self, attached: &AttachedPods, writes: &mut Vec<Write>) {
+    /// The time since which each node's NetManager is ready; `None` where it is not.
+    fn netmanagers(&self, scope: &ReplacementScope) -> BTreeMap<&str, Option<i64>> {
+        let mut nodes: BTreeMap<&str, Option<i64>> = BTreeMap::new();
+        for pod in self.pods.values() {
+            if pod.is_netmanager && pod.object.namespace == scope.system_namespace {
+                let since = nodes.entry(pod.node.as_str()).or_default();
+                *since = pod.lifecycle.ready_since.max(*since);
+            }
+        }
+        nodes
+    }
+
+    /// True if a pod asked at its start, and its node could not attach it yet.
+    fn was_too_early(&self, pod: &PodFacts, node_ready_since: i64) -> bool {
+        let (asked_at, known_at) = match pod.asks {
+            Some(_) => (pod.annotated_at, None),
+            None => {
+                let namespace = self.namespaces.get(&pod.object.namespace);
+                let at = namespace.and_then(|it| it.annotated_at);
+                (at, at.map(|at| at + PROPAGATION_S))
+            }
+        };
+        let able_at = node_ready_since.max(known_at.unwrap_or(0));
+        let Lifecycle {
+            admitted_at,
+            started_at,
+            ..
+        } = pod.lifecycle;
+        started_at.is_some_and(|at| at >= asked_at.unwrap_or(0))
+            && admitted_at.is_some_and(|at| at <= able_at)
+    }
+
+    /// Picks at most one of `due`, which is by UID, for each controller. A ready pod waits until the controller's other pods
+    /// are ready, the last successor among them.
+    fn next_evictions<'a>(&self, due: &BTreeMap<&str, &'a PodFacts>) -> Vec<&'a PodFacts> {
+        let is_ready = |pod: &PodFacts| pod.lifecycle.ready_since.is_some();
+        let mut next: BTreeMap<Option<&str>, &PodFacts> = BTreeMap::new();
+        for &pod in due.values() {
+            let controller = pod.lifecycle.controller.as_deref();
+            let first = next.entry(controller).or_insert(pod);
+            if is_ready(first) && !is_ready(pod) {
+                *first = pod;
+            }
+        }
+        let unready = self.pods.values();
+        let unready = unready.filter(|it| !is_ready(it) && !it.lifecycle.is_finished);
+        let degraded: BTreeSet<_> = unready
+            .map(|it| it.lifecycle.controller.as_deref())
+            .collect();
+        next.into_iter()
+            .filter(|(controller, pod)| !is_ready(pod) || !degraded.contains(controller))
+            .map(|(_, pod)| pod)
+            .collect()
+    }
+
+    /// Warns of pods that lack what they ask for, and replaces them where that helps.
+    pub(super) fn review(
+        &self,
+        attached: &AttachedPods,
+        scope: &ReplacementScope,
+        writes: &mut Vec<Write>,
+    ) {
         let namespaces = self.namespaces.values().map(|it| (&it.object, &it.mistake));
         for (object, mistake) in
             namespaces.chain(self.pods.values().map(|it| (&it.object, &it.mistake)))
@@ -125,17 +217,38 @@ impl PodInventory {
         let mut endpoints = attached.values().flat_map(|it| it.endpoints.values());
         let has_ipv4 = endpoints.any(|it| it.addr4.is_some());
         let is_listed = |pod: &PodFacts| attached.get(&pod.node).is_some_and(|it| it.is_current);
+        let (netmanagers, mut due) = (self.netmanagers(scope), BTreeMap::new());
+        let not_attached = |way_out: &str| {
+            let note = format!(
+                "it has no interface in the mesh: a pod gets one only at its start, on a node that has Weft by then; {way_out}"
+            );
+            Op::Warn("NotAttached", note)
+        };
         for pod in self
             .pods
             .values()
             .filter(|it| it.has_sandbox && is_listed(it))
         {
+            let netmanager = netmanagers.get(pod.node.as_str()).copied();
+            let is_evictable = || {
+                let ready_since = netmanager.flatten();
+                pod.lifecycle.controller.is_some()
+                    && scope.evictable.contains(&pod.object.namespace)
+                    && ready_since.is_some_and(|since| self.was_too_early(pod, since))
+            };
             let op = match pod.endpoint(attached) {
-                None if pod.is_own => Op::Delete,
-                None if self.asks(pod) => Op::Warn(
-                    "NotAttached",
-                    "it has no interface in the mesh: a pod gets one only at its start, on a node that has Weft by then; replace it".to_owned(),
+                None if !self.asks(pod) => continue,
+                None if netmanager == Some(None) => not_attached(
+                    "the weft-netmanager pod of its node is not ready, and that pod's events say why",
                 ),
+                None if pod.is_own => Op::Delete,
+                None if is_evictable() => {
+                    due.insert(pod.object.uid.as_str(), &**pod);
+                    not_attached(
+                        "Weft evicts it once its controller's other pods are ready and its disruption budget allows",
+                    )
+                }
+                None => not_attached("replace it"),
                 Some(endpoint) if has_ipv4 && endpoint.addr4.is_none() => Op::Warn(
                     "NoMeshIPv4",
                     "its node had no IPv4 address of the mesh for it: it calls and is called by IPv6 alone".to_owned(),
@@ -143,6 +256,9 @@ impl PodInventory {
                 _ => continue,
             };
             writes.push(pod.object.write(op).after(SETTLE));
+        }
+        for pod in self.next_evictions(&due) {
+            writes.push(pod.object.write(Op::Evict).after(SETTLE));
         }
     }
 }

@@ -20,8 +20,8 @@ use tokio::{
 
 use super::{
     admission::Admission,
-    attach::PodInventory,
-    exports::{self, Services},
+    attach::{PodInventory, ReplacementScope},
+    exports::{self, NameEndpoints, Services},
     goals::{self, CachedGoal},
     observed::{Mirror, follow},
     writes::{Kind, Write, WriteQueue, Writer},
@@ -44,6 +44,7 @@ pub(super) struct Controller {
     client: Client,
     open: BTreeSet<String>,
     residents: watch::Receiver<PodInventory>,
+    replacement: ReplacementScope,
     pub(super) attached: watch::Sender<Option<AttachedPods>>,
     answers: watch::Sender<Answers>,
     exports: watch::Sender<Option<Exports>>,
@@ -57,8 +58,13 @@ impl Controller {
         client: Client,
         open: BTreeSet<String>,
         residents: watch::Receiver<PodInventory>,
+        evictable: BTreeSet<String>,
     ) -> Self {
         Self {
+            replacement: ReplacementScope {
+                system_namespace: client.default_namespace().to_owned(),
+                evictable,
+            },
             client,
             open,
             residents,
@@ -91,6 +97,7 @@ impl Controller {
                 |it| Change::Goal(Box::new(it)),
             ),
         ]);
+        let mut endpoints = NameEndpoints::changes(client());
         let (writer, mut queue) = (Writer::new(client()), WriteQueue::default());
         let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
         let (mut due, mut earliest) = (None, Instant::now());
@@ -100,6 +107,7 @@ impl Controller {
                     Ok(change) => self.take(change),
                     Err(error) => tracing::warn!(%error, "a watch of the API server broke: what is known stays"),
                 },
+                Some(event) = endpoints.next() => self.services.endpoints.take(event),
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}
                 _ = answers.changed() => {}
@@ -135,7 +143,7 @@ impl Controller {
         if let Some(attached) = &*self.attached.borrow()
             && self.services.is_complete()
         {
-            residents.review(attached, &mut writes);
+            residents.review(attached, &self.replacement, &mut writes);
             let services = self
                 .services
                 .declare(&residents, attached, admission(), &mut writes);

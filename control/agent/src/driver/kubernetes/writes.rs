@@ -8,13 +8,15 @@ use std::{collections::BTreeMap, time::Duration};
 use control_core::goal::{KIND, crd};
 use futures::{StreamExt, stream};
 use k8s_openapi::{
-    api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta, jiff::Timestamp,
+    api::core::v1::{ObjectReference, Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+    jiff::Timestamp,
 };
 use kube::{
     Api, Client, Error,
     api::{
-        ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams,
-        Preconditions,
+        ApiResource, DeleteParams, DynamicObject, EvictParams, GroupVersionKind, Patch,
+        PatchParams, Preconditions,
     },
     runtime::events::{Event, EventType, Recorder},
 };
@@ -30,6 +32,8 @@ use crate::lead::chain;
 
 /// The interval of a warning whose cause lasts: the API server keeps events for an hour.
 const REMINDER: Duration = Duration::from_secs(30 * 60);
+/// The client retries the 429 of an exhausted disruption budget by itself, which would hold up the queue.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The API server's limit for the note of an event, bytes.
 const NOTE: usize = 1_024;
 
@@ -37,6 +41,7 @@ const NOTE: usize = 1_024;
 pub(super) enum Kind {
     Deployment,
     EndpointSlice,
+    Endpoints,
     MeshApplication,
     Namespace,
     Node,
@@ -49,6 +54,7 @@ impl Kind {
         let (group, version, kind) = match self {
             Self::Deployment => ("apps", "v1", "Deployment"),
             Self::EndpointSlice => ("discovery.k8s.io", "v1", "EndpointSlice"),
+            Self::Endpoints => ("", "v1", "Endpoints"),
             Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
             Self::Namespace => ("", "v1", "Namespace"),
             Self::Node => ("", "v1", "Node"),
@@ -102,6 +108,8 @@ pub(super) enum Op {
     /// A condition without a time of transition gets the time of the write.
     Status(crd::Status),
     Delete,
+    /// A pod's deletion within its disruption budget.
+    Evict,
     /// An event with reason and note.
     Warn(&'static str, String),
 }
@@ -168,8 +176,30 @@ impl Writer {
                     .await
                     .map(drop)
             }
+            Op::Evict => self.evict(object).await,
             Op::Warn(reason, note) => self.warn(object, reason, note).await,
         })
+    }
+
+    /// An eviction that times out stays wanted, and is tried again after its back-off.
+    async fn evict(&self, pod: &Object) -> Result<(), Error> {
+        let same = Preconditions {
+            uid: Some(pod.uid.clone()),
+            resource_version: None,
+        };
+        let params = EvictParams {
+            delete_options: Some(DeleteParams::default().preconditions(same)),
+            ..EvictParams::default()
+        };
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
+        let name = pod.key();
+        match timeout(EVICTION_TIMEOUT, api.evict(&pod.name, &params)).await {
+            Ok(result) => result.map(|_| tracing::info!(name, "evicted a pod without net1")),
+            Err(_) => {
+                tracing::warn!(name, "an eviction timed out: check the disruption budget");
+                Ok(())
+            }
+        }
     }
 
     pub(super) async fn warn(
