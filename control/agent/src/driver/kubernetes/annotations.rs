@@ -71,9 +71,15 @@ pub(super) fn attach(metadata: &ObjectMeta) -> (Option<bool>, Option<String>) {
 /// The export that a Service asks for, without ports and pods, and the first mistake in its annotations.
 ///
 /// An error invalidates only its own annotation: it must not preserve a permission that another annotation removed.
-pub(super) fn export(metadata: &ObjectMeta) -> (Option<Export>, Option<String>) {
+///
+/// The `implied` policies count only for an empty annotation: one more VIP would restart the Service's linked callers, and
+/// could change the target of their plain name.
+pub(super) fn export(
+    metadata: &ObjectMeta,
+    implied: BTreeSet<PolicyName>,
+) -> (Option<Export>, Option<String>) {
     let mistake = check_keys(metadata, &[POLICIES, ALLOW_NAMESPACES, ALLOW_HOSTS]).err();
-    let Some(policies) = annotation(metadata, POLICIES).map(policies) else {
+    let Some(policies) = annotation(metadata, POLICIES).map(|it| policies(it, implied)) else {
         return (None, mistake);
     };
     let listed =
@@ -121,7 +127,7 @@ pub(super) fn public_addresses(metadata: &ObjectMeta) -> (Vec<IpAddr>, Option<St
     )
 }
 
-fn policies(policies: &str) -> Result<BTreeSet<PolicyName>, String> {
+fn policies(policies: &str, implied: BTreeSet<PolicyName>) -> Result<BTreeSet<PolicyName>, String> {
     let wrong = |word: &str| {
         format!(
             "{POLICIES}: {word:?} is no policy of a Service: write some of balanced, closest, least_loaded, greenest, sticky"
@@ -133,7 +139,8 @@ fn policies(policies: &str) -> Result<BTreeSet<PolicyName>, String> {
             .filter(|_| word != "instance")
             .ok_or_else(|| wrong(word))
     };
-    let policies: BTreeSet<_> = words(policies).map(policy).collect::<Result<_, _>>()?;
+    let named: BTreeSet<_> = words(policies).map(policy).collect::<Result<_, _>>()?;
+    let policies = if named.is_empty() { implied } else { named };
     if policies.is_empty() {
         return Err(wrong(""));
     }
@@ -185,7 +192,7 @@ mod tests {
     use super::*;
 
     fn read(metadata: Value) -> (Option<Export>, Option<String>) {
-        export(&serde_json::from_value(metadata).unwrap())
+        export(&serde_json::from_value(metadata).unwrap(), BTreeSet::new())
     }
 
     #[test]

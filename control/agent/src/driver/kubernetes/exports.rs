@@ -85,11 +85,7 @@ pub(super) fn service(service: &Service) -> (String, CachedService) {
     let (metadata, spec) = (&service.metadata, service.spec.clone().unwrap_or_default());
     let mut vips = metadata.annotations.clone().unwrap_or_default();
     vips.retain(|key, _| key.starts_with(VIP));
-    let (mut wish, mistake) = annotations::export(metadata);
-    // An export without policies keeps its VIPs, so a misspelt annotation must leave it without any.
-    if let Some(wish) = wish.as_mut().filter(|it| !it.policies.is_empty()) {
-        wish.policies.extend(spec::policies(&spec));
-    }
+    let (wish, mistake) = annotations::export(metadata, spec::policies(&spec).collect());
     let seen = CachedService {
         object: Object::of(Kind::Service, metadata),
         created_s: metadata

@@ -42,21 +42,23 @@ pub(super) fn show(bed: &Testbed) {
 }
 
 fn fields(cluster: &Cluster) -> Result<&'static str> {
-    let service = |name: &str, mut spec: Value| {
+    let service = |name: &str, policies: &str, mut spec: Value| {
         spec["ports"] = json!([{ "port": 80 }]);
         json!({ "apiVersion": "v1", "kind": "Service", "spec": spec,
-            "metadata": { "name": name, "namespace": "shop", "annotations": { "weft.dev/policies": "balanced" } } })
+            "metadata": { "name": name, "namespace": "shop", "annotations": { "weft.dev/policies": policies } } })
     };
     let items = [
         service(
             "affine",
+            "",
             json!({ "selector": { "app": "nginx" }, "sessionAffinity": "ClientIP", "trafficDistribution": "PreferClose" }),
         ),
         service(
             "alias",
+            "balanced",
             json!({ "type": "ExternalName", "externalName": "nginx.shop.svc.cluster.local" }),
         ),
-        service("manual", json!({})),
+        service("manual", "balanced", json!({})),
         json!({ "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
             "metadata": { "name": "manual-1", "namespace": "shop", "labels": { "kubernetes.io/service-name": "manual" } },
             "endpoints": [{ "addresses": ["192.0.2.1"] }] }),
@@ -64,7 +66,7 @@ fn fields(cluster: &Cluster) -> Result<&'static str> {
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string();
     let seen = cluster.apply(&list).and_then(|_| {
         wait(TIMEOUT, || {
-            cluster.get("service affine-balanced affine-closest affine-sticky")?;
+            cluster.get("service affine-closest affine-sticky")?;
             pods::event(cluster, "alias", "spec.type is ExternalName")?;
             pods::event(cluster, "manual", "spec.selector is empty")
         })

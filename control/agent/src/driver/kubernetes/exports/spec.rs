@@ -1,4 +1,4 @@
-//! The fields of a Service's spec that add a policy, or that leave its VIPs without backends.
+//! The fields of a Service's spec that imply a policy, or that leave its VIPs without backends.
 
 use std::time::Duration;
 

@@ -143,21 +143,15 @@ fn declared(policies: &str, mut spec: Value, endpoints: Value) -> (String, Vec<&
 }
 
 #[test]
-fn kubernetes_own_fields_add_to_the_annotated_policies() {
+fn kubernetes_own_fields_count_only_where_the_annotation_names_no_policy() {
     let both = json!({ "sessionAffinity": "ClientIP", "trafficDistribution": "PreferClose" });
+    let zone = json!({ "trafficDistribution": "PreferSameZone" });
     for (annotated, spec, wanted) in [
-        ("balanced", json!({ "sessionAffinity": "None" }), "balanced"),
-        (
-            "balanced",
-            json!({ "sessionAffinity": "ClientIP" }),
-            "balanced,sticky",
-        ),
-        (
-            "greenest",
-            json!({ "trafficDistribution": "PreferSameZone" }),
-            "closest,greenest",
-        ),
-        ("sticky", both.clone(), "closest,sticky"),
+        ("", json!({ "sessionAffinity": "None" }), ""),
+        ("", json!({ "sessionAffinity": "ClientIP" }), "sticky"),
+        ("", zone, "closest"),
+        ("", both.clone(), "closest,sticky"),
+        ("greenest", both.clone(), "greenest"),
         // Without policies, the export keeps the VIPs that it has.
         ("closet", both, ""),
     ] {
