@@ -174,7 +174,7 @@ impl Manifest {
                 }));
             }
             if let Some(path) = &used.path {
-                mounts.push(secret.mount(&key, path, security.secret_mode()));
+                mounts.push(secret.mount(&key, path, 0o400));
             }
         }
         let group = security.share(&mut secret.items);

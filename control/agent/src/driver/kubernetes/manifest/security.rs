@@ -1,6 +1,6 @@
 //! A pod's user, its security context, and its access to its files.
 //!
-//! The kubelet gives the files of a Secret to root. Another user reads them through the pod's `fsGroup`, or as anybody.
+//! The kubelet gives the files of a Secret to root. Another user reads them through the pod's `fsGroup`.
 
 use control_core::goal::runtime::Runtime;
 use serde_json::{Value, json};
@@ -72,14 +72,6 @@ impl Security {
             context["readOnlyRootFilesystem"] = json!(true);
         }
         context
-    }
-
-    /// The mode of a secret's file. An image may start as root and switch to any user, which drops the `fsGroup`.
-    pub(super) fn secret_mode(self) -> u32 {
-        match (self.profile, self.user) {
-            (Profile::Standard, None) => 0o444,
-            _ => 0o400,
-        }
     }
 
     /// Lets the group read and run the Secret's `items` as their owner may. Returns the `fsGroup`, if the user needs one.

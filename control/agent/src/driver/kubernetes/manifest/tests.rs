@@ -148,7 +148,7 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
         (Standard, Some("1000:2000"), Some(2_000), [0o750, 0o440]),
         (Standard, Some("1000"), Some(1_000), [0o750, 0o440]),
         (Standard, Some("0"), None, [0o700, 0o400]),
-        (Standard, None, None, [0o700, 0o444]),
+        (Standard, None, None, [0o700, 0o400]),
         (Restricted, None, Some(65_534), [0o750, 0o440]),
         (Legacy, Some("1000"), None, [0o700, 0o400]),
         (Legacy, None, None, [0o700, 0o400]),
