@@ -162,18 +162,6 @@ impl Refusal {
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances go on meanwhile")
     }
 
-    /// `service` is `namespace/application/service`.
-    pub fn kubernetes_pod(cluster: &str, service: &str) -> Self {
-        let error = format!(
-            "the instance is a pod of the Kubernetes cluster {cluster}, whose agent shows no output and runs no commands inside"
-        );
-        let namespace = service.split('/').next().unwrap_or_default();
-        let name = service.rsplit('/').next().unwrap_or_default();
-        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint(&format!(
-            "use kubectl logs or kubectl exec; to find the pod: kubectl -n {namespace} get pods -l app.kubernetes.io/name={name}"
-        ))
-    }
-
     pub fn no_port_forwards(cluster: &str, version: &str) -> Self {
         let error = format!(
             "the agent of cluster {cluster} has version {version}, which forwards no ports"

@@ -86,9 +86,6 @@ impl Abilities {
             CallOperation::PortForward(_) if self.takes_port_forwards => Ok(()),
             CallOperation::PortForward(_) => Err(Refusal::no_port_forwards(cluster, &self.version)),
             _ if self.takes_calls => Ok(()),
-            _ if self.takes_port_forwards => {
-                Err(Refusal::kubernetes_pod(cluster, &opening.instance.service))
-            }
             _ => Err(Refusal::old_agent(cluster, &self.version)),
         }
     }
@@ -372,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_of_a_kubernetes_pod_are_not_implemented_but_its_ports_are_forwarded() {
+    fn an_agent_gets_only_the_calls_that_it_knows() {
         let abilities = Abilities {
             takes_calls: false,
             takes_port_forwards: true,
@@ -396,9 +393,6 @@ mod tests {
             StatusCode::NOT_IMPLEMENTED
         );
         let hint = Problem::from(refusal()).hint.unwrap();
-        assert!(
-            hint.ends_with("-n shop get pods -l app.kubernetes.io/name=web"),
-            "{hint}"
-        );
+        assert!(hint.starts_with("upgrade weft"), "{hint}");
     }
 }
