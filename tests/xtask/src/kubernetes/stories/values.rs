@@ -118,7 +118,9 @@ fn closed_namespace(bed: &Testbed) -> Result<&'static str> {
         "-n shop create rolebinding weft-withdraw --clusterrole weft-withdraw --serviceaccount weft-system:weft-leave",
     )?;
     let closed = has(bed, "join= --dry-run=server", "--closed=shop", 1);
-    let open = has(bed, "namespaces={shop} --dry-run=server", "--closed", 0);
+    // The chart now renders that RoleBinding, and Helm 4 checks the owner of existing objects.
+    let listed = "namespaces={shop} --dry-run=server --take-ownership";
+    let open = has(bed, listed, "--closed", 0);
     bed.berlin
         .kubectl("-n shop delete rolebinding weft-withdraw")?;
     closed.and(open).map(|()| "")
