@@ -966,7 +966,7 @@ kind: DaemonSet
 metadata: { name: weft-netmanager, namespace: weft-system }
 spec:
   # A version that does not start stops at the first node.
-  minReadySeconds: 5
+  minReadySeconds: 2
   selector: { matchLabels: { app.kubernetes.io/name: weft-netmanager } }
   template:
     metadata:

@@ -12,7 +12,7 @@ kind: DaemonSet
 metadata: { name: weft-netmanager, namespace: {{ $namespace }} }
 spec:
   # A version that does not start stops at the first node.
-  minReadySeconds: 5
+  minReadySeconds: 2
   selector: { matchLabels: { app.kubernetes.io/name: weft-netmanager } }
   template:
     metadata:

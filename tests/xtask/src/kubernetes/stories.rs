@@ -78,8 +78,7 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     }
     chart::uninstall(bed, &before)?;
     if scope == Scope::Faults {
-        failed_install::show(bed);
-        values::show(bed);
+        failed_install::show_during(bed, || values::show(bed));
     }
     let manual = bed.manual.borrow();
     ensure!(

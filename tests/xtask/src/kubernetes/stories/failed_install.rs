@@ -1,5 +1,7 @@
 //! An install that fails on nodes where Weft never ran, and its uninstall.
 
+use std::thread;
+
 use anyhow::Result;
 
 use crate::kubernetes::{
@@ -7,14 +9,19 @@ use crate::kubernetes::{
     testbed::Testbed,
 };
 
-/// Runs after the uninstall.
-pub(super) fn show(bed: &Testbed) {
+/// Runs after the uninstall. It mostly waits, so `other`, which must leave paris alone, runs meanwhile.
+pub(super) fn show_during(bed: &Testbed, other: impl FnOnce()) {
+    let paris = &bed.paris;
+    let result = thread::scope(|scope| {
+        let attempt = scope.spawn(move || install_and_uninstall(paris));
+        other();
+        attempt.join().expect("the thread returns its errors")
+    });
     bed.report.step("an install with a mistyped join string");
     bed.check("helm uninstall removes it", || {
-        let result = install_and_uninstall(&bed.paris);
         if result.is_err() {
             let line = "uninstall weft -n weft-system --no-hooks --ignore-not-found";
-            bed.paris.helm(line)?;
+            paris.helm(line)?;
         }
         result.map(|()| "")
     });
