@@ -52,7 +52,7 @@ pub enum InstallError {
     NoChain(PathBuf),
     /// The runtime's configuration is a single plugin's.
     #[error(
-        "the runtime uses {0}, a single plugin's configuration, which cannot be chained to: make it a *.conflist, or, if it is Multus', set the chart value multusNetwork"
+        "the runtime uses {0}, a single plugin's configuration, which cannot be chained to: make it a *.conflist"
     )]
     SinglePlugin(PathBuf),
     /// Nothing shows that the runtime looks for binaries in `bin`.
@@ -120,7 +120,7 @@ impl Install {
         let Some(conf) = &self.conf else {
             return Ok(false);
         };
-        let first = configurations(conf).into_iter().next();
+        let first = configurations(conf).into_iter().find(|it| !is_multus(it));
         let list = first.ok_or_else(|| InstallError::NoChain(conf.clone()))?;
         if !is_list(&list) {
             return Err(InstallError::SinglePlugin(list));
@@ -179,6 +179,13 @@ pub fn unchain(conf: &Path) -> Result<(), InstallError> {
         result = result.and(changed.map(drop));
     }
     result
+}
+
+/// Multus' own file, which delegates to the one after it.
+fn is_multus(path: &Path) -> bool {
+    let config = || serde_json::from_slice::<Value>(&fs::read(path).ok()?).ok();
+    !is_list(path)
+        && config().is_some_and(|it| it["type"] == "multus" || it["type"] == "multus-shim")
 }
 
 fn is_list(path: &Path) -> bool {

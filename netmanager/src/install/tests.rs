@@ -92,7 +92,7 @@ fn an_older_plugin_is_replaced_whole_and_can_be_executed() {
     let path = host.install.bin.join(PLUGIN);
     fs::write(&path, "old").unwrap();
     // A process that runs the old binary is unaffected.
-    let old = fs::File::open(&path).unwrap();
+    let old = File::open(&path).unwrap();
     host.install.copy().unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "new");
     assert_eq!(
@@ -174,4 +174,13 @@ fn the_entry_follows_each_rewrite_and_has_its_namespaces_after_a_reboot() {
     Chainer::forget(&Store::open(&host.dir.path().join("state")).unwrap()).unwrap();
     drop(host.start());
     assert_eq!(host.entry()["namespaces"], json!([]));
+}
+
+#[test]
+fn the_list_that_multus_delegates_to_is_chained() {
+    let host = Host::new();
+    host.write("00-multus.conf", r#"{"type":"multus-shim"}"#);
+    host.write("10-b.conflist", LIST);
+    assert!(host.chain().unwrap());
+    assert_eq!(host.entry()["type"], PLUGIN);
 }
