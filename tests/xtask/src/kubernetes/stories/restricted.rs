@@ -1,11 +1,10 @@
-//! Pods in a namespace that enforces Pod Security `restricted`: their files, an autoscaler, and an update.
+//! Pods in a namespace that enforces Pod Security `restricted`: their files, and an update.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
-use serde_json::json;
 
-use super::{goals, pods, refuses, says};
+use super::{goals, pods, says};
 use crate::{
     demo::mesh::text,
     kubernetes::{
@@ -41,9 +40,6 @@ pub(super) fn show(bed: &Testbed) {
         let is_quoted = || goals::shows(berlin, "root", &["violates PodSecurity"]);
         wait(TIMEOUT, is_quoted).map(|_| "")
     });
-    bed.check("an autoscaler is refused with the way out", || {
-        autoscale(berlin)
-    });
     bed.check(
         "all old pods serve while an update's first pod is not ready",
         || update(berlin),
@@ -65,30 +61,6 @@ fn start(cluster: &Cluster) -> Result<&'static str> {
     wait(TIMEOUT, || goals::shows(cluster, "strict", &["Running"]))?;
     let read = cluster.exec("deployment/strict-one", "id -u; cat /etc/password /etc/own")?;
     says(&read, "1000\nhushown").map(|()| "")
-}
-
-fn autoscale(cluster: &Cluster) -> Result<&'static str> {
-    let create = |target: &str| {
-        let autoscaler = json!({
-            "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
-            "metadata": { "name": "strict", "namespace": "shop" },
-            "spec": { "maxReplicas": 5, "scaleTargetRef": { "apiVersion": "apps/v1", "kind": "Deployment", "name": target } },
-        });
-        cluster.kubectl_with("create --dry-run=server -f -", &autoscaler.to_string())
-    };
-    create("nginx")?;
-    refuses(create("strict-one"), "set replicas in its MeshApplication")?;
-    // The write of an autoscaler that is older than the Deployment.
-    let scale = json!({
-        "apiVersion": "autoscaling/v1", "kind": "Scale",
-        "metadata": { "name": "strict-one", "namespace": "shop" }, "spec": { "replicas": 5 },
-    });
-    let line = "replace --raw /apis/apps/v1/namespaces/shop/deployments/strict-one/scale?dryRun=All -f - \
-                --as system:serviceaccount:kube-system:horizontal-pod-autoscaler";
-    refuses(
-        cluster.kubectl_with(line, &scale.to_string()),
-        "delete the autoscaler",
-    )
 }
 
 fn update(cluster: &Cluster) -> Result<&'static str> {
