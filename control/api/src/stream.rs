@@ -81,7 +81,7 @@ pub struct Hello {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<ResumePoint>,
     pub version: String,
-    /// True if the agent takes [`ToAgent::Call`] for logs and exec. One on Kubernetes does not.
+    /// True if the agent takes [`ToAgent::Call`] for logs and exec.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_calls: bool,
     /// True from 0.2.0 on. An older agent gets no instance with `restart`, or with a field about containers or nodes.

@@ -141,8 +141,9 @@ pub(super) struct CachedNode {
     pub(super) public: PublicAddresses,
     pub(super) machine: Machine,
     allocatable: Requests,
-    /// The node is neither cordoned nor tainted against Weft's pods.
-    is_open: bool,
+    is_cordoned: bool,
+    /// The node has a taint that Weft's pods do not tolerate.
+    is_tainted: bool,
 }
 
 /// A pod by its UID.
@@ -270,7 +271,8 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
         public: PublicAddresses::of(node),
         machine: Machine::of(node),
         allocatable: allocatable.map(amounts).unwrap_or_default(),
-        is_open: !cordoned && !repels,
+        is_cordoned: cordoned,
+        is_tainted: repels,
     };
     (node.metadata.name.clone().unwrap_or_default(), seen)
 }
@@ -278,11 +280,14 @@ pub(super) fn node(node: &Node) -> (String, CachedNode) {
 /// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned or tainted node offers only
 /// its current use.
 pub(super) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> Capacity {
+    // Pods of such a cluster get their tolerations elsewhere, or the scheduler names the taint.
+    let are_all_tainted = nodes.known.values().all(|it| it.is_tainted);
+    let is_open = |node: &CachedNode| !node.is_cordoned && (are_all_tainted || !node.is_tainted);
     let mut capacity: Capacity = nodes
         .known
         .iter()
         .map(|(name, node)| {
-            let open = if node.is_open {
+            let open = if is_open(node) {
                 node.allocatable
             } else {
                 Requests::default()
@@ -294,8 +299,7 @@ pub(super) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> 
         let Some(left) = capacity.get_mut(&pod.node) else {
             continue;
         };
-        let is_open = nodes.known[&pod.node].is_open;
-        match (&pod.own, is_open) {
+        match (&pod.own, is_open(&nodes.known[&pod.node])) {
             (None, true) => *left = less(*left, pod.requests),
             (Some(_), false) => *left = sum(*left, pod.requests),
             _ => {}

@@ -114,7 +114,7 @@ fn a_node_has_what_the_pods_of_others_leave_and_a_cordoned_one_what_it_runs() {
 }
 
 #[test]
-fn a_taint_that_repels_pods_leaves_no_room() {
+fn a_taint_that_repels_pods_leaves_no_room_beside_an_untainted_node() {
     for (key, effect, milli) in [
         ("node-role.kubernetes.io/control-plane", "NoSchedule", 0),
         ("dedicated", "NoExecute", 0),
@@ -128,6 +128,9 @@ fn a_taint_that_repels_pods_leaves_no_room() {
         .unwrap();
         let mut nodes = Mirror::default();
         nodes.take(Event::Apply(object), node);
+        let alone = capacity(&nodes, &Mirror::default())["n1"];
+        assert_eq!(alone.cpu.as_milli(), 2_000, "{key}:{effect}");
+        nodes.take(Event::Apply(Node::default()), node);
         let room = capacity(&nodes, &Mirror::default())["n1"];
         assert_eq!(room.cpu.as_milli(), milli, "{key}:{effect}");
     }
