@@ -17,7 +17,7 @@ pub(crate) use self::{
     image::{ImageArgs, release_image},
     programs::is_possible,
 };
-use crate::{build, demo::report::Report};
+use crate::{build, demo::report::Report, mixed};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kubernetes {
@@ -29,6 +29,8 @@ pub(crate) enum Kubernetes {
     Demo,
     /// The demo, and faults.
     Test,
+    /// Upgrades the chart of the last release under load.
+    Upgrade,
     /// Writes the chart's CRD and daemonset/install.yaml anew.
     Render,
 }
@@ -51,6 +53,7 @@ impl Kubernetes {
             }
             Self::Demo => tell(Scope::Demo),
             Self::Test => tell(Scope::Faults),
+            Self::Upgrade => upgrade(),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
         }
     }
@@ -64,6 +67,18 @@ fn tell(scope: Scope) -> Result<()> {
     });
     testbed.check("every story ran to its end", || {
         stories::tell(&testbed, scope).map(|()| "")
+    });
+    testbed.report.print();
+    verdict(&testbed.report)
+}
+
+fn upgrade() -> Result<()> {
+    let commit = mixed::base(None)?;
+    // Its build takes the place of this source's programs.
+    mixed::older(&commit)?;
+    let testbed = Testbed::up(&build::debug()?, Report::new(false))?;
+    testbed.check("the story ran to its end", || {
+        stories::upgrade_from(&testbed, &commit).map(|()| "")
     });
     testbed.report.print();
     verdict(&testbed.report)

@@ -87,7 +87,8 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         special("package --test --page install", || {
             package::test(package::Page::Install).map(|()| Tally::PASSED)
         }),
-        plain("kubernetes test", no_kubernetes),
+        plain("kubernetes test", no_kubernetes.clone()),
+        plain("kubernetes upgrade", slow.clone().or(no_kubernetes)),
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only servers,outages", slow.clone()),
         Suite {
@@ -160,12 +161,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "8 passed, 0 failed, 10 skipped"),
-            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 11 skipped"),
-            (&demo, None, "", "9 passed, 0 failed, 9 skipped"),
-            (&all, None, "", "18 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "17 passed, 1 failed, 0 skipped"),
-            (&all, None, "verify", "0 passed, 1 failed, 17 skipped"),
+            (&CI, None, "", "8 passed, 0 failed, 11 skipped"),
+            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 12 skipped"),
+            (&demo, None, "", "9 passed, 0 failed, 10 skipped"),
+            (&all, None, "", "19 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "18 passed, 1 failed, 0 skipped"),
+            (&all, None, "verify", "0 passed, 1 failed, 18 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

@@ -15,14 +15,18 @@ pub(super) mod pods;
 mod published;
 mod reboots;
 mod refusals;
+mod release;
 mod restricted;
 mod services;
 mod values;
 
 use anyhow::{Result, ensure};
 
-pub(super) use self::chart::{install, join};
 use self::partition::Partition;
+pub(super) use self::{
+    chart::{install, join},
+    release::upgrade_from,
+};
 use super::testbed::Testbed;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

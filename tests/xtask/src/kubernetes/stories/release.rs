@@ -1,0 +1,101 @@
+//! `helm upgrade` from the chart and programs of the last release. One cluster only: that release cannot cross the NATs.
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::{
+    chart::is_in_mesh,
+    goals::{self, SITE_PODS},
+    load::{self, NGINX, SITE},
+    pods, says,
+};
+use crate::{
+    checkout::Checkout,
+    kubernetes::{
+        cluster::NODES,
+        image::{self, WEFT},
+        testbed::{NEXT_IMAGE, Testbed},
+    },
+    mixed,
+};
+
+const TUNNELS: &str = "app.kubernetes.io/name=weft-tunnels -n weft-system";
+const UPGRADE: &str =
+    "helm upgrade weft daemonset/chart -n weft-system --reset-then-reuse-values --wait";
+
+pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result<()> {
+    install(bed, commit)?;
+    let berlin = &bed.berlin;
+    let vips = || -> Result<Vec<Value>> {
+        let services = bed.listed("services")?;
+        Ok(services.iter().map(|it| it["vips"].clone()).collect())
+    };
+    let running = || {
+        anyhow::Ok([
+            pods::ready(berlin, SITE_PODS, 1)?,
+            pods::ready(berlin, "app=nginx", 1)?,
+            pods::ready(berlin, TUNNELS, NODES.len())?,
+        ])
+    };
+    let before = (vips()?, running()?);
+    ensure!(!before.0.contains(&Value::Null), "a service lists no VIPs");
+
+    bed.report.step("helm upgrade, under load");
+    load::under(bed, &[(SITE, 20), (NGINX, 20)], || {
+        bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
+        bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
+    })?;
+    bed.check("the leads run this version", || {
+        says(&berlin.weft("--version", "")?, env!("CARGO_PKG_VERSION")).map(|()| "")
+    });
+    bed.check("VIPs, pods and the tunnels' pods are the same", || {
+        let now = (vips()?, running()?);
+        ensure!(now == before, "{now:?}, before {before:?}");
+        Ok("")
+    });
+
+    bed.report.step("the tunnels get the new image");
+    bed.shell(&format!("{UPGRADE} --set node.tunnelImage={NEXT_IMAGE}"))?;
+    bed.soon("new pods carry the traffic", || {
+        let tunnels = pods::ready(berlin, TUNNELS, NODES.len())?;
+        ensure!(tunnels.is_disjoint(&before.1[2]), "an old pod is left");
+        answer(bed)
+    })
+}
+
+/// Installs the release, with a goal, an annotated Service and a client.
+fn install(bed: &Testbed, commit: &str) -> Result<()> {
+    bed.report.step("helm install of the release");
+    let archive = bed.folder.join("release.tar");
+    image::write_built(WEFT, &mixed::older(commit)?, &archive)?;
+    for node in NODES {
+        let import = format!("ctr -n k8s.io images import '{}'", archive.display());
+        bed.berlin.on(node, &import)?;
+    }
+    let _checkout = Checkout::make(bed.folder.join("release"), commit)?;
+    bed.shell(
+        r#"kubectl create namespace shop
+        helm install weft release/daemonset/chart -n weft-system --create-namespace --wait \
+          --set "cluster=berlin,image=$IMAGE,namespaces={shop}""#,
+    )?;
+    bed.soon("berlin's nodes are in the mesh", || {
+        is_in_mesh(bed, &bed.berlin)
+    })?;
+    bed.berlin
+        .kubectl("annotate namespace shop weft.dev/attach=true")?;
+    bed.soon("the namespace is attached", || {
+        let has_it = |node: &&str| says(&bed.berlin.on(node, "cat /etc/cni/net.d/*")?, "shop");
+        NODES.iter().try_for_each(has_it)
+    })?;
+    bed.shell(
+        "kubectl apply -f release/examples/kubernetes/nginx.yaml -f release/examples/kubernetes/site.yaml
+        kubectl -n shop annotate service nginx weft.dev/policies=balanced",
+    )?;
+    pods::start(&bed.berlin, &[pods::idle("client", "n1")])?;
+    bed.soon("a goal and an annotated Service answer", || answer(bed))
+}
+
+fn answer(bed: &Testbed) -> Result<()> {
+    goals::serves(bed, SITE)?;
+    goals::serves(bed, NGINX)
+}
