@@ -1268,4 +1268,3 @@ spec:
             - --namespace=weft-system
           resources: {}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
-
