@@ -11,7 +11,7 @@ use control_core::report::InstanceId;
 use netmanager_api::dial::HostPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming, transport::Channel};
 
 use crate::{
     driver::{CallChannels, CallFuture, InstanceAccess},
@@ -26,6 +26,11 @@ pub(crate) const QUEUE: usize = 8;
 pub(crate) const CALL_WINDOW: u32 = 256 << 10;
 /// The window of their shared connection. It outlasts all calls' own, so a stalled call blocks no other.
 pub(crate) const CALLS_WINDOW: u32 = 2 * CALLS as u32 * CALL_WINDOW;
+/// The most connections per call. Leads may share an address, such as a Kubernetes Service, and only one has the call.
+const DIALS: usize = 32;
+
+/// The two directions of a call that its lead has accepted.
+type Answered = (mpsc::Sender<Frame>, Streaming<Frame>);
 
 #[derive(Clone, Debug)]
 pub struct CallHandler {
@@ -44,20 +49,19 @@ impl CallHandler {
 
     /// Serves a call from `lead` in a background task.
     pub(crate) fn answer(&self, lead: HostPort, lines: Arc<dyn LeadConnector>, call: Call) {
-        let to = lead.clone();
-        let channel = async move { connect(&to, lines).await.map_err(|it| it.to_string()) };
-        self.spawn(lead, channel, call);
+        let answered = open_at_lead(lead.clone(), lines, call.number.clone());
+        self.spawn(lead, answered, call);
     }
 
     /// Serves a worker's call on its connection to `agent`.
     pub(crate) fn answer_on(&self, agent: HostPort, channel: Channel, call: Call) {
-        self.spawn(agent, std::future::ready(Ok(channel)), call);
+        self.spawn(agent, open(channel, call.number.clone()), call);
     }
 
     fn spawn(
         &self,
         lead: HostPort,
-        channel: impl Future<Output = Result<Channel, String>> + Send + 'static,
+        answered: impl Future<Output = Result<Answered, Status>> + Send + 'static,
         call: Call,
     ) {
         // The lead enforces the same limit and has already answered its caller.
@@ -65,7 +69,7 @@ impl CallHandler {
             tracing::warn!(%lead, "too many calls at once: one is not answered");
             return;
         };
-        tokio::spawn(talk(self.inside.clone(), (lead, channel), call, place));
+        tokio::spawn(talk(self.inside.clone(), (lead, answered), call, place));
     }
 }
 
@@ -82,26 +86,43 @@ pub(crate) fn perform(
     }
 }
 
+/// Dials `lead` until a connection reaches the one that waits for call `number`.
+async fn open_at_lead(
+    lead: HostPort,
+    lines: Arc<dyn LeadConnector>,
+    number: String,
+) -> Result<Answered, Status> {
+    let mut dials = 0;
+    loop {
+        dials += 1;
+        let channel = connect(&lead, lines.clone()).await;
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        match open(channel, number.clone()).await {
+            Err(status) if status.code() == Code::NotFound && dials < DIALS => {}
+            result => return result,
+        }
+    }
+}
+
+async fn open(channel: Channel, number: String) -> Result<Answered, Status> {
+    let (to, frames) = mpsc::channel(QUEUE);
+    to.try_send(Frame::Answer(number))
+        .expect("the channel is new and has room for eight");
+    let mut client = CallDoorClient::new(channel);
+    let answer = client.answer(ReceiverStream::new(frames)).await?;
+    Ok((to, answer.into_inner()))
+}
+
 async fn talk(
     inside: Arc<dyn InstanceAccess>,
-    (lead, channel): (HostPort, impl Future<Output = Result<Channel, String>>),
+    (lead, answered): (HostPort, impl Future<Output = Result<Answered, Status>>),
     call: Call,
     _place: OwnedSemaphorePermit,
 ) {
-    let (to, frames) = mpsc::channel(QUEUE);
-    let first = Frame::Answer(call.number);
-    to.try_send(first)
-        .expect("the channel is new and has room for eight");
-    let answered = async {
-        let mut client = CallDoorClient::new(channel.await?);
-        let answer = client.answer(ReceiverStream::new(frames)).await;
-        let answer = answer.map_err(|it| it.message().to_owned())?;
-        Ok::<_, String>(answer.into_inner())
-    };
-    let mut heard = match answered.await {
-        Ok(heard) => heard,
-        Err(error) => {
-            tracing::info!(%lead, error, "a call was not answered");
+    let (to, mut heard) = match answered.await {
+        Ok(answered) => answered,
+        Err(status) => {
+            tracing::info!(%lead, error = status.message(), "a call was not answered");
             return;
         }
     };

@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -187,7 +190,8 @@ pub(crate) struct FakeLead {
 /// The frames from and to an agent that answers a call.
 pub(crate) type CallEnds = (Streaming<Frame>, mpsc::Sender<Result<Frame, Status>>);
 
-struct FakeCallService(mpsc::UnboundedSender<CallEnds>);
+/// Takes every third answer, as three leads behind one address do.
+struct FakeCallService(mpsc::UnboundedSender<CallEnds>, AtomicUsize);
 
 #[tonic::async_trait]
 impl CallDoor for FakeCallService {
@@ -197,6 +201,9 @@ impl CallDoor for FakeCallService {
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AnswerStream>, Status> {
+        if self.1.fetch_add(1, Ordering::Relaxed) % 3 != 2 {
+            return Err(Status::not_found("nobody waits for this call any more"));
+        }
         let (says, out) = mpsc::channel(16);
         let _ = self.0.send((request.into_inner(), says));
         Ok(Response::new(ReceiverStream::new(out)))
@@ -289,7 +296,10 @@ impl FakeLead {
         let server = tokio::spawn(async move {
             let served = Server::builder()
                 .add_service(service)
-                .add_service(CallDoorServer::new(FakeCallService(answers)))
+                .add_service(CallDoorServer::new(FakeCallService(
+                    answers,
+                    AtomicUsize::new(0),
+                )))
                 .add_optional_service(renewals.map(RenewDoorServer::new))
                 .serve_with_incoming(incoming(listener, tls))
                 .await;
