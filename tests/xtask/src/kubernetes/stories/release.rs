@@ -7,7 +7,7 @@ use super::{
     chart::is_in_mesh,
     goals::{self, SITE_PODS},
     load::{self, NGINX, SITE},
-    pods, says,
+    pods, says, services,
 };
 use crate::{
     checkout::Checkout,
@@ -53,6 +53,7 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
         ensure!(now == before, "{now:?}, before {before:?}");
         Ok("")
     });
+    bed.check("weft logs shows a pod's output", || services::logs(berlin));
 
     bed.report.step("the tunnels get the new image");
     bed.shell(&format!("{UPGRADE} --set node.tunnelImage={NEXT_IMAGE}"))?;
@@ -76,7 +77,7 @@ fn install(bed: &Testbed, commit: &str) -> Result<()> {
     bed.shell(
         r#"kubectl create namespace shop
         helm install weft release/daemonset/chart -n weft-system --create-namespace --wait \
-          --set "cluster=berlin,image=$IMAGE,namespaces={shop}""#,
+          --set "cluster=berlin,image=$IMAGE,namespaces={shop},facts.region=de""#,
     )?;
     bed.soon("berlin's nodes are in the mesh", || {
         is_in_mesh(bed, &bed.berlin)

@@ -75,7 +75,7 @@ fn fields(cluster: &Cluster) -> Result<&'static str> {
     seen.map(|_| "")
 }
 
-fn logs(cluster: &Cluster) -> Result<&'static str> {
+pub(super) fn logs(cluster: &Cluster) -> Result<&'static str> {
     let goal = goals::small("shop", "talker", "constraints: { residency: [de] },").replace(
         "[bookinfo, idle]",
         "[sh, -c, 'echo first; echo second; exec bookinfo idle']",
