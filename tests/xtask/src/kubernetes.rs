@@ -29,6 +29,11 @@ pub(crate) enum Kubernetes {
     Demo,
     /// The demo, and faults.
     Test,
+    /// Runs the longer stories, each on the freshly installed mesh.
+    Stories {
+        /// Only these.
+        names: Vec<String>,
+    },
     /// Upgrades the chart of the last release under load.
     Upgrade,
     /// Writes the chart's CRD and daemonset/install.yaml anew.
@@ -53,6 +58,7 @@ impl Kubernetes {
             }
             Self::Demo => tell(Scope::Demo),
             Self::Test => tell(Scope::Faults),
+            Self::Stories { names } => named(names),
             Self::Upgrade => upgrade(),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
         }
@@ -68,6 +74,29 @@ fn tell(scope: Scope) -> Result<()> {
     testbed.check("every story ran to its end", || {
         stories::tell(&testbed, scope).map(|()| "")
     });
+    testbed.report.print();
+    verdict(&testbed.report)
+}
+
+fn named(names: &[String]) -> Result<()> {
+    let known: Vec<_> = stories::NAMED.iter().map(|(name, _)| *name).collect();
+    for name in names {
+        ensure!(
+            known.contains(&name.as_str()),
+            "there is no story {name:?}: use {}",
+            known.join(", ")
+        );
+    }
+    let testbed = Testbed::up(&build::debug()?, Report::new(false))?;
+    stories::install(&testbed)?;
+    stories::join(&testbed)?;
+    for (name, story) in stories::NAMED {
+        if names.is_empty() || names.iter().any(|it| it == name) {
+            testbed.check(&format!("the story {name} ran to its end"), || {
+                story(&testbed).map(|()| "")
+            });
+        }
+    }
     testbed.report.print();
     verdict(&testbed.report)
 }

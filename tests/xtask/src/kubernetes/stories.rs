@@ -37,6 +37,12 @@ pub(super) enum Scope {
     Faults,
 }
 
+/// Claims that need only the installed mesh, and leave it as it was.
+pub(super) type Story = fn(&Testbed) -> Result<()>;
+
+/// The stories of `cargo xtask kubernetes stories`, in their order.
+pub(super) const NAMED: &[(&str, Story)] = &[];
+
 pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     // As hardened images have it.
     bed.paris.on(
