@@ -30,8 +30,8 @@ pub(crate) enum Profile {
 
 /// A cargo command at the workspace's root.
 ///
-/// In CI, where each checkout is built once, without incremental compilation: its state is more than half of what a
-/// checkout's build takes of the disk. `CARGO_INCREMENTAL` overrules.
+/// In CI, where each checkout is built once, without incremental compilation, whose state is more than half of what a
+/// checkout's build takes of the disk, and without line tables. Cargo's own variables overrule.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
@@ -46,8 +46,10 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    if env::var_os("CI").is_some() && env::var_os("CARGO_INCREMENTAL").is_none() {
-        command.env("CARGO_INCREMENTAL", "0");
+    for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
+        if env::var_os("CI").is_some() && env::var_os(name).is_none() {
+            command.env(name, "0");
+        }
     }
     command
 }

@@ -1,4 +1,4 @@
-//! Lints, and the tests that cargo runs.
+//! The tests that cargo runs.
 
 use std::{
     fs,
@@ -18,11 +18,9 @@ use serde_json::Value;
 use crate::{
     build, debian,
     demo::mesh::{find, text},
+    lint::{self, CHECKED},
     tally::Tally,
 };
-
-/// The selection that lints and rustdoc share, so that they share the checked dependencies too.
-const CHECKED: [&str; 4] = ["--workspace", "--features", "weft-tests/vm", "--quiet"];
 
 /// Seeds of the simulation in `check`; `test` runs 32.
 const QUICK_SEEDS: &str = "8";
@@ -45,7 +43,7 @@ pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
         let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
         only = only_tests_of(&metadata, package)?;
     }
-    lint()?;
+    lint::run(&build::target())?;
     let mut args = vec!["test", "--workspace", "--no-fail-fast", "--quiet"];
     args.extend(only.iter().map(String::as_str));
     let threads = thread::available_parallelism()?
@@ -89,35 +87,14 @@ fn only_tests_of(metadata: &Value, package: &str) -> Result<Vec<String>> {
     Ok(args)
 }
 
-/// Format, clippy and rustdoc, with warnings as errors.
-fn lint() -> Result<()> {
-    build::run(&["fmt", "--all", "--check"])?;
-    let strict = ["--all-targets", "--", "-D", "warnings"];
-    build::run(&[&["clippy"][..], &CHECKED, &strict].concat())?;
-    // `--examples` selects the features of the development dependencies, with which clippy has just checked all crates.
-    let libraries = [
-        "--lib",
-        "--examples",
-        "--no-deps",
-        "--document-private-items",
-    ];
-    let args = [&["doc"][..], &CHECKED, &libraries, &["--keep-going"]].concat();
-    eprintln!("$ RUSTDOCFLAGS=-Dwarnings cargo {}", args.join(" "));
-    let status = build::cargo(&args)
-        // Private items are documented, so links to them work.
-        .env(
-            "RUSTDOCFLAGS",
-            "-Dwarnings -Arustdoc::private_intra_doc_links",
-        )
-        .status()
-        .context("failed to start cargo doc")?;
-    anyhow::ensure!(status.success(), "cargo doc: {status}");
-    Ok(())
-}
-
 /// Format, lints, rustdoc, golden files and the dependency rule; writes nothing into the source.
 pub(crate) fn verify() -> Result<()> {
-    lint()?;
+    lint::run(&build::target())?;
+    sources()
+}
+
+/// Golden files and the dependency rule, which builds all tests.
+pub(crate) fn sources() -> Result<()> {
     // Use the whole workspace: one package alone has other features and rebuilds everything.
     build::run(&["test", "--quiet", "--workspace", "--test", "dependencies"])?;
     golden("no")

@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, check, demo, ebpf, faults, fuzz, host, kubernetes, mixed, network, package, sim,
-    software, suites, tally::Tally, upgrade, vm,
+    bench, build, check, demo, ebpf, faults, fuzz, host, kubernetes, lint, mixed, network, package,
+    sim, software, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -26,6 +26,10 @@ enum Command {
     Test(suites::TestArgs),
     /// Format, lints, rustdoc, golden files and the dependency rule; never writes into the source.
     Verify,
+    /// Format, lints and rustdoc.
+    Lint,
+    /// Golden files and the dependency rule.
+    Golden,
     /// Fixes format, lints and golden files where a tool can.
     Fix,
     /// The tests that need root, each in network namespaces of its own.
@@ -80,6 +84,8 @@ impl Xtask {
             }
             Command::Vm(args) => return vm::run(&args).map(finish),
             Command::Verify => check::verify(),
+            Command::Lint => lint::run(&build::target()),
+            Command::Golden => check::sources(),
             Command::Fix => check::fix(),
             Command::Fuzz(args) => fuzz::run(&args),
             Command::Ebpf => ebpf::rebuild(),

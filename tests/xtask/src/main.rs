@@ -16,6 +16,7 @@ mod faults;
 mod fuzz;
 mod host;
 mod kubernetes;
+mod lint;
 mod manual;
 mod mixed;
 mod network;

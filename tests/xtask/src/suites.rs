@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, Parser};
 
 use crate::{
-    check, command::Xtask, host, kubernetes, mixed::RELEASES, package, room, tally::Tally,
+    check, command::Xtask, host, kubernetes, lint, mixed::RELEASES, package, room, tally::Tally,
 };
 
 #[derive(Debug, Args)]
@@ -55,6 +55,7 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
     room::make()?;
     let no_kubernetes = kubernetes::is_possible().err();
     let suites = suites(args, no_kubernetes.map(|why| format!("{why:#}")));
+    let _warm_up = lint::WarmUp::start()?;
     let (tally, lines) = count(&suites, Suite::run);
     println!("{}", lines.join("\n"));
     Ok(tally)
@@ -72,7 +73,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
     };
     let slow = (!args.all).then(|| "too slow for CI; --all runs it".to_owned());
     let mut suites = vec![
-        plain("verify", None),
+        plain("golden", None),
         // The tests that are ignored here belong to the next suite.
         special("check", || {
             Ok(Tally {
@@ -88,6 +89,9 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
             package::test(package::Page::Install).map(|()| Tally::PASSED)
         }),
         plain("kubernetes test", no_kubernetes.clone()),
+        special("lint", || {
+            lint::run(&lint::own_target()).map(|()| Tally::PASSED)
+        }),
         plain("kubernetes upgrade", slow.clone().or(no_kubernetes)),
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only servers,outages", slow.clone()),
@@ -161,12 +165,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "8 passed, 0 failed, 11 skipped"),
-            (&CI, Some("cgroup v2"), "", "7 passed, 0 failed, 12 skipped"),
-            (&demo, None, "", "9 passed, 0 failed, 10 skipped"),
-            (&all, None, "", "19 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "18 passed, 1 failed, 0 skipped"),
-            (&all, None, "verify", "0 passed, 1 failed, 18 skipped"),
+            (&CI, None, "", "9 passed, 0 failed, 11 skipped"),
+            (&CI, Some("cgroup v2"), "", "8 passed, 0 failed, 12 skipped"),
+            (&demo, None, "", "10 passed, 0 failed, 10 skipped"),
+            (&all, None, "", "20 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "19 passed, 1 failed, 0 skipped"),
+            (&all, None, "golden", "0 passed, 1 failed, 19 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }
