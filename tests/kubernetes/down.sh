@@ -24,6 +24,6 @@ rm -rf --one-file-system "$run/net/$(cat "$D/number")" "$D"
 if rmdir "$run/net" 2>/dev/null; then # the last one restores what kubelet set, and the empty mount points
   sed 's/ = /=/' "$run/sysctl" | xargs sysctl -qw
   rm "$run/sysctl"
-  rmdir "$run" /etc/cni /opt/cni /var/lib/cni /var/lib/containerd /var/lib/kubelet /var/lib/weft 2>/dev/null
+  rmdir "$run" /etc/cni /opt/cni 2>/dev/null
 fi
 true

@@ -4,8 +4,18 @@
 set -eu
 m=$1 address=$2 pki=$D/pki
 export PATH=$BIN:$PATH
+cgroup=/k8s-$name-$m
+is_v2() { [ -f /sys/fs/cgroup/cgroup.controllers ]; }
+if is_v2 && [[ $m = n* && $# = 2 ]]; then # a node starts again in a cgroup namespace whose root is its own subtree
+  for c in cpu cpuset memory pids; do echo "+$c" >/sys/fs/cgroup/cgroup.subtree_control; done
+  [ ! -d "/sys/fs/cgroup$cgroup" ] || find "/sys/fs/cgroup$cgroup" -depth -type d -exec rmdir {} + # of its last boot
+  mkdir "/sys/fs/cgroup$cgroup"
+  echo 0 >"/sys/fs/cgroup$cgroup/cgroup.procs"
+  exec unshare --cgroup bash "$0" "$m" "$address" unshared
+fi
 hostname "$m"
-sysctl -qw net.ipv4.ip_forward=1
+# kubeadm demands forwarding of a node; a plain host has none
+if [ "$m" = plain ]; then sysctl -qw net.ipv4.ip_forward=0; else sysctl -qw net.ipv4.ip_forward=1; fi
 start() { # a program that ends is started again, as on a real node: kill one to test that
   while :; do "$@" || sleep 1; done >"$D/$m/$1.log" 2>&1 &
 }
@@ -30,26 +40,34 @@ elif [ "$m" = plain ]; then
   mount -t tmpfs tmpfs /run
 else
   # Mounts of this machine only; they vanish with it
-  cgroup=/k8s-$name-$m
-  for c in /sys/fs/cgroup/*/; do mkdir -p "$c$cgroup"; done
-  for f in cpuset.cpus cpuset.mems; do cat /sys/fs/cgroup/cpuset/$f >"/sys/fs/cgroup/cpuset$cgroup/$f"; done
-  if [ -d /sys/fs/cgroup/unified ]; then # cgroup v2: node and pods live in a subtree, seen here as the root
-    echo 0 >"/sys/fs/cgroup/unified$cgroup/cgroup.procs"
-    mount --bind "/sys/fs/cgroup/unified$cgroup" /sys/fs/cgroup/unified
+  if is_v2; then
+    mount -t sysfs sysfs /sys
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    mkdir /sys/fs/cgroup/init # only a cgroup without processes may pass controllers on
+    echo 0 >/sys/fs/cgroup/init/cgroup.procs
+    sed 's/[^ ]\+/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
+    cgroup=/
+  else
+    for c in /sys/fs/cgroup/*/; do mkdir -p "$c$cgroup"; done
+    for f in cpuset.cpus cpuset.mems; do cat /sys/fs/cgroup/cpuset/$f >"/sys/fs/cgroup/cpuset$cgroup/$f"; done
+    if [ -d /sys/fs/cgroup/unified ]; then # cgroup v2: node and pods live in a subtree, seen here as the root
+      echo 0 >"/sys/fs/cgroup/unified$cgroup/cgroup.procs"
+      mount --bind "/sys/fs/cgroup/unified$cgroup" /sys/fs/cgroup/unified
+    fi
+    mkdir -p "$D/$m/cgroup"
+    mount --rbind /sys/fs/cgroup "$D/$m/cgroup"
+    mount -t sysfs sysfs /sys
+    mount --rbind "$D/$m/cgroup" /sys/fs/cgroup
   fi
-  mkdir -p "$D/$m/cgroup"
-  mount --rbind /sys/fs/cgroup "$D/$m/cgroup"
-  mount -t sysfs sysfs /sys
-  mount --rbind "$D/$m/cgroup" /sys/fs/cgroup
-  mount -t bpf bpf /sys/fs/bpf
+  mount -t bpf bpf /sys/fs/bpf # as systemd does, except in kind's nodes: the story bpffs takes it away
   mount -t tmpfs tmpfs /run
-  for p in /etc/cni /opt/cni /var/lib/cni /var/lib/containerd /var/lib/kubelet /var/lib/weft /var/log; do
+  for p in /etc/cni /opt/cni /var/lib /var/log; do
     mkdir -p "$D/$m$p" "$p"
     mount --bind "$D/$m$p" "$p"
   done
   mount --make-rshared /
 
-  mkdir -p /opt/cni/bin /etc/cni/net.d /run/containerd /run/netns
+  mkdir -p /opt/cni/bin /etc/cni/net.d /run/containerd
   cp "$BIN"/cni/* /opt/cni/bin/
   cat >/etc/cni/net.d/10-bridge.conflist <<K
 {"cniVersion": "1.0.0", "name": "bridge", "plugins": [

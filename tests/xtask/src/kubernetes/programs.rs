@@ -65,14 +65,33 @@ pub(super) fn programs() -> Result<PathBuf> {
 
 /// Checks that clusters can run on this machine; the error names the way out.
 pub(crate) fn is_possible() -> Result<()> {
-    ensure!(
-        Path::new("/sys/fs/cgroup/cpuset").is_dir(),
-        "the clusters under test need cgroup v1: boot with systemd.unified_cgroup_hierarchy=0"
-    );
+    check_cgroups(Path::new("/sys/fs/cgroup"))?;
     if env::var_os(OWN).is_some() || cache(FOLDER)?.join("done").exists() {
         return Ok(());
     }
     check()
+}
+
+/// Checks that nodes can get kubelet's controllers from the hierarchy at `root`, of either version.
+fn check_cgroups(root: &Path) -> Result<()> {
+    // Below the true root of v2, as in a container, a cgroup with processes cannot enable more of them.
+    let file = match root.join("cgroup.type").exists() {
+        true => "cgroup.subtree_control",
+        false => "cgroup.controllers",
+    };
+    let listed = fs::read_to_string(root.join(file)).ok();
+    for controller in ["cpu", "cpuset", "memory", "pids"] {
+        let is_there = match &listed {
+            Some(listed) => listed.split_whitespace().any(|it| it == controller),
+            None => root.join(controller).is_dir(),
+        };
+        ensure!(
+            is_there,
+            "the clusters under test need the cgroup controller {controller} in {}: enable it at boot, or delegate it to this container",
+            root.display()
+        );
+    }
+    Ok(())
 }
 
 /// Debian's static busybox, which is in every image.
@@ -101,10 +120,10 @@ fn check() -> Result<()> {
     Ok(())
 }
 
-fn get(folder: &Path) -> Result<()> {
+/// Installs conda-forge's `packages` in the folder `prefix`.
+pub(super) fn install(packages: &[&str], prefix: &Path) -> Result<()> {
     check()?;
-    let conda = folder.join("conda");
-    eprintln!("$ micromamba create -c conda-forge {}", PACKAGES.join(" "));
+    eprintln!("$ micromamba create -c conda-forge {}", packages.join(" "));
     let status = Command::new("micromamba")
         .args([
             "create",
@@ -115,12 +134,18 @@ fn get(folder: &Path) -> Result<()> {
             "conda-forge",
             "-p",
         ])
-        .arg(&conda)
-        .args(PACKAGES)
+        .arg(prefix)
+        .args(packages)
         .stdout(Stdio::null())
         .status()
         .context("failed to start micromamba")?;
     ensure!(status.success(), "micromamba: {status}");
+    Ok(())
+}
+
+fn get(folder: &Path) -> Result<()> {
+    let conda = folder.join("conda");
+    install(&PACKAGES, &conda)?;
     let debian = folder.join("debian");
     if !debian.exists() {
         Apt::own().unpack(&["containerd"], &debian, "usr/bin/containerd")?;
@@ -161,4 +186,42 @@ fn get(folder: &Path) -> Result<()> {
         image.write(&folder.join("images").join(format!("{name}.tar")))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process;
+
+    use super::*;
+
+    #[test]
+    fn either_cgroup_version_will_do_if_it_offers_kubelets_controllers() {
+        const ALL: &str = "cpuset cpu io memory pids\n";
+        let root = env::temp_dir().join(format!("weft-cgroups-{}", process::id()));
+        let check = |files: &[(&str, &str)]| {
+            for (name, content) in files {
+                let path = root.join(name);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, content).unwrap();
+            }
+            let checked = check_cgroups(&root);
+            fs::remove_dir_all(&root).unwrap();
+            checked.map_err(|error| error.to_string())
+        };
+        let v1 = ["cpu/tasks", "cpuset/tasks", "memory/tasks", "pids/tasks"].map(|it| (it, ""));
+        assert_eq!(check(&v1), Ok(()));
+        assert!(check(&v1[..3]).unwrap_err().contains("controller pids "));
+        assert_eq!(check(&[("cgroup.controllers", ALL)]), Ok(()));
+        let error = check(&[("cgroup.controllers", "cpuset cpu pids\n")]).unwrap_err();
+        assert!(error.contains("controller memory "), "{error}");
+        let container = |enabled| {
+            check(&[
+                ("cgroup.type", "domain"),
+                ("cgroup.controllers", ALL),
+                ("cgroup.subtree_control", enabled),
+            ])
+        };
+        assert_eq!(container(ALL), Ok(()));
+        assert!(container("").unwrap_err().contains("controller cpu "));
+    }
 }
