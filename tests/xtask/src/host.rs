@@ -84,6 +84,15 @@ impl Needs {
             ("nginx", "nginx"),
         ],
     };
+    /// The programs in the pods of the Multi-Cluster Services suite.
+    pub(crate) const CONFORMANCE: Self = Self {
+        programs: &[
+            ("dash", "dash"),
+            ("nc.openbsd", "netcat-openbsd"),
+            ("nslookup", "bind9-dnsutils"),
+            ("socat", "socat"),
+        ],
+    };
     /// Building packages and images.
     pub(crate) const PACKAGING: Self = Self {
         programs: &[("readelf", "binutils")],

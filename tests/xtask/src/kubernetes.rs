@@ -1,6 +1,7 @@
 //! `cargo xtask kubernetes`: Weft on real Kubernetes clusters of this machine, installed by its chart.
 
 mod cluster;
+mod conformance;
 mod figures;
 mod image;
 mod programs;
@@ -9,7 +10,7 @@ mod stories;
 mod testbed;
 
 use anyhow::{Result, ensure};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbed};
 pub(crate) use self::{
@@ -33,11 +34,39 @@ pub(crate) enum Kubernetes {
     Stories {
         /// Only these.
         names: Vec<String>,
+        #[command(flatten)]
+        end: EndArgs,
+    },
+    /// Runs the published conformance suite of the Multi-Cluster Services API.
+    Conformance {
+        #[command(flatten)]
+        filter: conformance::Filter,
+        #[command(flatten)]
+        end: EndArgs,
     },
     /// Upgrades the chart of the last release under load.
     Upgrade,
     /// Writes the chart's CRD and daemonset/install.yaml anew.
     Render,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EndArgs {
+    /// Leaves the clusters up, also after a failure; `down` ends them.
+    #[arg(long)]
+    keep: bool,
+}
+
+impl EndArgs {
+    /// Prints the sum of the claims and fails unless all held.
+    fn finish(&self, testbed: Testbed) -> Result<()> {
+        testbed.report.print();
+        let verdict = verdict(&testbed.report);
+        if self.keep {
+            println!("{}", testbed.keep());
+        }
+        verdict
+    }
 }
 
 impl Kubernetes {
@@ -58,7 +87,8 @@ impl Kubernetes {
             }
             Self::Demo => tell(Scope::Demo),
             Self::Test => tell(Scope::Faults),
-            Self::Stories { names } => named(names),
+            Self::Stories { names, end } => end.finish(named(names)?),
+            Self::Conformance { filter, end } => end.finish(conformance::run(filter)?),
             Self::Upgrade => upgrade(),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
         }
@@ -78,7 +108,7 @@ fn tell(scope: Scope) -> Result<()> {
     verdict(&testbed.report)
 }
 
-fn named(names: &[String]) -> Result<()> {
+fn named(names: &[String]) -> Result<Testbed> {
     let known: Vec<_> = stories::NAMED.iter().map(|(name, _)| *name).collect();
     for name in names {
         ensure!(
@@ -88,8 +118,13 @@ fn named(names: &[String]) -> Result<()> {
         );
     }
     let testbed = Testbed::up(&build::debug()?, Report::new(false))?;
-    stories::install(&testbed)?;
-    stories::join(&testbed)?;
+    testbed.check("the mesh is installed", || {
+        stories::install(&testbed)?;
+        stories::join(&testbed).map(|()| "")
+    });
+    if !testbed.report.failed().is_empty() {
+        return Ok(testbed);
+    }
     for (name, story) in stories::NAMED {
         if names.is_empty() || names.iter().any(|it| it == name) {
             testbed.check(&format!("the story {name} ran to its end"), || {
@@ -97,8 +132,7 @@ fn named(names: &[String]) -> Result<()> {
             });
         }
     }
-    testbed.report.print();
-    verdict(&testbed.report)
+    Ok(testbed)
 }
 
 fn upgrade() -> Result<()> {

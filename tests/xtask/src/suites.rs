@@ -12,7 +12,8 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
     /// Adds what is too slow for CI: the demo, servers as host programs, outages, the installation by hand, the long
-    /// network stories, upgrades from each release, ten minutes of faults and 1,000 seeds of the simulation.
+    /// network and Kubernetes stories, the MCS suite, upgrades from each release, ten minutes of faults and 1,000 seeds of the
+    /// simulation.
     #[arg(long)]
     all: bool,
     /// Adds the demo.
@@ -72,6 +73,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         ..plain(command, None)
     };
     let slow = (!args.all).then(|| "too slow for CI; --all runs it".to_owned());
+    let slow_kubernetes = slow.clone().or_else(|| no_kubernetes.clone());
     let mut suites = vec![
         plain("golden", None),
         // The tests that are ignored here belong to the next suite.
@@ -88,11 +90,13 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         special("package --test --page install", || {
             package::test(package::Page::Install).map(|()| Tally::PASSED)
         }),
-        plain("kubernetes test", no_kubernetes.clone()),
+        plain("kubernetes test", no_kubernetes),
         special("lint", || {
             lint::run(&lint::own_target()).map(|()| Tally::PASSED)
         }),
-        plain("kubernetes upgrade", slow.clone().or(no_kubernetes)),
+        plain("kubernetes upgrade", slow_kubernetes.clone()),
+        plain("kubernetes stories", slow_kubernetes.clone()),
+        plain("kubernetes conformance", slow_kubernetes),
         plain("demo", slow.clone().filter(|_| !args.demo)),
         plain("software --only servers,outages", slow.clone()),
         Suite {
@@ -165,12 +169,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "9 passed, 0 failed, 11 skipped"),
-            (&CI, Some("cgroup v2"), "", "8 passed, 0 failed, 12 skipped"),
-            (&demo, None, "", "10 passed, 0 failed, 10 skipped"),
-            (&all, None, "", "20 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "19 passed, 1 failed, 0 skipped"),
-            (&all, None, "golden", "0 passed, 1 failed, 19 skipped"),
+            (&CI, None, "", "9 passed, 0 failed, 13 skipped"),
+            (&CI, Some("no cpuset"), "", "8 passed, 0 failed, 14 skipped"),
+            (&demo, None, "", "10 passed, 0 failed, 12 skipped"),
+            (&all, None, "", "22 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "21 passed, 1 failed, 0 skipped"),
+            (&all, None, "golden", "0 passed, 1 failed, 21 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

@@ -168,6 +168,17 @@ impl Cluster {
         )
     }
 
+    /// Imports every image archive of a folder on every node.
+    pub(super) fn import(&self, folder: &Path) -> Result<()> {
+        let script = format!(
+            "for image in '{}'/*.tar; do ctr -n k8s.io images import \"$image\"; done",
+            folder.display()
+        );
+        NODES
+            .iter()
+            .try_for_each(|node| self.on(node, &script).map(drop))
+    }
+
     /// Runs a bash script on a machine, in its own namespaces: `cp`, or one of [`NODES`].
     pub(super) fn on(&self, machine: &str, script: &str) -> Result<String> {
         let mut command = Command::new(build::root().join("tests/kubernetes/on.sh"));

@@ -2,6 +2,7 @@
 
 mod annotated;
 mod attachments;
+mod bpffs;
 mod chart;
 mod failed_install;
 mod faults;
@@ -24,7 +25,7 @@ use anyhow::{Result, ensure};
 
 use self::partition::Partition;
 pub(super) use self::{
-    chart::{install, join},
+    chart::{install, is_in_mesh, join},
     release::upgrade_from,
 };
 use super::testbed::Testbed;
@@ -41,7 +42,10 @@ pub(super) enum Scope {
 pub(super) type Story = fn(&Testbed) -> Result<()>;
 
 /// The stories of `cargo xtask kubernetes stories`, in their order.
-pub(super) const NAMED: &[(&str, Story)] = &[];
+pub(super) const NAMED: &[(&str, Story)] = &[
+    // Last, because a node loses its pins.
+    ("bpffs", bpffs::show),
+];
 
 pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     // As hardened images have it.

@@ -111,7 +111,7 @@ impl Testbed {
         [&self.berlin, &self.paris]
     }
 
-    fn kubeconfig(&self) -> String {
+    pub(super) fn kubeconfig(&self) -> String {
         self.clusters()
             .map(|it| it.kubeconfig().display().to_string())
             .join(":")
@@ -212,13 +212,10 @@ impl Testbed {
 
 fn start(name: &str, programs: &Path, images: &Path) -> Result<Cluster> {
     let cluster = Cluster::up(name, programs)?;
-    let import = format!(
-        "for image in '{}'/*.tar; do ctr -n k8s.io images import \"$image\"; done; ctr -n k8s.io images tag {} {NEXT_IMAGE}",
-        images.display(),
-        WEFT.0
-    );
+    cluster.import(images)?;
+    let tag = format!("ctr -n k8s.io images tag {} {NEXT_IMAGE}", WEFT.0);
     for node in NODES {
-        cluster.on(node, &import)?;
+        cluster.on(node, &tag)?;
     }
     Ok(cluster)
 }

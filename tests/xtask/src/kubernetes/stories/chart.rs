@@ -15,7 +15,7 @@ use crate::kubernetes::{
 const CONFLIST: &str = "cat /etc/cni/net.d/10-bridge.conflist";
 
 /// Fails unless both nodes of a cluster are ready in the mesh and have the plugin.
-pub(super) fn is_in_mesh(bed: &Testbed, cluster: &Cluster) -> Result<()> {
+pub(in crate::kubernetes) fn is_in_mesh(bed: &Testbed, cluster: &Cluster) -> Result<()> {
     let nodes = bed.listed("nodes")?;
     let ready = nodes
         .iter()
