@@ -83,8 +83,8 @@ pub(crate) struct Daemon {
     /// The rate limit per user, token or agent at this lead; bursts may be twice as large.
     #[arg(long, value_name = "COUNT", default_value_t = REQUESTS)]
     requests_per_second: NonZeroU32,
-    /// A namespace in which Kubernetes clusters may export Services and keep goals: every cluster, or the one named. Give all
-    /// leads the same.
+    /// A namespace in which Kubernetes clusters may export Services and keep goals: every cluster, or the one named. `*` stands
+    /// for all namespaces. Give all leads the same.
     #[arg(
         long = "share",
         value_name = "NAMESPACE[@CLUSTER]",

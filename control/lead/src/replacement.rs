@@ -74,7 +74,7 @@ impl fmt::Display for Replacement {
             write!(f, " --listen-tokens {tokens}")?;
         }
         for share in &self.shares {
-            write!(f, " --share {share}")?;
+            write!(f, " --share '{share}'")?;
         }
         if let Some(oidc) = &self.oidc {
             write!(f, " --oidc {}", oidc.display())?;

@@ -13,7 +13,7 @@
 //!
 //! Each lead counts separately. Requests between leads are not limited, since the group depends on them.
 
-use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
+use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use axum::response::{IntoResponse, Response};
 use control_api::{
@@ -24,7 +24,10 @@ use control_api::{
 use control_core::name::Name;
 use netmanager_api::identity::{Identity, Role};
 
-use crate::{problem::Refusal, shares::Share};
+use crate::{
+    problem::Refusal,
+    shares::{Share, SharedNamespaces},
+};
 
 /// Default requests per second and caller. Several times a lead's throughput, so it stops only runaway clients.
 pub const REQUESTS: NonZeroU32 = NonZeroU32::new(5_000).unwrap();
@@ -85,12 +88,8 @@ impl Limits {
     }
 
     /// The namespaces in which a cluster may declare objects.
-    pub fn shared_with(&self, cluster: &Name) -> BTreeSet<Name> {
-        self.shares
-            .iter()
-            .filter_map(|it| it.with(cluster))
-            .cloned()
-            .collect()
+    pub fn shared_with(&self, cluster: &Name) -> SharedNamespaces {
+        SharedNamespaces::of(&self.shares, cluster)
     }
 
     /// Counts a request; refused where there were too many.

@@ -3,23 +3,18 @@
 //! A cluster's agent is a deployer in these namespaces, and may add backends to their exported Services. Without the
 //! option an agent speaks of its own nodes and instances only.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use control_core::name::{Name, NameError};
 
-/// `NAMESPACE` for every cluster, or `NAMESPACE@CLUSTER` for one.
+const EVERY_NAMESPACE: &str = "*";
+
+/// `NAMESPACE` for every cluster, or `NAMESPACE@CLUSTER` for one. The namespace `*` stands for all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
-    namespace: Name,
+    /// `None` for all.
+    namespace: Option<Name>,
     cluster: Option<Name>,
-}
-
-impl Share {
-    /// The namespace that this opens to `cluster`, if any.
-    pub fn with(&self, cluster: &Name) -> Option<&Name> {
-        let is_meant = self.cluster.as_ref().is_none_or(|only| only == cluster);
-        is_meant.then_some(&self.namespace)
-    }
 }
 
 impl FromStr for Share {
@@ -30,18 +25,80 @@ impl FromStr for Share {
             Some((namespace, cluster)) => (namespace, Some(cluster.parse()?)),
             None => (text, None),
         };
-        Ok(Self {
-            namespace: namespace.parse()?,
-            cluster,
-        })
+        let namespace = match namespace {
+            EVERY_NAMESPACE => None,
+            name => Some(name.parse()?),
+        };
+        Ok(Self { namespace, cluster })
     }
 }
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let namespace = self.namespace.as_ref();
+        let namespace = namespace.map_or(EVERY_NAMESPACE, Name::as_str);
         match &self.cluster {
-            Some(cluster) => write!(f, "{}@{cluster}", self.namespace),
-            None => self.namespace.fmt(f),
+            Some(cluster) => write!(f, "{namespace}@{cluster}"),
+            None => f.write_str(namespace),
+        }
+    }
+}
+
+/// The namespaces that are shared with one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct SharedNamespaces {
+    has_all: bool,
+    names: BTreeSet<Name>,
+}
+
+impl SharedNamespaces {
+    pub(crate) fn of(shares: &[Share], cluster: &Name) -> Self {
+        let mut shared = Self::default();
+        for share in shares {
+            if share.cluster.as_ref().is_none_or(|only| only == cluster) {
+                shared.has_all |= share.namespace.is_none();
+                shared.names.extend(share.namespace.clone());
+            }
+        }
+        shared
+    }
+
+    pub fn contains(&self, namespace: &Name) -> bool {
+        self.has_all || self.names.contains(namespace)
+    }
+}
+
+impl<const N: usize> From<[Name; N]> for SharedNamespaces {
+    fn from(names: [Name; N]) -> Self {
+        Self {
+            has_all: false,
+            names: names.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_shares_every_namespace_with_the_clusters_that_it_names() {
+        for (text, cluster, namespace, is_shared) in [
+            ("shop", "paris", "shop", true),
+            ("shop", "paris", "bank", false),
+            ("shop@berlin", "paris", "shop", false),
+            ("*", "paris", "bank", true),
+            ("*@berlin", "berlin", "bank", true),
+            ("*@berlin", "paris", "bank", false),
+        ] {
+            let share: Share = text.parse().unwrap();
+            assert_eq!(share.to_string(), text);
+            let shared = SharedNamespaces::of(&[share], &cluster.parse().unwrap());
+            let found = shared.contains(&namespace.parse().unwrap());
+            assert_eq!(found, is_shared, "{text}: {namespace} in {cluster}");
+        }
+        for wrong in ["", "sh*", "shop@*", "*@"] {
+            assert!(wrong.parse::<Share>().is_err(), "{wrong}");
         }
     }
 }

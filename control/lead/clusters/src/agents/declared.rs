@@ -3,7 +3,7 @@
 //! Each round compares the agent's latest message with the replica, so a restore or a lost answer needs no special
 //! case.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use control_api::{
     declared::{Exports, Goals, MAX_OBJECTS},
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 use tonic::Status;
-use weft_lead_access::limits::Limits;
+use weft_lead_access::{limits::Limits, shares::SharedNamespaces};
 use weft_lead_leader::Lead;
 
 use self::goals::ParsedGoals;
@@ -55,7 +55,7 @@ pub(super) fn check_count(count: usize) -> Result<(), Status> {
 struct Round<'a> {
     base: &'a KnowledgeBase,
     cluster: &'a Name,
-    shared: &'a BTreeSet<Name>,
+    shared: &'a SharedNamespaces,
     /// Recent refusals with their reasons.
     refused: &'a [(Declaration, String)],
     /// The declarations to propose.
@@ -101,7 +101,7 @@ pub(super) async fn keep(
     let mut applied = lead.replica.watch();
     let mut parsed = ParsedGoals::default();
     let (mut refused, mut retry_at) = (Vec::new(), Instant::now());
-    let mut sent = [None, None];
+    let mut sent = [None, None, None];
     loop {
         if Instant::now() >= retry_at {
             refused.clear();
@@ -122,12 +122,14 @@ pub(super) async fn keep(
                 refused: &refused,
                 due: Vec::new(),
             };
+            let imports = (inbox.exports.as_ref()).and_then(|it| exports::imports(&round, it));
             let addresses = inbox.exports.map(|it| exports::compare(&mut round, &it));
             let states = parsed.compare(&mut round, now_ms);
             (
                 [
                     addresses.map(ToAgent::Addresses),
                     states.map(ToAgent::GoalStates),
+                    imports.map(ToAgent::Imports),
                 ],
                 round.due,
             )

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use control_api::declared::{Addresses, Exports};
+use control_api::{
+    declared::{Addresses, Exports, Imports},
+    stream::MESSAGE_LIMIT,
+};
 use control_core::{
     base::Vip,
     declared::{Declaration, Export},
+    feature::Feature,
     name::{Atom, ServiceName},
 };
 
@@ -38,7 +42,8 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
             let _ = round.propose(Declaration::Export(service.clone(), None));
         }
     }
-    let namespaces: BTreeSet<_> = base.declared.clients.keys().chain(round.shared).collect();
+    let namespaces = base.declared.clients.keys().chain(exports.clients.keys());
+    let namespaces: BTreeSet<_> = namespaces.collect();
     for namespace in namespaces {
         let said = exports
             .clients
@@ -66,6 +71,29 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     addresses
 }
 
+/// The cluster's imports, if it wants them and all leads know of ServiceExports.
+pub(super) fn imports(round: &Round<'_>, exports: &Exports) -> Option<Imports> {
+    let (base, cluster) = (round.base, round.cluster);
+    if !exports.wants_imports || !base.supports(Feature::Multicluster) {
+        return None;
+    }
+    let services = base.declared.exports.keys();
+    let shared = services.filter(|it| round.admit(&it.namespace).is_ok());
+    let mut all: Vec<_> = shared
+        .filter_map(|it| Some((it.clone(), base.import(it, cluster)?)))
+        .collect();
+    // A message beyond the stream's limit would end the cluster's lease. New imports displace no old ones.
+    all.sort_by_key(|(_, it)| it.spec.created_s);
+    let mut room = MESSAGE_LIMIT / 2;
+    all.retain(|import| {
+        let bytes = serde_json::to_vec(import).map_or(usize::MAX, |it| it.len());
+        let left = room.checked_sub(bytes);
+        room = left.unwrap_or(room);
+        left.is_some()
+    });
+    Some(all.into_iter().collect())
+}
+
 fn declare(
     round: &mut Round<'_>,
     service: &ServiceName,
@@ -76,10 +104,17 @@ fn declare(
     let (base, cluster) = (round.base, round.cluster);
     let known = base.declared.export(service, cluster);
     let mut export = said.clone();
-    if export.policies.is_empty() {
+    if !base.supports(Feature::Multicluster) {
+        export.clear_multicluster();
+    }
+    if let Some(known) = known.filter(|_| export.policies.is_empty()) {
         // A typo in an annotation takes nothing away.
-        let Some(known) = known else { return Ok(()) };
         export.policies.clone_from(&known.policies);
+    }
+    let implied = export.multicluster.as_ref().map(|it| it.policy());
+    export.policies.extend(implied);
+    if known.is_none() && export.policies.is_empty() {
+        return Ok(());
     }
     let before = known.iter().flat_map(|it| &it.pods);
     export.pods.retain(|it| !unlisted.contains(&it.node));
@@ -111,6 +146,7 @@ fn declare(
         let export = Export {
             ports: known.ports.clone(),
             policies: known.policies.clone(),
+            multicluster: export.multicluster.as_ref().and(known.multicluster.clone()),
             ..export
         };
         if export != *known {
