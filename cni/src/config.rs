@@ -10,6 +10,7 @@
 //! ```
 //!
 //! With "annotated", a chained ADD lists its interfaces in the result, but not their addresses and routes.
+//! In `namespaces`, `"*"` stands for all that no entry excludes: `"!NAME"` excludes one, and `"!PREFIX*"` several.
 //! Unknown keys belong to other components and are ignored.
 
 use std::{collections::BTreeMap, path::PathBuf};
@@ -189,7 +190,7 @@ impl Config {
             (Command::Status, _) => false,
             (Command::Add, Some(_)) => match self.annotations.get(ATTACH) {
                 Some(value) => value == "true",
-                None => self.namespaces.contains(&call.pod().namespace),
+                None => is_listed(&self.namespaces, &call.pod().namespace),
             },
             (Command::Check, Some(before)) => {
                 call.ifname == self.ifname || result::has_interface(before, &self.ifname)
@@ -259,6 +260,17 @@ impl Config {
         )
         .map_err(|why| Error::Config(format!("runtimeConfig.{ANNOTATIONS}: {why}")))
     }
+}
+
+/// True if an entry names the namespace, or `*` is there and no entry excludes it. Containers outside Kubernetes have none.
+fn is_listed(entries: &[String], namespace: &str) -> bool {
+    let has = |entry: &str| entries.iter().any(|it| it == entry);
+    let mut exclusions = entries.iter().filter_map(|it| it.strip_prefix('!'));
+    let is_excluded = exclusions.any(|it| match it.strip_suffix('*') {
+        Some(prefix) => namespace.starts_with(prefix),
+        None => namespace == it,
+    });
+    has(namespace) || (has("*") && !namespace.is_empty() && !is_excluded)
 }
 
 /// Rejects an unsupported key unless its value is empty.
@@ -350,6 +362,22 @@ mod tests {
         assert!(own.instance(&call).unwrap().is_some());
         let any = config(json!({ "runtimeConfig": runtime, "attach": "annotated" })).unwrap();
         assert_eq!(any.instance(&call).unwrap(), None);
+    }
+
+    #[test]
+    fn a_star_lists_every_namespace_that_is_not_excluded() {
+        let entries = ["*", "!kube-*", "!lab", "kube-named"].map(str::to_owned);
+        for (namespace, wanted) in [
+            ("shop", true),
+            ("labs", true),
+            ("kube-named", true),
+            ("lab", false),
+            ("kube-system", false),
+            ("", false),
+        ] {
+            assert_eq!(is_listed(&entries, namespace), wanted, "{namespace}");
+        }
+        assert!(!is_listed(&entries[1..], "shop"));
     }
 
     #[test]
