@@ -25,6 +25,17 @@ where
     api.patch(name, &params, &Patch::Apply(wanted)).await
 }
 
+/// Recognises the authorizer's wording. Quotas and webhooks answer with 403 too, and the chart cannot mend those.
+pub(super) fn is_rbac_denial(message: &str) -> bool {
+    message.contains(" in API group ")
+}
+
+pub(super) fn rbac_remedy(namespace: &str) -> String {
+    format!(
+        "if namespace {namespace} was deleted and made again, run helm upgrade --reuse-values; else open it to Weft by the chart's value namespaces"
+    )
+}
+
 /// Treats "not found" as success.
 pub(super) fn gone_is_done(result: Result<(), Error>) -> Result<(), Error> {
     match result {

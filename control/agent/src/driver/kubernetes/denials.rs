@@ -1,0 +1,63 @@
+//! Turns writes that RBAC denies into events. A listed namespace that is deleted and made again lacks the agent's RoleBinding.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{
+    request::{is_rbac_denial, rbac_remedy},
+    writes::{Object, Op, Write},
+};
+
+/// Helm may start the agent before it has made all RoleBindings.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The existing objects that the agent may not write.
+#[derive(Debug, Default)]
+pub(super) struct Denials(BTreeSet<Object>);
+
+impl Denials {
+    pub(super) fn note(&mut self, outcomes: &[(Object, Result<(), String>)]) {
+        for (object, outcome) in outcomes {
+            if !object.uid.is_empty() && outcome.as_ref().is_err_and(|it| is_rbac_denial(it)) {
+                self.0.insert(object.clone());
+            }
+        }
+    }
+
+    /// Adds a warning for each such object that still needs a write, and forgets the others.
+    pub(super) fn with_warnings(&mut self, mut writes: Vec<Write>) -> Vec<Write> {
+        let changes = writes.iter().filter(|it| !matches!(it.op, Op::Warn(..)));
+        let pending: BTreeSet<_> = changes.map(|it| &it.object).collect();
+        self.0.retain(|it| pending.contains(it));
+        for object in &self.0 {
+            let note = format!("Weft may not write it: {}", rbac_remedy(&object.namespace));
+            writes.push(object.write(Op::Warn("Forbidden", note)).after(GRACE));
+        }
+        writes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::writes::Kind, *};
+
+    #[test]
+    fn an_object_has_a_warning_for_as_long_as_its_denied_write_is_wanted() {
+        let service = Object {
+            kind: Kind::Service,
+            namespace: "shop".to_owned(),
+            name: "web".to_owned(),
+            uid: "1".to_owned(),
+        };
+        let (wanted, mut denials) = (vec![service.write(Op::Delete)], Denials::default());
+        denials.note(&[(service.clone(), Err("exceeded quota".to_owned()))]);
+        assert_eq!(denials.with_warnings(wanted.clone()), wanted);
+
+        let denied = r#"User "a" cannot delete resource "services" in API group """#;
+        denials.note(&[(service, Err(denied.to_owned()))]);
+        let writes = denials.with_warnings(wanted.clone());
+        assert!(matches!(&writes[1].op, Op::Warn(_, note) if note.contains("helm upgrade")));
+
+        assert_eq!(denials.with_warnings(Vec::new()), []);
+        assert_eq!(denials.with_warnings(wanted.clone()), wanted);
+    }
+}
