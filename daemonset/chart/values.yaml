@@ -19,8 +19,18 @@ criticalPodsQuota: false
 # always is for tools that know pre-delete hooks, such as Argo CD 3.3.
 uninstallHook: auto
 
-# Namespaces in which Weft runs services, exports Services and takes MeshApplications. Each must exist.
-namespaces: [default]
+# Namespaces in which Weft runs services, exports Services and takes MeshApplications. One of:
+#   [shop, bank]                     Each must exist. The agent may write in these alone.
+#   { matchLabels: { mesh: weft } }  A label selector. The leads' cluster then needs leads.share.
+#   all
+# The last two give the agent its rights cluster-wide, and never open kube-* or the chart's own namespace.
+# Without this value: [default].
+# namespaces: [default]
+# New pods of those namespaces get net1 unless they or their namespace have the annotation weft.dev/attach: "false".
+attachByDefault: false
+# Open namespaces whose goal files may have a podTemplate. Whoever deploys there can then run any pod that Pod Security admits,
+# with any of the namespace's ServiceAccounts and Secrets.
+podTemplateNamespaces: []
 
 # The cluster's prices, power and carbon intensity, used by placement (docs/operations/placement.md).
 facts:
@@ -33,14 +43,14 @@ facts:
 leads:
   # One for a first look, three to outlive the loss of one. Only the first install sets it.
   count: 3
-  # A cluster whose agent is silent for so long is lost. The agent's next pod must start within it, image pull included. Only
+  # A cluster whose agent is silent for so long is lost. A standby agent needs 10 s and its start to take over from a dead one. Only
   # the first install sets it.
   lease: 30s
   # IPv4 space of the mesh, /12 to /16. Neither pods, Services nor nodes of any cluster may be in it. Only the first
   # install sets it.
   prefix4: 10.16.0.0/12
   # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
-  # NAMESPACE@CLUSTER for one. Without this value: the value namespaces, for every cluster.
+  # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for every cluster.
   # share: [shop, billing@berlin]
   # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.
   expose: NodePort
@@ -67,6 +77,8 @@ leads:
   tolerations: []
 
 agent:
+  # One is active, and the others stand by, on other nodes where there are any.
+  replicas: 2
   resources:
     requests: { cpu: 50m, memory: 48Mi }
   priorityClassName: system-cluster-critical
@@ -99,6 +111,8 @@ node:
   relays: []
   # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container.
   mountBpffs: false
+  # The NetManager's profile. Set Unconfined where the runtime's own allows bpf() only with SYS_ADMIN, as that of CRI-O 1.30 does.
+  seccompProfile: RuntimeDefault
   # The data path's maps count as the pod's memory, and grow with the node's CPUs. So no limit suits every node.
   resources:
     requests: { cpu: 50m, memory: 128Mi }

@@ -30,10 +30,12 @@ use control_core::{
 use netmanager_api::identity::is_label;
 use serde::{Deserialize, Deserializer, de};
 
+pub use self::selector::LabelSelector;
 use crate::{node_allocator::NodeStrategy, policy::Policy};
 
 mod capacity;
 mod facts;
+mod selector;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -128,9 +130,29 @@ pub struct KubernetesConfig {
     /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.
     #[serde(default)]
     pub namespaces: BTreeSet<String>,
+    /// Opens more namespaces by their labels, except system namespaces. The agent then needs its rights cluster-wide.
+    #[serde(default)]
+    pub namespace_selector: Option<LabelSelector>,
+    /// Pods of open namespaces are attached unless they or their namespace opt out.
+    #[serde(default)]
+    pub attach_by_default: bool,
+    /// The namespaces whose services may have a `podTemplate`, which lends them the agent's right to create any pod.
+    #[serde(default)]
+    pub pod_template_namespaces: BTreeSet<String>,
     /// The Secret that is mounted as the agent's credentials; a renewed certificate goes there.
     #[serde(default)]
     pub credentials_secret: Option<String>,
+    /// Several pods elect the active agent. Without it, only one agent may run.
+    #[serde(default)]
+    pub election: Option<ElectionConfig>,
+}
+
+/// The election among the pods of the chart's Deployment `weft-agent`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ElectionConfig {
+    /// The address for readiness probes and the other agents: the pod's port `election`.
+    pub listen: SocketAddr,
 }
 
 /// The enrolment server for nodes that have no certificate yet.
@@ -516,9 +538,11 @@ driver:
                     found,
                 );
             }
-            // The settings of images have a page of their own.
+            // The settings of images have a page of their own, and a selector is Kubernetes' type.
             Some(Value::Object(mapping))
-                if !path.ends_with("labels") && !path.ends_with("images") =>
+                if !path.ends_with("labels")
+                    && !path.ends_with("images")
+                    && !path.ends_with("selector") =>
             {
                 *mapping = Map::from_iter([("?".to_owned(), json!(0))]);
                 let error = parse(&format!("{probe:#}")).unwrap_err();

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use k8s_openapi::api::{
     apps::v1::{DaemonSet, Deployment},
-    core::v1::{Container, Node, Pod},
+    core::v1::{Container, Namespace, Node, Pod},
 };
 use kube::{
     Api, Client, ResourceExt,
@@ -34,19 +34,39 @@ pub(crate) struct Leave {
     /// A namespace that is open to Weft: its annotations, DNS names and finalizers are removed there.
     #[arg(long, value_name = "NAMESPACE")]
     open: Vec<String>,
+    /// Cleans every namespace.
+    #[arg(long, conflicts_with = "open")]
+    all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Withdraw {
     /// A namespace that is no longer open to Weft.
-    #[arg(long, value_name = "NAMESPACE", required = true)]
+    #[arg(long, value_name = "NAMESPACE", required_unless_present = "all")]
     closed: Vec<String>,
+    /// Cleans every namespace but those of `--except`.
+    #[arg(long, conflicts_with = "closed")]
+    all: bool,
+    /// A namespace that is still open to Weft.
+    #[arg(long, value_name = "NAMESPACE")]
+    except: Vec<String>,
+}
+
+async fn all_namespaces(client: &Client) -> anyhow::Result<Vec<String>> {
+    let namespaces = Api::<Namespace>::all(client.clone());
+    let listed = namespaces.list(&ListParams::default()).await;
+    let listed = listed.context("failed to list the namespaces")?;
+    Ok(listed.iter().map(ResourceExt::name_any).collect())
 }
 
 impl Withdraw {
     pub(super) async fn run(&self, client: &Client) -> anyhow::Result<()> {
         let mut result = Ok(());
-        for namespace in &self.closed {
+        let closed = match self.all {
+            true => all_namespaces(client).await?,
+            false => self.closed.clone(),
+        };
+        for namespace in closed.iter().filter(|it| !self.except.contains(it)) {
             let done = withdraw(client, namespace).await;
             result =
                 result.and(done.with_context(|| format!("failed to clean namespace {namespace}")));
@@ -59,7 +79,11 @@ impl Leave {
     pub(super) async fn run(&self, client: &Client) -> anyhow::Result<()> {
         // The agent would put everything back.
         self.remove_agent(client).await?;
-        for namespace in &self.open {
+        let open = match self.all {
+            true => all_namespaces(client).await?,
+            false => self.open.clone(),
+        };
+        for namespace in &open {
             // Deleting a namespace also deletes this job's permissions in it.
             if let Err(error) = withdraw(client, namespace).await {
                 eprintln!(

@@ -37,7 +37,21 @@ rules:
   - { apiGroups: [""], resources: [services], verbs: [list, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, delete] }
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, patch] }
-{{- range .Values.namespaces }}
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, delete] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [delete] }
+  # Only a cluster-wide binding grants this.
+  - { apiGroups: [""], resources: [namespaces], verbs: [list] }
+{{- if include "weft.isClusterWide" . }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: weft-withdraw }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-withdraw }
+subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
+{{- end }}
+{{- range include "weft.listedNamespaces" . | fromJsonArray }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -69,7 +83,7 @@ spec:
         - name: leave
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ range .Values.namespaces }}, --open={{ . }}{{ end }}]
+          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ if include "weft.isClusterWide" . }}, --all{{ end }}{{ range include "weft.listedNamespaces" . | fromJsonArray }}, --open={{ . }}{{ end }}]
           resources: {{ .Values.jobResources | default dict | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
 {{- end }}

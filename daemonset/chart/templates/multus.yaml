@@ -1,5 +1,8 @@
 {{- with $name := .Values.multusNetwork }}
-{{- range $.Values.namespaces }}
+{{- if or (include "weft.isClusterWide" $) $.Values.attachByDefault }}
+{{- fail "multusNetwork needs a list as namespaces, and attachByDefault=false: with Multus each pod names a network that the chart makes in its namespace" }}
+{{- end }}
+{{- range include "weft.listedNamespaces" $ | fromJsonArray }}
 ---
 apiVersion: k8s.cni.cncf.io/v1
 kind: NetworkAttachmentDefinition

@@ -77,7 +77,9 @@ spec:
           readinessProbe: { exec: { command: [weft-netmanager, ready] }, periodSeconds: 5, timeoutSeconds: 5 }
           resources: {{ .Values.node.resources | toJson }}
           securityContext:
-            seccompProfile: { type: RuntimeDefault }
+            seccompProfile: { type: {{ .Values.node.seccompProfile | default "RuntimeDefault" }} }
+            # SELinux denies the default type the host's files, bpffs among them. Nodes without SELinux ignore this.
+            seLinuxOptions: { type: spc_t }
             # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so. DAC_OVERRIDE: Kubespray gives the CNI
             # folders to another user.
             capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW, DAC_OVERRIDE] }
@@ -91,6 +93,8 @@ spec:
             - { name: bpf, mountPath: /host/bpf }
             - { name: tun, mountPath: /dev/net/tun }
             - { name: sysctl, mountPath: /host/sys/net }
+            # The listening sockets of pods, for the event NotListening.
+            - { name: proc, mountPath: /host/proc, readOnly: true }
             - { name: cni-bin, mountPath: /host/cni/bin }
             - { name: cni-conf, mountPath: /host/cni/net.d }
       volumes:
@@ -102,5 +106,6 @@ spec:
         - { name: bpf, hostPath: { path: /sys/fs/bpf, type: Directory } }
         - { name: tun, hostPath: { path: /dev/net/tun, type: CharDevice } }
         - { name: sysctl, hostPath: { path: /proc/sys/net, type: Directory } }
+        - { name: proc, hostPath: { path: /proc, type: Directory } }
         - { name: cni-bin, hostPath: { path: {{ .Values.node.cniBin }}, type: DirectoryOrCreate } }
         - { name: cni-conf, hostPath: { path: {{ .Values.node.cniConf }}, type: DirectoryOrCreate } }

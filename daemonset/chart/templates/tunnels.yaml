@@ -66,6 +66,8 @@ spec:
           resources: {{ .Values.node.tunnelResources | toJson }}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
+            # SELinux denies the default type the host's files, bpffs among them. Nodes without SELinux ignore this.
+            seLinuxOptions: { type: spc_t }
             # NET_RAW: the path manager tries direct paths from the tunnel's own port.
             capabilities: { drop: [ALL], add: [NET_ADMIN, NET_RAW] }
           volumeMounts:

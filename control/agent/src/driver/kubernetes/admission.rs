@@ -1,9 +1,9 @@
 //! Limits the objects that a cluster declares to the leads, by namespace, number and size.
 
-use std::collections::BTreeSet;
-
 use control_api::{declared::MAX_OBJECTS, stream::MESSAGE_LIMIT};
 use serde::Serialize;
+
+use super::namespaces::OpenNamespaces;
 
 /// The most bytes of all exports, and of all goals: a message beyond the stream's limit would end the cluster's lease.
 const BUDGET: usize = MESSAGE_LIMIT / 2;
@@ -11,13 +11,13 @@ const BUDGET: usize = MESSAGE_LIMIT / 2;
 /// Admits objects of one kind for the leads. Callers offer previously admitted objects first, so that a new one
 /// displaces none.
 pub(super) struct Admission<'a> {
-    open: &'a BTreeSet<String>,
+    open: &'a OpenNamespaces,
     objects: usize,
     bytes: usize,
 }
 
 impl<'a> Admission<'a> {
-    pub(super) fn new(open: &'a BTreeSet<String>) -> Self {
+    pub(super) fn new(open: &'a OpenNamespaces) -> Self {
         Self {
             open,
             objects: 0,
@@ -26,11 +26,7 @@ impl<'a> Admission<'a> {
     }
 
     pub(super) fn admit(&mut self, namespace: &str, object: &impl Serialize) -> Result<(), String> {
-        if !self.open.contains(namespace) {
-            return Err(format!(
-                "namespace {namespace} is not open to Weft: add it to the chart's value namespaces"
-            ));
-        }
+        self.open.check(namespace)?;
         let bytes = self.bytes
             + serde_json::to_vec(object)
                 .expect("wire types are JSON")

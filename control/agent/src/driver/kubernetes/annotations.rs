@@ -1,6 +1,11 @@
 //! Parses and validates user-written annotations.
 
-use std::{collections::BTreeSet, net::IpAddr, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    str::FromStr,
+    sync::Arc,
+};
 
 use control_core::{declared::Export, goal::PolicyName, name::Name};
 use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
@@ -27,7 +32,9 @@ const MAX_ALLOWED: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamespaceFacts {
     pub(super) object: Object,
-    pub(super) attaches: bool,
+    pub(super) labels: Arc<BTreeMap<String, String>>,
+    /// `None` without the annotation.
+    pub(super) attaches: Option<bool>,
     /// See [`attach_time`].
     pub(super) annotated_at: Option<i64>,
     pub(super) mistake: Option<String>,
@@ -41,7 +48,8 @@ pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
         object.name.clone(),
         NamespaceFacts {
             object,
-            attaches: attaches == Some(true),
+            labels: Arc::new(namespace.metadata.labels.clone().unwrap_or_default()),
+            attaches,
             annotated_at: attach_time(&namespace.metadata),
             mistake,
         },
@@ -82,11 +90,20 @@ pub(super) fn export(
     let Some(policies) = annotation(metadata, POLICIES).map(|it| policies(it, implied)) else {
         return (None, mistake);
     };
+    let (callers, wrong) = callers(metadata);
+    let export = Export {
+        policies: policies.clone().unwrap_or_default(),
+        ..callers
+    };
+    (Some(export), mistake.or(policies.err()).or(wrong))
+}
+
+/// An export with only the callers that a Service allows, and the first mistake in those annotations.
+pub(super) fn callers(metadata: &ObjectMeta) -> (Export, Option<String>) {
     let listed =
         || words(annotation(metadata, ALLOW_NAMESPACES).unwrap_or_default()).map(Name::from_str);
     let hosts = flag(metadata, ALLOW_HOSTS);
     let export = Export {
-        policies: policies.clone().unwrap_or_default(),
         namespaces: listed().take(MAX_ALLOWED).flatten().collect(),
         hosts: hosts == Ok(true),
         ..Export::default()
@@ -97,14 +114,7 @@ pub(super) fn export(
     let many = listed()
         .nth(MAX_ALLOWED)
         .map(|_| format!("{ALLOW_NAMESPACES}: only the first {MAX_ALLOWED} count"));
-    (
-        Some(export),
-        mistake
-            .or(policies.err())
-            .or(hosts.err())
-            .or(wrong)
-            .or(many),
-    )
+    (export, hosts.err().or(wrong).or(many))
 }
 
 /// The valid addresses that a Node is annotated with, and the first mistake in its annotations.

@@ -21,6 +21,7 @@ use super::{
     annotations::{self, NamespaceFacts},
     manifest::NAME,
     metadata,
+    namespaces::OpenNamespaces,
     writes::{Kind, Object, Op, Write},
 };
 use crate::driver::AttachedPods;
@@ -37,13 +38,13 @@ const PROPAGATION_S: i64 = 10;
 /// The name label of the NetManagers' pods, which are ready while their node can attach pods.
 const NETMANAGER: &str = "weft-netmanager";
 
-/// The namespaces that matter for replacing pods.
+/// The settings that matter for replacing pods.
 #[derive(Debug)]
 pub(super) struct ReplacementScope {
     /// The namespace of the NetManagers.
     pub(super) system_namespace: String,
-    /// Namespaces in which the agent may evict. Empty with Multus, which ignores Weft's annotation.
-    pub(super) evictable: BTreeSet<String>,
+    /// The agent evicts in open namespaces, except with Multus, which ignores Weft's annotation.
+    pub(super) may_evict: bool,
 }
 
 /// Any pod, as far as its interface is concerned.
@@ -95,6 +96,7 @@ impl PodFacts {
 pub(super) struct PodInventory {
     pub(super) pods: BTreeMap<String, Arc<PodFacts>>,
     pub(super) namespaces: BTreeMap<String, NamespaceFacts>,
+    pub(super) open: OpenNamespaces,
     /// The Nodes with a mistake in their annotations.
     pub(super) node_mistakes: Vec<(Object, String)>,
 }
@@ -134,7 +136,7 @@ impl PodInventory {
         let inherited = || {
             self.namespaces
                 .get(&pod.object.namespace)
-                .is_some_and(|it| it.attaches)
+                .is_some_and(|it| it.attaches == Some(true))
         };
         pod.is_own || pod.asks.unwrap_or_else(inherited)
     }
@@ -233,7 +235,8 @@ impl PodInventory {
             let is_evictable = || {
                 let ready_since = netmanager.flatten();
                 pod.lifecycle.controller.is_some()
-                    && scope.evictable.contains(&pod.object.namespace)
+                    && scope.may_evict
+                    && self.open.contains(&pod.object.namespace)
                     && ready_since.is_some_and(|since| self.was_too_early(pod, since))
             };
             let op = match pod.endpoint(attached) {

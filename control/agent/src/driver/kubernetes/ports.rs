@@ -7,8 +7,6 @@
 //! A Service has no selector; its EndpointSlices hold the VIP. `externalTrafficPolicy: Cluster` makes kube-proxy
 //! masquerade, which gives the packet the node endpoint's address, the only source that the datapath accepts there.
 
-use std::collections::BTreeSet;
-
 use control_core::publish::Publication;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
@@ -21,6 +19,7 @@ use tokio::{
 use self::objects::{PUBLISHED, PortObjects};
 use super::{
     hosts::Machines,
+    namespaces::OpenNamespaces,
     observed::follow,
     writes::{Kind, Object, Op, Write, WriteQueue, Writer},
 };
@@ -37,8 +36,7 @@ enum Change {
 
 pub(super) struct PortPublisher {
     pub(super) client: Client,
-    /// The namespaces that are open to Weft.
-    pub(super) open: BTreeSet<String>,
+    pub(super) open: watch::Receiver<OpenNamespaces>,
     /// `None` until the leads' first order, so that a restarted agent closes nothing.
     pub(super) wanted: watch::Receiver<Option<Vec<Publication>>>,
     pub(super) machines: watch::Receiver<Machines>,
@@ -62,12 +60,13 @@ impl PortPublisher {
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             let wanted = wanted.filter(|_| objects.is_complete());
+            let open = self.open.borrow_and_update().clone();
             if let Some(wanted) = &wanted {
-                queue.set(objects.writes(wanted, &self.open), Instant::now());
+                queue.set(objects.writes(wanted, &open), Instant::now());
                 objects.note(queue.flush(&writer).await);
             }
             let machines = self.machines.borrow_and_update().clone();
-            let hosts = objects.hosts(&wanted.unwrap_or_default(), &self.open, machines);
+            let hosts = objects.hosts(&wanted.unwrap_or_default(), &open, machines);
             update(&self.hosts, hosts);
             let due = queue.next_due();
             tokio::select! {
@@ -78,6 +77,7 @@ impl PortPublisher {
                 },
                 Ok(()) = self.wanted.changed() => {}
                 Ok(()) = self.machines.changed() => {}
+                Ok(()) = self.open.changed() => {}
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }

@@ -5,23 +5,30 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use control_core::report::InstanceId;
+use control_core::{report::InstanceId, volume::VolumeId};
 use tokio::sync::{Notify, watch};
 
 use super::{
     fleet::Order,
     manifest::{Attach, Profile},
+    namespaces::OpenNamespaces,
 };
-use crate::driver::{Families, State, Status, Statuses};
+use crate::driver::{Families, State, Status, Statuses, VolumeList};
 
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) attach: Attach,
     pub(super) orders: Mutex<BTreeMap<InstanceId, Order>>,
     pub(super) ordered: Notify,
+    pub(super) open: watch::Sender<OpenNamespaces>,
     /// The namespaces that enforce the Pod Security Standard `restricted`.
     pub(super) restricted: watch::Sender<BTreeSet<String>>,
     pub(super) statuses: watch::Sender<Statuses>,
+    pub(super) volumes: watch::Sender<VolumeList>,
+    /// The volumes that the leads want deleted.
+    pub(super) unwanted_volumes: watch::Sender<BTreeSet<VolumeId>>,
+    /// The namespaces whose services may have a `podTemplate`.
+    pub(super) pod_template_namespaces: BTreeSet<String>,
 }
 
 /// True once nothing of an instance is left.
@@ -41,6 +48,31 @@ pub(super) fn status(state: State, reason: String) -> Status {
 }
 
 impl Shared {
+    /// Refuses a new instance in a closed namespace, where RBAC does not. Those that run there go on.
+    pub(super) fn admit(&self, id: &InstanceId, namespace: &str) -> Result<(), String> {
+        let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
+        let open = self.open.borrow();
+        if is_running || !open.is_cluster_wide() {
+            return Ok(());
+        }
+        open.check(namespace)
+    }
+
+    /// Refuses a new instance with a `podTemplate` where no admin has allowed it. Those that run go on.
+    pub(super) fn admit_pod_template(
+        &self,
+        id: &InstanceId,
+        namespace: &str,
+    ) -> Result<(), String> {
+        let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
+        if is_running || self.pod_template_namespaces.contains(namespace) {
+            return Ok(());
+        }
+        Err(format!(
+            "podTemplate: it is not allowed in namespace {namespace}: an admin adds that to the chart's value podTemplateNamespaces"
+        ))
+    }
+
     /// The profile of new pods in a namespace.
     pub(super) fn profile(&self, namespace: &str) -> Profile {
         match self.restricted.borrow().contains(namespace) {

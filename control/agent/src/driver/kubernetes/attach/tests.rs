@@ -71,12 +71,13 @@ fn get(op: &Op, pods: &[Value], evictable: &[&str]) -> Vec<String> {
     }
     let listed = NodePods {
         is_current: true,
-        endpoints: BTreeMap::new(),
+        ..NodePods::default()
     };
     let scope = ReplacementScope {
         system_namespace: "weft-system".to_owned(),
-        evictable: evictable.iter().map(|&it| it.to_owned()).collect(),
+        may_evict: true,
     };
+    inventory.open.names = evictable.iter().map(|&it| it.to_owned()).collect();
     let mut writes = Vec::new();
     inventory.review(&[("n1".to_owned(), listed)].into(), &scope, &mut writes);
     assert!(writes.iter().all(|it| it.delay == SETTLE));

@@ -21,7 +21,9 @@ use serde_json::{Value, json};
 use super::super::{
     hosts::{Machine, Machines},
     manifest::{labels, object_name},
+    namespaces::OpenNamespaces,
     observed::Mirror,
+    request::{is_rbac_denial, rbac_remedy},
     writes::{Kind, Object, Op, Write},
 };
 use crate::driver::Hosts;
@@ -233,7 +235,7 @@ impl PortObjects {
     }
 
     /// The writes that are still needed. It forgets the errors of all others.
-    pub(super) fn writes(&mut self, wanted: &[Publication], open: &BTreeSet<String>) -> Vec<Write> {
+    pub(super) fn writes(&mut self, wanted: &[Publication], open: &OpenNamespaces) -> Vec<Write> {
         let (mut writes, mut kept) = (Vec::new(), BTreeSet::new());
         let groups = groups(wanted).into_iter();
         for group in groups.filter(|it| open.contains(&it.object.namespace)) {
@@ -259,7 +261,8 @@ impl PortObjects {
                 }
             }
         }
-        let is_surplus = |it: &Object| open.contains(&it.namespace) && !kept.contains(&it.key());
+        let may_delete = |it: &Object| open.is_cluster_wide() || open.contains(&it.namespace);
+        let is_surplus = |it: &Object| may_delete(it) && !kept.contains(&it.key());
         let slices = self.slices.known.values().map(|it| &it.object);
         writes.extend(
             slices
@@ -290,7 +293,7 @@ impl PortObjects {
     pub(super) fn hosts(
         &self,
         wanted: &[Publication],
-        open: &BTreeSet<String>,
+        open: &OpenNamespaces,
         machines: Machines,
     ) -> Hosts {
         let groups = groups(wanted);
@@ -323,15 +326,19 @@ impl PortObjects {
         &self,
         group: &PortGroup<'_>,
         port: &Publication,
-        open: &BTreeSet<String>,
+        open: &OpenNamespaces,
     ) -> Option<Result<&CachedService, String>> {
         let namespace = &group.object.namespace;
-        if !open.contains(namespace) {
-            return Some(Err(format!(
-                "namespace {namespace} is not open to Weft: add it to the chart's value namespaces"
-            )));
+        if let Err(why) = open.check(namespace) {
+            return Some(Err(why));
         }
-        let refusal = |object: &Object| self.errors.get(&object.key()).cloned().map(Err);
+        let refusal = |object: &Object| {
+            let error = self.errors.get(&object.key())?;
+            Some(Err(match is_rbac_denial(error) {
+                true => format!("Weft may not write its Service: {}", rbac_remedy(namespace)),
+                false => error.clone(),
+            }))
+        };
         let known = self.services.known.get(&group.object.key());
         let Some(known) = known.filter(|it| group.is_served(port, it)) else {
             return refusal(&group.object);

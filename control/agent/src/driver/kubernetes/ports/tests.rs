@@ -3,7 +3,11 @@ use std::time::Duration;
 use control_core::{goal::Protocol, publish::PortStatus};
 use serde_json::{Value, json};
 
-use super::{super::hosts::Machine, objects::LINGER, *};
+use super::{
+    super::{hosts::Machine, namespaces::Scope},
+    objects::LINGER,
+    *,
+};
 
 fn publication(port: u16) -> Publication {
     Publication {
@@ -112,6 +116,21 @@ fn a_closed_port_loses_its_endpoint_at_once_and_its_address_only_later() {
         deletions(&[successor]),
         [slice, (Kind::Service, Duration::ZERO)]
     );
+}
+
+#[test]
+fn the_ports_of_a_namespace_that_closes_are_removed_where_the_agent_may() {
+    let (mut cluster, wanted) = (FakeCluster::default(), [publication(30_080)]);
+    cluster.apply(&wanted);
+    cluster.apply(&wanted);
+    for (scope, deletions) in [(Scope::List, 0), (Scope::Selector, 2)] {
+        let none = OpenNamespaces {
+            scope,
+            ..OpenNamespaces::default()
+        };
+        let writes = cluster.0.writes(&wanted, &none).into_iter();
+        assert_eq!(writes.filter(|it| it.op == Op::Delete).count(), deletions);
+    }
 }
 
 #[test]

@@ -1,0 +1,30 @@
+//! The NetworkPolicy behind `egress: none`, in namespaces for which the chart cannot make it.
+
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::{Api, Client, Error, api::DeleteParams};
+use serde_json::json;
+
+use super::{
+    manifest::{EGRESS, MANAGED_BY, MANAGER},
+    request::{gone_is_done, put},
+};
+
+/// It differs from the name of the chart's policy, because Helm takes over no object of others.
+const POLICY: &str = "weft-no-egress";
+
+pub(super) async fn apply_policy(client: &Client, namespace: &str) -> Result<(), Error> {
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": { "name": POLICY, "labels": { MANAGED_BY: MANAGER } },
+        "spec": { "podSelector": { "matchLabels": { EGRESS: "none" } }, "policyTypes": ["Egress"] },
+    });
+    let policies = Api::<NetworkPolicy>::namespaced(client.clone(), namespace);
+    put(&policies, POLICY, &policy).await.map(drop)
+}
+
+pub(super) async fn remove_policy(client: &Client, namespace: &str) -> Result<(), Error> {
+    let policies = Api::<NetworkPolicy>::namespaced(client.clone(), namespace);
+    let deleted = policies.delete(POLICY, &DeleteParams::default()).await;
+    gone_is_done(deleted.map(drop))
+}
