@@ -64,7 +64,10 @@ features! {
     12 Paths "nodes' paths, MTUs and versions; placement keeps links off unreachable pairs and prices relayed ones",
     12 Containers "`args`, `entrypoint`, `readOnlyRoot`, `imagePullSecrets` and `egress`; one digest per version; pulls do not count against the start",
     12 Hosts "nodes' architectures, labels and runtimes; `constraints.arch`, `constraints.cluster` and `nodeSelector`; `weft node`",
+    12 Multicluster "ServiceExports and ServiceImports on Kubernetes",
     12 PublishedPorts "`ports[].publish` and the namespaces that may use it",
+    12 TerminatingPods "pods that Kubernetes deletes keep their connections",
+    12 PodTemplates "`podTemplate`; a volume's `size` and `storageClassName`",
 }
 
 impl KnowledgeBase {

@@ -190,6 +190,7 @@ impl Service {
                 volumes.any(|it| it.shared.is_some() || it.empty_dir),
                 Feature::Volumes,
             ),
+            (self.runtime.has_kubernetes_field(), Feature::PodTemplates),
             (!self.update.is_default(), Feature::Rollouts),
             (!self.runtime.restart.is_always(), Feature::Jobs),
             (self.spread.is_some(), Feature::Spread),

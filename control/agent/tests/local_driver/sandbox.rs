@@ -305,6 +305,8 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
         host_path: host,
         shared: None,
         empty_dir: false,
+        size: None,
+        storage_class: None,
     };
     let script = format!(
         "id -un; id -gn; pwd; echo $HOME; cat {new}/app.conf {data}/before {shown}/from; stat -c %a {new}/app.conf; \
@@ -367,6 +369,8 @@ fn what_a_machine_has_not_is_refused_with_the_field_and_the_way_out() {
         read_only: false,
         shared: None,
         empty_dir: false,
+        size: None,
+        storage_class: None,
     };
     let nothing = Runtime::default;
     let wrong = [

@@ -17,6 +17,8 @@ fn with_volume(script: &str) -> Run {
         read_only: false,
         shared: None,
         empty_dir: false,
+        size: None,
+        storage_class: None,
     }];
     run
 }

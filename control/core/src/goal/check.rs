@@ -28,6 +28,7 @@ use crate::{
 mod calls;
 mod container;
 pub(super) mod image;
+mod pod_template;
 mod policy;
 mod process;
 mod publish;

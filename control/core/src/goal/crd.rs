@@ -168,6 +168,10 @@ fn loosen(schema: &mut Value, field: &str) {
         let extension = "x-kubernetes-preserve-unknown-fields";
         node.insert(extension.to_owned(), json!(true));
     }
+    if field == "podTemplate" {
+        let extension = "x-kubernetes-preserve-unknown-fields";
+        node.insert(extension.to_owned(), json!(true));
+    }
     if node.get("type").is_some_and(|it| it == "string") {
         node.remove("type");
         let extension = match field {
@@ -213,6 +217,8 @@ mod tests {
             node.remove("description");
             assert_eq!(Value::from(node), json!({ extension: true }), "{field}");
         }
+        let template = &service["podTemplate"];
+        assert_eq!(template["x-kubernetes-preserve-unknown-fields"], true);
         let constraints = &service["constraints"]["properties"];
         let logins = &service["imagePullSecrets"]["items"];
         for node in [&constraints["arch"], &constraints["cluster"], logins] {

@@ -233,6 +233,27 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<super::Spread>")]
     pub(super) spread: Option<Text>,
+    /// A part of a pod template, merged into Weft's. The service then runs only on Kubernetes, where an admin allows it.
+    #[serde(default)]
+    #[schemars(with = "Option<PodTemplateSchema>")]
+    pub(super) pod_template: Option<Spanned<serde_json::Value>>,
+}
+
+/// The schema of `podTemplate`: any mapping. The API server knows the fields of its version.
+struct PodTemplateSchema;
+
+impl JsonSchema for PodTemplateSchema {
+    fn schema_name() -> Cow<'static, str> {
+        "PodTemplate".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "object" })
+    }
 }
 
 /// A declared port.

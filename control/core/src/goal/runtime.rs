@@ -73,7 +73,15 @@ pub struct Runtime {
     /// Labels that the node must have, with these values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
+    /// Only Kubernetes clusters run a service that has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_template: Option<PodTemplate>,
 }
+
+/// A part of a Kubernetes pod template, which the agent merges into its own. JSON text with sorted keys.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PodTemplate(pub String);
 
 /// An instance's way out of the mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -120,10 +128,11 @@ impl Runtime {
         *self == Self::default()
     }
 
-    /// The first field of [`Feature::Containers`](crate::feature::Feature::Containers) that is set, by its name in goal files.
+    /// The first field about containers that is set, by its name in goal files.
     #[must_use]
     pub fn container_field(&self) -> Option<&'static str> {
         let fields = [
+            ("podTemplate", self.pod_template.is_some()),
             ("args", !self.args.is_empty()),
             ("readOnlyRoot", self.read_only_root),
             ("imagePullSecrets", !self.image_pull_secrets.is_empty()),
@@ -139,6 +148,12 @@ impl Runtime {
     pub fn node_field(&self) -> Option<&'static str> {
         let arch = (!self.arch.is_empty()).then_some("constraints.arch");
         arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
+    }
+
+    /// True if a field is set that only Kubernetes reads.
+    pub(super) fn has_kubernetes_field(&self) -> bool {
+        let describes_claim = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
+        self.pod_template.is_some() || self.volumes.iter().any(describes_claim)
     }
 
     /// The secrets that an instance needs, for itself or for its image. One may come twice.
@@ -276,6 +291,12 @@ pub struct Volume {
     /// Whether each instance gets an empty one that ends with it. Agents before 0.2.0 give it the slot's own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty_dir: bool,
+    /// The space that its claim requests on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
+    /// The storage class of that claim; without it, the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
 }
 
 impl Volume {

@@ -2,6 +2,7 @@ use super::*;
 
 mod containers;
 mod limits;
+mod pod_template;
 mod process;
 mod runtime;
 mod spelling;

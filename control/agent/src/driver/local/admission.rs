@@ -21,6 +21,12 @@ pub(super) fn admit(
             known.join(", ")
         ));
     }
+    if run.runtime.pod_template.is_some() {
+        return Err(
+            "podTemplate: only a Kubernetes cluster runs a service that has one: leave it out, or keep the service there by its constraints"
+                .to_owned(),
+        );
+    }
     if !program::is_container(&shared.volumes, id, run) {
         return match run.command.is_empty() {
             true => Err("it has no command".to_owned()),

@@ -25,6 +25,8 @@ fn with_volume(host_path: Option<&str>) -> Want {
         read_only: false,
         shared: None,
         empty_dir: false,
+        size: None,
+        storage_class: None,
     };
     changed(Writers::Many, |run| run.runtime.volumes = vec![volume])
 }

@@ -79,6 +79,7 @@ impl Check {
             image_pull_secrets: self.pull_secrets(path, document),
             egress: egress.unwrap_or_default(),
             node_selector: self.node_selector(path, document),
+            pod_template: self.pod_template(path, document),
             ..Runtime::default()
         }
     }
@@ -99,6 +100,11 @@ impl Check {
             ),
             ("readOnlyRoot", document.read_only_root, "leave it out"),
             ("imagePullSecrets", has_logins, "leave it out"),
+            (
+                "podTemplate",
+                document.pod_template.is_some(),
+                "leave it out",
+            ),
         ];
         let used: Vec<_> = fields.iter().filter(|(_, is_used, _)| *is_used).collect();
         for (field, _, way_out) in used.iter().filter(|_| document.image.is_none()) {

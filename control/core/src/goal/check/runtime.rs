@@ -280,7 +280,10 @@ impl Check {
                 let message = "hostPath and emptyDir exclude each other: keep one";
                 self.error(&format!("{path}.hostPath"), text.referenced.line(), message);
             }
+            let (size, storage_class) = self.claim(&path, document);
             volumes.push(Volume {
+                size,
+                storage_class,
                 empty_dir: document.empty_dir.is_some(),
                 shared: shared.map(|it| it.value),
                 name,

@@ -95,6 +95,14 @@ pub(in crate::goal) struct VolumeDoc {
     /// `{}`: each instance gets an empty directory that ends with it, as for logs or caches. It keeps the slot nowhere.
     #[serde(default)]
     pub(in crate::goal) empty_dir: Option<EmptyDirDoc>,
+    /// The space that a slot's claim requests on Kubernetes; `1Gi` when it is left out. Hosts set no limit.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(in crate::goal) size: Option<Text>,
+    /// The storage class of a slot's claim on Kubernetes; the cluster's default when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(in crate::goal) storage_class_name: Option<Text>,
 }
 
 /// The settings of an `emptyDir`: there are none.

@@ -107,6 +107,7 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("egress", x.egress != y.egress),
         ("constraints.arch", x.arch != y.arch),
         ("nodeSelector", x.node_selector != y.node_selector),
+        ("podTemplate", x.pod_template != y.pod_template),
         ("env", a.env != b.env),
         ("ports", a.ports != b.ports),
         ("requests", a.requests != b.requests),

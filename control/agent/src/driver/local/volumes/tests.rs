@@ -38,6 +38,8 @@ fn mounting(name: &str, host_path: Option<&Path>) -> Run {
         read_only: false,
         shared: None,
         empty_dir: false,
+        size: None,
+        storage_class: None,
     }];
     *run
 }
