@@ -1,5 +1,6 @@
 {{- $namespace := .Release.Namespace }}
 {{- $family := include "weft.family" . | fromJson }}
+{{- $replicas := (.Values.agent).replicas | default 2 | int }}
 {{- $hasMetrics := include "weft.hasMetrics" . }}
 apiVersion: v1
 kind: ServiceAccount
@@ -16,10 +17,16 @@ rules:
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
+  # The same for the Multi-Cluster Services API, whose CRDs are optional: a closed namespace loses Weft's imports.
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list, watch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, watch, delete] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
-  - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
+  - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -36,6 +43,11 @@ rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
+  # The election, and the endpoint of the winner.
+  - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
+  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [weft-agent, weft-agent-standby], verbs: [get, list, watch, update, patch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [weft-agent-active], verbs: [patch, delete] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -43,24 +55,41 @@ metadata: { name: weft-agent, namespace: {{ $namespace }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-agent }
 subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: {{ $namespace }} }]
 ---
-# What Weft writes, in the namespaces alone that are open to it.
+# The rights to write: bound in each listed namespace, or cluster-wide for all and for a selector.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-services }
 rules:
-  - { apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete] }
+  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, create, patch, delete] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
-  - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [create, patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports/status], verbs: [patch] }
   # For kube-dns, which reads no slices.
   - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
   - { apiGroups: [""], resources: [pods/log], verbs: [get] }
+  # weft exec. A WebSocket begins as a GET, and newer API servers ask for create too.
+  - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
+  # An autoscaler on one of Weft's Deployments loses its target.
+  - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [patch] }
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
-{{- range .Values.namespaces }}
+{{- if include "weft.isClusterWide" . }}
+  # For `egress: none`, in namespaces that the chart does not know.
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [create, patch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: weft-services }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-services }
+subjects: [{ kind: ServiceAccount, name: weft-agent, namespace: {{ $namespace }} }]
+{{- end }}
+{{- range include "weft.listedNamespaces" . | fromJsonArray }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -81,8 +110,20 @@ apiVersion: v1
 kind: Service
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
 spec:
-  selector: { app.kubernetes.io/name: weft-agent }
+  # No pod matches: the active agent writes the EndpointSlice weft-agent-active. Without a selector, Kubernetes would keep the
+  # endpoints of an older chart.
+  selector: { app.kubernetes.io/name: weft-agent, weft.dev/endpoints: by-election }
   ports: [{ name: nodes, port: 7100 }, { name: enrolment, port: 7101 }]
+{{- if and (gt $replicas 1) (not (include "weft.hasOneAgentNode" .)) }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: weft-agent, namespace: {{ $namespace }} }
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -96,8 +137,19 @@ data:
     facts: {{ .Values.facts | toJson }}
     driver:
       kubernetes:
-        namespaces: {{ .Values.namespaces | toJson }}
+        {{- if include "weft.isClusterWide" . }}
+        namespace_selector: {{ ternary .Values.namespaces dict (kindIs "map" .Values.namespaces) | toJson }}
+        {{- else }}
+        namespaces: {{ include "weft.listedNamespaces" . }}
+        {{- end }}
+        {{- if .Values.attachByDefault }}
+        attach_by_default: true
+        {{- end }}
+        {{- with .Values.podTemplateNamespaces }}
+        pod_template_namespaces: {{ toJson . }}
+        {{- end }}
         credentials_secret: weft-agent
+        election: { listen: "{{ $family.any }}:7102" }
         {{- with .Values.multusNetwork }}
         network: {{ . }}
         {{- end }}
@@ -107,9 +159,9 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
 spec:
-  # There is one for a cluster.
-  replicas: 1
-  strategy: { type: Recreate }
+  # One holds the Lease weft-agent; the others stand by.
+  replicas: {{ $replicas }}
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: {{ min 1 (sub $replicas 1) }} } }
   selector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
   template:
     metadata:
@@ -118,6 +170,14 @@ spec:
     spec:
       serviceAccountName: weft-agent
       {{- include "weft.agentPlacement" . | nindent 6 }}
+      # Cordoned, dead and tainted nodes do not count, so a single node takes all pods.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
+          matchLabelKeys: [pod-template-hash]
       terminationGracePeriodSeconds: 5
       containers:
         - name: agent
@@ -146,10 +206,11 @@ spec:
           ports:
             - { name: nodes, containerPort: 7100 }
             - { name: enrolment, containerPort: 7101 }
+            - { name: election, containerPort: 7102 }
             {{- if $hasMetrics }}
             - { name: metrics, containerPort: 9102 }
             {{- end }}
-          readinessProbe: { tcpSocket: { port: nodes }, periodSeconds: 2 }
+          readinessProbe: { httpGet: { port: election }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ (.Values.agent).resources | default (dict "requests" (dict "cpu" "50m" "memory" "48Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:

@@ -9,18 +9,22 @@
 //! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. Pods keep running without the agent,
 //! and a new agent finds them by their labels. `manifest.rs` builds the objects, and `ports.rs` those of published ports.
 //!
+//! An instance with volumes is a StatefulSet of its own instead (`slots.rs`), beside its slot's claims (`claims.rs`).
+//!
 //! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
 //! the leads, and writes their answers back.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use control_core::{assignment::Run, name::ServiceName, publish::Publication, report::InstanceId};
+use control_core::{
+    assignment::Run, name::ServiceName, publish::Publication, report::InstanceId, volume::VolumeId,
+};
 use futures::StreamExt;
 use ipnet::IpNet;
 use kube::Client;
@@ -35,6 +39,7 @@ use self::{
     fleet::Order,
     logs::PodLogs,
     manifest::Attach,
+    namespace_rules::NamespaceRules,
     ports::PortPublisher,
     shared::{Shared, is_over, status},
     usage::CpuCounters,
@@ -43,7 +48,7 @@ use self::{
 };
 use crate::{
     config::KubernetesConfig,
-    driver::{Driver, ExternalIps, Hosts, InstanceAccess, Scheduler, State, Statuses},
+    driver::{Driver, ExternalIps, Hosts, InstanceAccess, Scheduler, State, Statuses, VolumeList},
 };
 
 mod access;
@@ -51,8 +56,15 @@ mod actions;
 mod admission;
 mod annotations;
 mod attach;
+mod autoscalers;
 mod backoff;
+mod claims;
+mod containers;
 mod controller;
+mod election;
+mod denials;
+mod egress;
+mod exec;
 mod exports;
 mod external_ips;
 #[cfg(test)]
@@ -60,15 +72,21 @@ mod fake_api;
 mod fleet;
 mod goals;
 mod hosts;
+mod image_user;
 mod instance_pods;
 mod logs;
 mod manifest;
 mod metadata;
+mod multicluster;
+mod namespace_rules;
+mod namespaces;
 mod observed;
 mod ports;
 mod prefixes;
 mod request;
 mod shared;
+mod slot_actions;
+mod slots;
 mod storage;
 mod usage;
 mod variants;
@@ -76,6 +94,8 @@ mod worker;
 mod writes;
 
 pub use controller::withdraw;
+pub use election::ElectionError;
+pub(crate) use election::{Acquired, Election, TermFiles};
 pub(crate) use storage::{ConfigMapStorage, keep_credentials};
 
 /// Timeout for the initial lists.
@@ -95,7 +115,7 @@ pub enum KubernetesError {
         source: io::Error,
     },
     /// The API server does not answer, or refuses.
-    #[error("the API server did not list pods, Deployments, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
+    #[error("the API server did not list pods, Deployments, StatefulSets, claims, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
     Lists,
     /// The cluster's own address ranges are not known.
     #[error("failed to list the cluster's ServiceCIDRs")]
@@ -113,7 +133,8 @@ pub struct KubernetesDriver {
     hosts: watch::Receiver<Hosts>,
     published: watch::Sender<Option<Vec<Publication>>>,
     cpu: watch::Receiver<CpuCounters>,
-    tasks: [AbortHandle; 4],
+    terminating: watch::Receiver<BTreeSet<String>>,
+    tasks: [AbortHandle; 5],
 }
 
 impl KubernetesDriver {
@@ -135,10 +156,15 @@ impl KubernetesDriver {
             },
             orders: Mutex::default(),
             ordered: Notify::new(),
+            open: watch::Sender::default(),
             restricted: watch::Sender::default(),
             statuses: watch::Sender::new(Statuses::new()),
+            volumes: watch::Sender::default(),
+            unwanted_volumes: watch::Sender::default(),
+            pod_template_namespaces: config.pod_template_namespaces.clone(),
         });
-        let mut worker = Worker::new(shared.clone(), client.clone());
+        let rules = NamespaceRules::new(config, client.default_namespace());
+        let mut worker = Worker::new(shared.clone(), client.clone(), rules);
         let mut changes = changes(&client).boxed();
         let listed = async {
             while !worker.seen.is_complete() {
@@ -158,7 +184,7 @@ impl KubernetesDriver {
         let facts = machines.into_iter().map(|(name, it)| (name, it.facts));
         let publisher = PortPublisher {
             client: client.clone(),
-            open: config.namespaces.clone(),
+            open: shared.open.subscribe(),
             wanted: published.subscribe(),
             machines: worker.machines.subscribe(),
             hosts: watch::Sender::new(facts.collect()),
@@ -169,17 +195,10 @@ impl KubernetesDriver {
             pods: worker.instance_pods.subscribe(),
             statuses: shared.statuses.subscribe(),
         }));
+        let autoscalers = autoscalers::refuse(client.clone());
         let (counters, cpu) = watch::channel(CpuCounters::default());
         let usage = usage::poll(client.clone(), worker.instance_pods.subscribe(), counters);
-        let controller = Controller::new(
-            client,
-            config.namespaces.clone(),
-            worker.residents.subscribe(),
-            match config.network {
-                None => config.namespaces.clone(),
-                Some(_) => Default::default(),
-            },
-        );
+        let controller = Controller::new(client, worker.residents.subscribe(), config);
         let scheduler = Scheduler {
             nodes: worker.nodes.subscribe(),
             pods: worker.pods.subscribe(),
@@ -187,11 +206,13 @@ impl KubernetesDriver {
             declared: controller.declarations(),
         };
         let external_ips = worker.external_ips.subscribe();
+        let terminating = worker.terminating.subscribe();
         let tasks = [
             tokio::spawn(worker.run(changes)),
             tokio::spawn(controller.run()),
             tokio::spawn(publisher.run()),
             tokio::spawn(usage),
+            tokio::spawn(autoscalers),
         ];
         Ok(Self {
             shared,
@@ -202,6 +223,7 @@ impl KubernetesDriver {
             hosts,
             published,
             cpu,
+            terminating,
             tasks: tasks.map(|it| it.abort_handle()),
         })
     }
@@ -225,6 +247,11 @@ impl Driver for KubernetesDriver {
         let manifest = service
             .map_err(|error| error.to_string())
             .and_then(|service| {
+                self.shared.admit(id, service.namespace.as_str())?;
+                if run.runtime.pod_template.is_some() {
+                    let namespace = service.namespace.as_str();
+                    self.shared.admit_pod_template(id, namespace)?;
+                }
                 let variants = Variants::of(&service, run, &self.shared.attach)?;
                 let wanted = self.shared.profile(service.namespace.as_str());
                 Ok(variants.choose(&self.shared.orders(), id, wanted))
@@ -281,6 +308,18 @@ impl Driver for KubernetesDriver {
         self.shared.statuses.subscribe()
     }
 
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.shared.volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        let unwanted = volumes.iter().cloned().collect();
+        self.shared.unwanted_volumes.send_replace(unwanted);
+        if !volumes.is_empty() {
+            self.shared.ordered.notify_one();
+        }
+    }
+
     fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
         Some(self.external_ips.clone())
     }
@@ -295,6 +334,10 @@ impl Driver for KubernetesDriver {
 
     fn publish(&self, ports: &[Publication]) {
         super::update(&self.published, Some(ports.to_vec()));
+    }
+
+    fn terminating_pods(&self) -> BTreeSet<String> {
+        self.terminating.borrow().clone()
     }
 
     fn scheduler(&self) -> Option<Scheduler> {

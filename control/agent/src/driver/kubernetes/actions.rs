@@ -18,14 +18,19 @@ use kube::{
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use super::{
+    egress,
     fleet::{INSTANCE, Plan, Step},
     manifest::{Manifest, VERSION, object_name},
     metadata,
+    namespaces::OpenNamespaces,
     observed::DELETION_COST,
-    request::{ANSWER, gone_is_done, put},
+    request::{ANSWER, gone_is_done, is_rbac_denial, put, rbac_remedy},
     writes::{Kind, Object, Writer},
 };
 
@@ -49,6 +54,7 @@ pub(super) enum Failure {
 pub(super) struct Actions {
     client: Client,
     writer: Writer,
+    open: watch::Receiver<OpenNamespaces>,
     /// The UID and generation that each Deployment had after it was applied.
     applied: Mutex<BTreeMap<String, (String, i64)>>,
     /// Names owned by someone else, each with the entry's expiry.
@@ -62,8 +68,9 @@ impl fmt::Debug for Actions {
 }
 
 impl Actions {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: Client, open: watch::Receiver<OpenNamespaces>) -> Self {
         Self {
+            open,
             writer: Writer::new(client.clone()),
             client,
             applied: Mutex::default(),
@@ -174,6 +181,10 @@ impl Actions {
                 "Deployment {namespace}/{name} is there and is not Weft's: delete or rename one of them"
             )));
         }
+        let lacks_policy = self.open.borrow().is_cluster_wide();
+        if lacks_policy && manifest.is_isolated() {
+            egress::apply_policy(&self.client, namespace).await?;
+        }
         // It counts as applied only with its Secret.
         let before = lock(&self.applied).remove(&key);
         let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
@@ -235,18 +246,22 @@ fn refusal(message: String) -> Error {
 }
 
 /// Classifies an error as transient or permanent.
-fn judge(service: &ServiceName, error: &Error) -> Failure {
+pub(super) fn judge(service: &ServiceName, error: &Error) -> Failure {
     let namespace = &service.namespace;
     match error {
         Error::Api(status) if status.code == 404 => Failure::Denied(format!(
             "there is no namespace {namespace} in this cluster: kubectl create namespace {namespace}"
         )),
-        // The authorizer's wording. Quotas and webhooks answer with 403 too, and the chart cannot mend those.
-        Error::Api(status) if status.code == 403 && status.message.contains(" in API group ") => {
-            Failure::Denied(format!(
-                "{}: open namespace {namespace} to Weft by the chart's value namespaces",
-                status.message
-            ))
+        Error::Api(status) if status.code == 403 && is_rbac_denial(&status.message) => {
+            let remedy = rbac_remedy(namespace.as_str());
+            Failure::Denied(format!("{}: {remedy}", status.message))
+        }
+        // Server-side apply answers with 500 to an unknown field or a wrong type.
+        Error::Api(status) if status.message.contains("failed to create typed patch") => {
+            let detail = status.message.split_once("): ");
+            let detail = detail.map_or(status.message.as_str(), |(_, detail)| detail);
+            let detail = detail.replace(".spec.template.", "podTemplate.");
+            Failure::Denied(format!("{detail}: correct it in the goal file"))
         }
         // Somebody else was faster, or the API server is busy.
         Error::Api(status) if matches!(status.code, 408 | 409 | 429) => {
@@ -274,6 +289,19 @@ mod tests {
         assert!(said(denied).ends_with("value namespaces"));
         let quota = "exceeded quota: team, requested: count/deployments.apps=1";
         assert_eq!(said(quota), quota);
+    }
+
+    #[test]
+    fn an_unknown_field_of_a_pod_template_is_refused_by_its_name() {
+        let message = "failed to create typed patch object (shop/web-front; apps/v1, Kind=Deployment): \
+            .spec.template.spec.toleration: field not declared in schema";
+        let status = kube::core::Status::failure(message, "").with_code(500);
+        let service = "shop/web/front".parse().unwrap();
+        let failure = judge(&service, &Error::Api(Box::new(status)));
+        assert!(
+            matches!(&failure, Failure::Denied(it) if it.starts_with("podTemplate.spec.toleration:")),
+            "{failure}"
+        );
     }
 
     #[test]

@@ -12,11 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_core::{name::ServiceName, report::InstanceId};
 
+pub(super) use super::manifest::INSTANCE;
 use super::manifest::{Manifest, object_name};
 use crate::driver::State;
-
-/// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
-pub(super) const INSTANCE: &str = "weft.dev/instance";
 
 /// An instance of a service: its number and epoch.
 pub(super) type InstanceKey = (u32, u64);

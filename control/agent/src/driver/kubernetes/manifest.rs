@@ -1,10 +1,12 @@
 //! Renders a service as conventional Kubernetes objects: a Deployment, and a Secret for its files and secrets.
 //!
-//! All instances of a service share one pod template, so that nothing in it names a single one.
+//! All instances of a service share one pod template, so that nothing in it names a single one. An instance with claims
+//! has a StatefulSet and a template of its own instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    sync::Arc,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -19,11 +21,19 @@ use control_core::{
 use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
 
-pub(super) use self::security::Profile;
-use self::security::Security;
+use self::{
+    security::Security,
+    slot::{Slot, slot_labels},
+};
+pub(super) use self::{
+    security::{ImageUser, Profile},
+    slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name},
+};
 
 mod image;
+mod pod_template;
 mod security;
+mod slot;
 
 /// On a pod or a namespace: its pods get an interface in the mesh.
 pub(super) const ATTACH: &str = "weft.dev/attach";
@@ -31,10 +41,12 @@ pub(super) const ATTACH: &str = "weft.dev/attach";
 pub(super) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 /// Names the version of the pod template, on the Deployment and on its pods.
 pub(super) const VERSION: &str = "weft.dev/version";
+/// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
+pub(super) const INSTANCE: &str = "weft.dev/instance";
 /// Labels the pods that must not share a node.
 const SPREAD_GROUP: &str = "weft.dev/spread-group";
-/// Labels the pods that the chart's NetworkPolicy keeps from the cluster's own network.
-const EGRESS: &str = "weft.dev/egress";
+/// Labels the pods that a NetworkPolicy keeps from the cluster's own network.
+pub(super) const EGRESS: &str = "weft.dev/egress";
 /// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub(super) const MANAGER: &str = "weft";
 /// The labels that select a service's pods.
@@ -42,8 +54,11 @@ pub(super) const NAME: &str = "app.kubernetes.io/name";
 pub(super) const PART_OF: &str = "app.kubernetes.io/part-of";
 pub(super) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
-/// Time that a terminating pod keeps serving, as during a node drain, so that traffic moves away first.
-const WITHDRAWAL_S: u64 = 3;
+/// Time that a terminating pod keeps serving, as during a node drain, so that traffic moves away first. It covers
+/// the hand-over of an agent that the same drain evicts.
+const WITHDRAWAL_S: u64 = 5;
+/// The same in the template of Weft 0.1.
+const LEGACY_WITHDRAWAL_S: u64 = 3;
 
 /// The mechanism that gives a pod its mesh interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +79,9 @@ pub(super) struct Manifest {
     secret: BTreeMap<String, String>,
     /// The `.dockerconfigjson` of its pull secrets, base64.
     login: Option<String>,
+    slot: Option<Slot>,
+    /// The manifests for root and for a named user, if this one supposes that the image has another.
+    alternatives: Option<Arc<[Manifest; 2]>>,
 }
 
 impl fmt::Debug for Manifest {
@@ -132,22 +150,23 @@ impl Manifest {
                 signal.name()
             ));
         }
-        let name = object_name(service);
-        if let Some(volume) = runtime.volumes.iter().find(|it| !it.empty_dir) {
-            // The service's owner must not gain the agent's privileges: a host path would expose the whole host.
-            return Err(format!(
-                "volumes.{}: a Kubernetes cluster gives services no directories of its nodes yet: keep the service out by its \
-                 constraints",
-                volume.name
-            ));
-        }
+        let slot = Slot::of(service, run)?;
+        let name = secret_name(service, slot.as_ref());
         let security = Security::of(runtime, profile)?;
-        let mut volumes = Vec::new();
-        let mut mounts = Vec::new();
+        let (mut volumes, mut mounts, mut names) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (number, volume) in runtime.volumes.iter().enumerate() {
-            let name = format!("empty-{number}");
-            volumes.push(json!({ "name": name, "emptyDir": {} }));
+            let mut claims = slot.iter().flat_map(|it| &it.claims);
+            let (name, kind, source) = match claims.find(|it| it.volume == volume.name) {
+                Some(claim) => (
+                    format!("claim-{number}"),
+                    "persistentVolumeClaim",
+                    json!({ "claimName": claim.name }),
+                ),
+                None => (format!("empty-{number}"), "emptyDir", json!({})),
+            };
+            volumes.push(json!({ "name": name, kind: source }));
             mounts.push(json!({ "name": name, "mountPath": volume.mount_path, "readOnly": volume.read_only }));
+            names.insert(volume.name.as_str(), name);
         }
         let mut secret = Contents::default();
         for file in &runtime.files {
@@ -157,7 +176,9 @@ impl Manifest {
             .env
             .iter()
             // These variables differ per instance.
-            .filter(|(key, _)| !matches!(key.as_str(), "WEFT_INSTANCE" | "WEFT_EPOCH"))
+            .filter(|(key, _)| {
+                slot.is_some() || !matches!(key.as_str(), "WEFT_INSTANCE" | "WEFT_EPOCH")
+            })
             .map(|(key, value)| json!({ "name": key, "value": literal(value) }))
             .collect();
         for used in &runtime.secrets {
@@ -178,6 +199,12 @@ impl Manifest {
             }
         }
         let group = security.share(&mut secret.items);
+        // A pod with claims has a group whoever its user is.
+        let supposes_user = security.supposes_user() && group.is_some() && slot.is_none();
+        let mut context = security.container(runtime);
+        if supposes_user {
+            context["runAsNonRoot"] = json!(true);
+        }
         if !secret.items.is_empty() {
             volumes.push(json!({
                 "name": "files", "secret": { "secretName": name, "items": secret.items }
@@ -196,17 +223,21 @@ impl Manifest {
         put("resources", resources(run));
         put("workingDir", json!(runtime.working_dir));
         put("volumeMounts", json!(mounts));
-        put("securityContext", security.container(runtime));
+        put("securityContext", context);
         put("readinessProbe", readiness(run));
         put("livenessProbe", liveness(run));
         put("startupProbe", startup(run));
         let mut grace_s = runtime.stop_grace_ms() / 1_000;
         if !run.ports.is_empty() {
+            let sleep_s = match profile {
+                Profile::Legacy => LEGACY_WITHDRAWAL_S,
+                _ => WITHDRAWAL_S,
+            };
             put(
                 "lifecycle",
-                json!({ "preStop": { "sleep": { "seconds": WITHDRAWAL_S } } }),
+                json!({ "preStop": { "sleep": { "seconds": sleep_s } } }),
             );
-            grace_s += WITHDRAWAL_S;
+            grace_s += sleep_s;
         }
         let mut spec = json!({
             "containers": [container],
@@ -217,7 +248,11 @@ impl Manifest {
         if !volumes.is_empty() {
             spec["volumes"] = json!(volumes);
         }
-        if let Some(group) = group {
+        if let Some(group) = security.file_group().filter(|_| slot.is_some()) {
+            // By default, each start walks through all files.
+            spec["securityContext"] =
+                json!({ "fsGroup": group, "fsGroupChangePolicy": "OnRootMismatch" });
+        } else if let Some(group) = group {
             spec["securityContext"] = json!({ "fsGroup": group });
         }
         let login = image::login(run)?;
@@ -240,6 +275,16 @@ impl Manifest {
         if let Some(affinity) = image::node_affinity(run) {
             template["spec"]["affinity"]["nodeAffinity"] = affinity;
         }
+        if let Some(patch) = &runtime.pod_template {
+            pod_template::apply(&mut template, patch, &names)?;
+        }
+        let alternatives = match supposes_user {
+            true => Some(Arc::new([
+                Self::of(service, run, attach, Profile::Standard)?,
+                Self::of(service, run, attach, Profile::NamedUser)?,
+            ])),
+            false => None,
+        };
         let version = fingerprint(template.to_string().as_bytes())[..10].to_owned();
         template["metadata"]["annotations"][VERSION] = json!(version);
         Ok(Self {
@@ -247,6 +292,49 @@ impl Manifest {
             template,
             secret: secret.data,
             login,
+            slot,
+            alternatives,
+        })
+    }
+
+    /// The manifest for an image that the kubelet refused to run by this one.
+    pub(super) fn for_user(&self, user: ImageUser) -> Option<Self> {
+        let [root, named] = self.alternatives.as_deref()?;
+        Some(match user {
+            ImageUser::Root => root.clone(),
+            ImageUser::Named => named.clone(),
+        })
+    }
+
+    /// Set if it is for a StatefulSet, not for a Deployment.
+    pub(super) fn slot(&self) -> Option<&Slot> {
+        self.slot.as_ref()
+    }
+
+    /// The StatefulSet of its `slot`, with no pod or one.
+    pub(super) fn stateful_set(&self, service: &ServiceName, slot: &Slot, replicas: u8) -> Value {
+        let labels = slot_labels(service, slot.instance);
+        let instance = format!("{}@{}", slot.instance, slot.epoch);
+        let mut template = self.template.clone();
+        template["metadata"]["labels"][SLOT] = labels[SLOT].clone();
+        template["metadata"]["annotations"][INSTANCE] = json!(instance);
+        json!({
+            "apiVersion": "apps/v1",
+            "kind": "StatefulSet",
+            "metadata": {
+                "name": set_name(service, slot.instance),
+                "namespace": service.namespace,
+                "labels": labels,
+                "annotations": { VERSION: self.version, INSTANCE: instance },
+            },
+            "spec": {
+                "replicas": replicas,
+                "selector": { "matchLabels": labels },
+                "serviceName": "",
+                // The default never replaces a pod that is not ready.
+                "podManagementPolicy": "Parallel",
+                "template": template,
+            },
         })
     }
 
@@ -274,10 +362,20 @@ impl Manifest {
         })
     }
 
-    /// The Secret, owned by the Deployment with UID `owner`; `None` if it would be empty.
+    pub(super) fn secret_name(&self, service: &ServiceName) -> String {
+        secret_name(service, self.slot.as_ref())
+    }
+
+    /// The Secret, owned by the Deployment or StatefulSet with UID `owner`; `None` if it would be empty.
     pub(super) fn secret(&self, service: &ServiceName, owner: &str) -> Option<Value> {
-        let secret = || secret(service, (&object_name(service), owner), json!(self.secret));
+        let name = self.secret_name(service);
+        let secret = || self.owned_secret(service, (&name, owner), json!(self.secret));
         (!self.secret.is_empty()).then(secret)
+    }
+
+    /// True for `egress: none`.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.template["metadata"]["labels"].get(EGRESS).is_some()
     }
 
     pub(super) fn has_login(&self) -> bool {
@@ -286,29 +384,34 @@ impl Manifest {
 
     /// The name and manifest of the Secret with its logins, owned like [`Manifest::secret`].
     pub(super) fn login(&self, service: &ServiceName, owner: &str) -> (String, Value) {
-        let name = image::login_name(&object_name(service));
-        let mut secret = secret(
-            service,
-            (&name, owner),
-            json!({ ".dockerconfigjson": self.login }),
-        );
+        let name = image::login_name(&self.secret_name(service));
+        let data = json!({ ".dockerconfigjson": self.login });
+        let mut secret = self.owned_secret(service, (&name, owner), data);
         secret["type"] = json!("kubernetes.io/dockerconfigjson");
         (name, secret)
     }
+
+    fn owned_secret(&self, service: &ServiceName, (name, uid): (&str, &str), data: Value) -> Value {
+        let (kind, owner) = match &self.slot {
+            Some(slot) => ("StatefulSet", set_name(service, slot.instance)),
+            None => ("Deployment", object_name(service)),
+        };
+        json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {
+                "name": name,
+                "namespace": service.namespace,
+                "labels": labels(service),
+                "ownerReferences": [{ "apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": uid }],
+            },
+            "data": data,
+        })
+    }
 }
 
-fn secret(service: &ServiceName, (name, owner): (&str, &str), data: Value) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": {
-            "name": name,
-            "namespace": service.namespace,
-            "labels": labels(service),
-            "ownerReferences": [{ "apiVersion": "apps/v1", "kind": "Deployment", "name": object_name(service), "uid": owner }],
-        },
-        "data": data,
-    })
+fn secret_name(service: &ServiceName, slot: Option<&Slot>) -> String {
+    slot.map_or_else(|| object_name(service), |it| it.secret_name(service))
 }
 
 /// The Secret's data, and the mapping of its keys to files.
@@ -345,7 +448,11 @@ impl Contents {
 /// Gives each pod of the template a node of its own. Pods that replace them must be able to start beside them, so the
 /// group also depends on the settings that replace instances and that no pod shows.
 fn keep_apart(template: &mut Value, run: &Run, spread: NodeSpread) {
-    let settings = json!([template, run.ports, run.runtime, spread]).to_string();
+    let settings = match run.runtime.has_exclusive_volume() {
+        // Each slot has a template of its own, and stops before it is replaced.
+        true => String::new(),
+        false => json!([template, run.ports, run.runtime, spread]).to_string(),
+    };
     template["metadata"]["labels"][SPREAD_GROUP] = json!(fingerprint(settings.as_bytes())[..10]);
     let rule = json!({
         "labelSelector": { "matchLabels": template["metadata"]["labels"] },
@@ -406,6 +513,11 @@ fn ports(run: &Run) -> Value {
     ports.collect()
 }
 
+/// A quantity has no suffix for bytes.
+fn quantity(bytes: Bytes) -> String {
+    bytes.to_string().trim_end_matches('B').to_owned()
+}
+
 fn resources(run: &Run) -> Value {
     let (requests, limits) = (&run.requests, &run.runtime.limits);
     let amounts = |cpu: Cpu, memory: Bytes| {
@@ -414,9 +526,7 @@ fn resources(run: &Run) -> Value {
             amounts.insert("cpu".to_owned(), json!(cpu.to_string()));
         }
         if memory > Bytes::default() {
-            // A quantity has no suffix for bytes.
-            let text = memory.to_string();
-            amounts.insert("memory".to_owned(), json!(text.trim_end_matches('B')));
+            amounts.insert("memory".to_owned(), json!(quantity(memory)));
         }
         amounts
     };

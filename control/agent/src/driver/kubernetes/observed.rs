@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     attach::PodFacts,
+    containers,
     external_ips::PublicAddresses,
     fleet::{self, INSTANCE, InstanceKey},
     hosts::Machine,
@@ -156,18 +157,15 @@ pub(super) fn pod(pod: &Pod) -> (String, CachedPod) {
     let is_over = matches!(phase, "Succeeded" | "Failed");
     let node = spec.and_then(|it| it.node_name.clone()).unwrap_or_default();
     let uid = pod.metadata.uid.clone().unwrap_or_default();
-    let containers = spec.map(|it| it.containers.as_slice()).unwrap_or_default();
-    let asked = containers
+    let asked = spec
         .iter()
+        .flat_map(|it| &it.containers)
         .filter_map(|it| it.resources.as_ref()?.requests.as_ref());
     let requests = asked.map(amounts).fold(Requests::default(), sum);
-    let statuses = status.and_then(|it| it.container_statuses.as_deref());
-    let restarts = statuses
-        .unwrap_or_default()
-        .first()
-        .map_or(0, |it| it.restart_count);
+    let restarts = containers::own(pod).map_or(0, |it| it.restart_count);
     let own = service(&pod.metadata).map(|service| {
         let (state, reason) = standing(pod);
+        let reason = containers::attributed(pod, reason);
         let owned = fleet::Pod {
             name: pod.metadata.name.clone().unwrap_or_default(),
             node: node.clone(),
@@ -188,11 +186,9 @@ pub(super) fn pod(pod: &Pod) -> (String, CachedPod) {
     let is_isolated = own.is_some() && spec.and_then(|it| it.host_network) != Some(true);
     let addresses = status.filter(|_| is_isolated).into_iter();
     let addresses = addresses.flat_map(|it| it.pod_ips.iter().flatten());
-    let state = statuses.and_then(|it| it.first()?.state.as_ref());
-    let waiting = state.and_then(|it| it.waiting.as_ref()?.reason.as_deref());
     let seen = CachedPod {
         addresses: addresses.filter_map(|it| it.ip.parse().ok()).collect(),
-        is_being_created: waiting == Some("ContainerCreating"),
+        is_being_created: containers::is_being_created(pod),
         facts: Arc::new(PodFacts::of(pod)),
         node,
         requests: if is_over {
@@ -323,7 +319,7 @@ fn owner(metadata: &ObjectMeta) -> Option<String> {
 }
 
 /// `NUMBER@EPOCH`.
-fn life(text: &str) -> Option<InstanceKey> {
+pub(super) fn life(text: &str) -> Option<InstanceKey> {
     let (number, epoch) = text.split_once('@')?;
     Some((number.parse().ok()?, epoch.parse().ok()?))
 }
@@ -336,8 +332,7 @@ fn standing(pod: &Pod) -> (State, String) {
     if condition("Ready").is_some_and(|it| it.status == "True") {
         return (State::Serving, String::new());
     }
-    let containers = status.container_statuses.unwrap_or_default();
-    let Some(container) = containers.first() else {
+    let Some(container) = containers::blocking(pod) else {
         let unscheduled = condition("PodScheduled").filter(|it| it.status == "False");
         let why = unscheduled.and_then(|it| it.message.clone());
         return (State::Starting, why.unwrap_or_default());
@@ -382,7 +377,7 @@ fn amounts(quantities: &BTreeMap<String, Quantity>) -> Requests {
 }
 
 /// Parses a memory quantity, including rare notations.
-fn bytes(text: &str) -> Bytes {
+pub(super) fn bytes(text: &str) -> Bytes {
     let plain = || u64::from_str(text).ok().map(Bytes::new);
     let milli = || {
         text.strip_suffix('m')?

@@ -29,6 +29,8 @@ pub(super) struct Variants {
     standard: Variant,
     legacy: Variant,
     restricted: Variant,
+    non_root: Variant,
+    named_user: Variant,
 }
 
 impl Variants {
@@ -43,6 +45,8 @@ impl Variants {
             standard: variant(Profile::Standard)?,
             legacy: variant(Profile::Legacy)?,
             restricted: variant(Profile::Restricted)?,
+            non_root: variant(Profile::NonRoot)?,
+            named_user: variant(Profile::NamedUser)?,
         })
     }
 
@@ -54,7 +58,13 @@ impl Variants {
         id: &InstanceId,
         wanted: Profile,
     ) -> Manifest {
-        let all = [&self.standard, &self.legacy, &self.restricted];
+        let all = [
+            &self.standard,
+            &self.legacy,
+            &self.restricted,
+            &self.non_root,
+            &self.named_user,
+        ];
         let run_by = |order: &Order| all.into_iter().find(|it| it.is_run_by(order));
         let own = orders.get(id).and_then(run_by);
         let variant = own.unwrap_or_else(|| {
@@ -63,7 +73,7 @@ impl Variants {
             }
             let siblings = orders.iter().filter(|(it, _)| it.service == id.service);
             let mut followed = siblings.filter_map(|(_, order)| run_by(order));
-            followed.next().unwrap_or(&self.standard)
+            followed.next().unwrap_or(&self.non_root)
         });
         fleet::choose(orders, id, variant.plain.clone(), variant.pinned.clone())
     }
@@ -74,6 +84,21 @@ mod tests {
     use control_core::goal::runtime::ConfigFile;
 
     use super::{super::manifest::tests::run, *};
+
+    #[test]
+    fn a_pod_of_the_last_release_keeps_its_shorter_sleep() {
+        let service: ServiceName = "shop/web/front".parse().unwrap();
+        let old = Manifest::of(&service, &run(), &Attach::Chained, Profile::Legacy).unwrap();
+        let variants = Variants::of(&service, &run(), &Attach::Chained).unwrap();
+        let id = service.slot(0).at(1);
+        for (order, seconds) in [(Some(Order::Keep(old.version)), 3), (None, 5)] {
+            let orders = order.map(|it| (id.clone(), it)).into_iter().collect();
+            let manifest = variants.choose(&orders, &id, Profile::Standard);
+            let deployment = manifest.deployment(&service, 1);
+            let lifecycle = &deployment["spec"]["template"]["spec"]["containers"][0]["lifecycle"];
+            assert_eq!(lifecycle["preStop"]["sleep"]["seconds"], seconds);
+        }
+    }
 
     #[test]
     fn neither_an_upgrade_nor_a_label_replaces_a_running_pod() {

@@ -7,9 +7,12 @@ use std::{
 
 use control_core::{image::ImageStatus, name::ServiceName, report::InstanceId};
 use futures::{Stream, StreamExt, stream};
-use k8s_openapi::api::{
-    apps::v1::Deployment,
-    core::v1::{Event as PodEvent, Namespace, Node, Pod},
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{Event as PodEvent, Namespace, Node, Pod},
+    },
+    jiff::Timestamp,
 };
 use kube::{
     Api, Client,
@@ -21,6 +24,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use self::claimed::{Claimed, ClaimedCache, ClaimedChange};
 use super::{
     actions::{Actions, Failure},
     annotations::{self, NamespaceFacts},
@@ -28,13 +32,18 @@ use super::{
     backoff::Backoff,
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     hosts::Machines,
+    image_user,
     instance_pods::{InstancePods, instance_pods},
     manifest::{MANAGED_BY, MANAGER, object_name},
+    namespace_rules::NamespaceRules,
     observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
     request::AT_ONCE,
     shared::{Shared, is_over},
+    slot_actions::SlotActions,
 };
 use crate::driver::{Capacity, ExternalIps, Families, State, Status, update};
+
+mod claimed;
 
 /// A watch event for one object.
 pub(super) enum Change {
@@ -43,6 +52,7 @@ pub(super) enum Change {
     Deployment(Event<Deployment>),
     Node(Event<Node>),
     Pull(Event<PodEvent>),
+    Claimed(ClaimedChange),
 }
 
 /// All changes of the cluster, for ever; a watch that breaks begins anew with a list.
@@ -58,6 +68,9 @@ pub(super) fn changes(
         follow(Api::all(client.clone()), &own, Change::Deployment),
         follow(Api::all(client.clone()), "", Change::Node),
         follow(Api::all(client.clone()), "", Change::Namespace),
+        claimed::changes(client)
+            .map(|it| it.map(Change::Claimed))
+            .boxed(),
     ])
 }
 
@@ -71,12 +84,14 @@ pub(super) struct ObjectCache {
     pub(super) nodes: Mirror<CachedNode>,
     /// The UIDs of pods for which a pull began. Nothing waits for this list.
     pulls: Mirror<String>,
+    claimed: ClaimedCache,
 }
 
 impl ObjectCache {
     pub(super) fn is_complete(&self) -> bool {
         self.pods.is_complete
             && self.deployments.is_complete
+            && self.claimed.is_complete()
             && self.nodes.is_complete
             && self.namespaces.is_complete
     }
@@ -87,12 +102,16 @@ impl ObjectCache {
 pub(super) struct Worker {
     shared: Arc<Shared>,
     actions: Arc<Actions>,
+    claimed: Claimed,
+    namespace_rules: NamespaceRules,
     pub(super) nodes: watch::Sender<Capacity>,
     pub(super) external_ips: watch::Sender<ExternalIps>,
     pub(super) pods: watch::Sender<BTreeMap<String, Pods>>,
     pub(super) residents: watch::Sender<PodInventory>,
     pub(super) machines: watch::Sender<Machines>,
     pub(super) instance_pods: watch::Sender<InstancePods>,
+    /// The UIDs of Weft's pods that are being deleted.
+    pub(super) terminating: watch::Sender<BTreeSet<String>>,
     pub(super) seen: ObjectCache,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
@@ -103,16 +122,26 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(shared: Arc<Shared>, client: Client) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        client: Client,
+        namespace_rules: NamespaceRules,
+    ) -> Self {
         Self {
+            claimed: Claimed::new(SlotActions {
+                client: client.clone(),
+                open: shared.open.subscribe(),
+            }),
+            actions: Arc::new(Actions::new(client, shared.open.subscribe())),
             shared,
-            actions: Arc::new(Actions::new(client)),
+            namespace_rules,
             nodes: watch::Sender::default(),
             external_ips: watch::Sender::default(),
             pods: watch::Sender::default(),
             residents: watch::Sender::default(),
             machines: watch::Sender::default(),
             instance_pods: watch::Sender::default(),
+            terminating: watch::Sender::default(),
             seen: ObjectCache::default(),
             served: BTreeSet::new(),
             lives: BTreeMap::new(),
@@ -126,7 +155,8 @@ impl Worker {
     ) {
         let shared = self.shared.clone();
         loop {
-            let retry = self.failed.values().map(|(_, _, it)| it.due).min();
+            let retry = self.failed.values().map(|(_, _, it)| it.due);
+            let retry = retry.chain(self.claimed.retries()).min();
             tokio::select! {
                 change = changes.next() => {
                     let Some(change) = change else { return };
@@ -164,6 +194,7 @@ impl Worker {
             Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
             Change::Node(event) => self.seen.nodes.take(event, observed::node),
             Change::Pull(event) => self.seen.pulls.take(event, observed::pull),
+            Change::Claimed(change) => self.seen.claimed.take(change),
         }
         Ok(())
     }
@@ -172,7 +203,9 @@ impl Worker {
     pub(super) async fn work(&mut self) {
         self.adopt();
         self.tell();
-        let orders = self.shared.orders().clone();
+        let mut pods = self.own_pods();
+        image_user::settle(&mut self.shared.orders(), &pods);
+        let orders = self.work_on_claimed(&mut pods).await;
         let mut services: BTreeMap<ServiceName, BTreeMap<InstanceKey, Order>> = BTreeMap::new();
         for (id, order) in &orders {
             if let Ok(service) = id.service.parse() {
@@ -180,7 +213,6 @@ impl Worker {
                 lives.insert((id.instance, id.epoch), order.clone());
             }
         }
-        let mut pods = self.own_pods();
         let mut failed = std::mem::take(&mut self.failed);
         let mut acting = Vec::new();
         for (service, lives) in services {
@@ -271,7 +303,9 @@ impl Worker {
             is_untouched: false,
             refusal: None,
         });
-        plan(service, orders, own, deployment.or(foreign).as_ref())
+        let mut plan = plan(service, orders, own, deployment.or(foreign).as_ref());
+        plan.steps.extend(image_user::removals(orders, own));
+        plan
     }
 
     /// Publishes the statuses of a service's instances, unless their orders changed meanwhile.
@@ -355,13 +389,14 @@ impl Worker {
     }
 
     /// Publishes the nodes and the pod-to-instance mapping.
-    fn tell(&self) {
+    fn tell(&mut self) {
         let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
-        let namespaces = &self.seen.namespaces.known;
-        let attached = namespaces.iter().filter(|(_, it)| it.attaches);
+        let (known, now) = (&self.seen.namespaces.known, Timestamp::now());
+        let namespaces = self.namespace_rules.apply(known, now.as_second());
+        update(&self.shared.open, namespaces.open.clone());
         let none = Pods {
             instances: BTreeMap::new(),
-            namespaces: attached.map(|(name, _)| name.clone()).collect(),
+            namespaces: namespaces.cni_entries,
         };
         let mut instances: BTreeMap<_, _> = capacity
             .keys()
@@ -382,6 +417,10 @@ impl Worker {
             }
         }
         update(&self.pods, instances);
+        let own = self.seen.pods.known.values().flat_map(|it| &it.own);
+        let leaving = own.filter(|(_, pod)| pod.leaves);
+        let leaving = leaving.map(|(_, pod)| pod.uid.clone());
+        update(&self.terminating, leaving.collect());
         let restricted = self.seen.restricted.known.iter().filter(|(_, it)| **it);
         let restricted = restricted.map(|(name, _)| name.clone());
         update(&self.shared.restricted, restricted.collect());
@@ -397,7 +436,8 @@ impl Worker {
             pods: pods
                 .map(|(uid, it)| (uid.clone(), it.facts.clone()))
                 .collect(),
-            namespaces: namespaces.clone(),
+            namespaces: namespaces.facts,
+            open: namespaces.open,
             node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
         update(&self.residents, residents);

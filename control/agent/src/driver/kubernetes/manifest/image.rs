@@ -4,7 +4,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use control_core::assignment::Run;
 use serde_json::{Value, json};
 
-/// The Secret with a service's logins. No other object of Weft has a dot in its name.
+/// The Secret with a service's logins. No name of a service has a dot.
 pub(super) fn login_name(object_name: &str) -> String {
     format!("{object_name}.pull")
 }

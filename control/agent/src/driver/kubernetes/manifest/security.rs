@@ -15,10 +15,21 @@ const NO_GROUP: u32 = 65_534;
 pub(in super::super) enum Profile {
     /// The container runtime's defaults, which images that start as root need.
     Standard,
-    /// The template of Weft 0.1, whose private files only root reads. Running pods keep it.
+    /// The template of Weft 0.1, whose private files only root reads, and whose preStop sleep is shorter. Running pods keep it.
     Legacy,
     /// Meets the Pod Security Standard `restricted`.
     Restricted,
+    /// As `Standard`, but shares private files with the image's own user, and demands that it is a number other than 0.
+    NonRoot,
+    /// The same without the demand, which a user's name cannot meet.
+    NamedUser,
+}
+
+/// The user of an image that `runAsNonRoot` refuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum ImageUser {
+    Root,
+    Named,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +65,9 @@ impl Security {
     /// The container's `securityContext`.
     pub(super) fn container(self, runtime: &Runtime) -> Value {
         let mut context = match self.profile {
-            Profile::Standard | Profile::Legacy => json!({}),
+            Profile::Standard | Profile::Legacy | Profile::NonRoot | Profile::NamedUser => {
+                json!({})
+            }
             Profile::Restricted => json!({
                 "allowPrivilegeEscalation": false,
                 // A program with this file capability does not start without it.
@@ -74,12 +87,24 @@ impl Security {
         context
     }
 
+    pub(super) fn supposes_user(self) -> bool {
+        self.profile == Profile::NonRoot && self.user.is_none()
+    }
+
+    /// The `fsGroup` that gives the user access to volumes; root needs none.
+    pub(super) fn file_group(self) -> Option<u32> {
+        match self.user {
+            Some(0) => None,
+            Some(user) => Some(self.group.unwrap_or(user)),
+            None => Some(NO_GROUP),
+        }
+    }
+
     /// Lets the group read and run the Secret's `items` as their owner may. Returns the `fsGroup`, if the user needs one.
     pub(super) fn share(self, items: &mut [Value]) -> Option<u32> {
         let group = match (self.profile, self.user) {
-            (Profile::Legacy, _) | (_, Some(0)) | (Profile::Standard, None) => return None,
-            (_, Some(user)) => self.group.unwrap_or(user),
-            (Profile::Restricted, None) => NO_GROUP,
+            (Profile::Legacy, _) | (Profile::Standard, None) => return None,
+            _ => self.file_group()?,
         };
         let mode = |item: &Value| item["mode"].as_u64().unwrap_or_default();
         let is_public = |mode: u64| (mode >> 6) & !mode & 0o5 == 0;

@@ -5,6 +5,7 @@ use control_core::{
 
 use super::*;
 
+mod pod_template;
 mod validity;
 
 pub(in super::super) fn run() -> Run {
@@ -46,6 +47,14 @@ pub(in super::super) fn run() -> Run {
         pinned_image: None,
         volume_node: None,
     }
+}
+
+/// Instance 0 in epoch 7, with a volume of its own.
+pub(in super::super) fn with_claim() -> Run {
+    let mut run = run();
+    let volume = json!({ "name": "data", "mount_path": "/data" });
+    run.runtime.volumes = vec![serde_json::from_value(volume).unwrap()];
+    run
 }
 
 fn service() -> ServiceName {
@@ -192,6 +201,8 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
                 read_only: false,
                 shared: None,
                 empty_dir: false,
+                size: None,
+                storage_class: None,
             }];
         }),
     ];
@@ -305,6 +316,8 @@ fn an_empty_dir_becomes_the_pods() {
         read_only: false,
         shared: None,
         empty_dir: true,
+        size: None,
+        storage_class: None,
     }];
     let spec = &of(&run).unwrap().template["spec"];
     let (volume, mount) = (

@@ -1,9 +1,12 @@
-//! Generated goal files against the API server's rules for Deployments, restated here.
+//! Generated goal files against the API server's rules for workloads, restated here.
+//!
+//! With `WEFT_TEST_OBJECTS` set, the test also appends their objects to that file, one a line. The story `dry-runs` of
+//! `cargo xtask kubernetes stories` sends them to a real API server.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, env, fs::OpenOptions, io::Write};
 
 use control_core::{
-    assignment::{HostLine, Run},
+    assignment::{HostLine, NodeSpread, Run},
     goal,
 };
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
@@ -37,7 +40,40 @@ fn memory() -> impl Strategy<Value = String> {
         .prop_map(|(whole, fraction, unit)| format!("{whole}{fraction}{unit}"))
 }
 
+/// Further fields of a service; a null is left out.
+fn extras() -> impl Strategy<Value = Value> {
+    let volume = (name(), memory(), 0..3_u8).prop_map(|(name, size, kind)| match kind {
+        0 => json!({ "name": name, "emptyDir": {} }),
+        1 => json!({ "name": name }),
+        _ => json!({ "name": name, "size": size, "storageClassName": "fast" }),
+    });
+    let template = json!({ "metadata": { "labels": { "team": "a" } }, "spec": {
+        "tolerations": [{ "operator": "Exists" }],
+        "initContainers": [{ "name": "setup", "image": "b" }],
+        "containers": [{ "name": "sidecar", "image": "b" }],
+    }});
+    let template = select(vec![Value::Null, template]);
+    let spread = select(vec![Value::Null, json!("node")]);
+    let args = vec(select(vec!["", "$(A)", "--b=c d"]), 0..3);
+    (vec(volume, 0..3), template, spread, args).prop_map(|(mut volumes, template, spread, args)| {
+        for (at, volume) in volumes.iter_mut().enumerate() {
+            volume["name"] = json!(format!("{}{at}", text(&volume["name"])));
+            volume["mountPath"] = json!(format!("/volume/{at}"));
+        }
+        json!({ "volumes": volumes, "podTemplate": template, "spread": spread, "args": args })
+    })
+}
+
 fn goal_file() -> impl Strategy<Value = Value> {
+    (plain_goal_file(), extras(), any::<bool>()).prop_map(|(mut file, extras, has_user)| {
+        let service = file["spec"]["services"][0].as_object_mut().unwrap();
+        service.extend(extras.as_object().unwrap().clone());
+        service.retain(|key, value| !value.is_null() && (has_user || key != "user"));
+        file
+    })
+}
+
+fn plain_goal_file() -> impl Strategy<Value = Value> {
     let policy = select(vec![
         "balanced",
         "closest",
@@ -64,8 +100,8 @@ fn goal_file() -> impl Strategy<Value = Value> {
     })
 }
 
-/// The Deployment of a file's only service, which calls itself by each policy.
-fn deployment(file: &Value, profile: Profile) -> Value {
+/// The objects of a file's only service, which calls itself by each policy. The workload comes first.
+fn objects(file: &Value, profile: Profile) -> Vec<Value> {
     let application = goal::parse(&file.to_string()).unwrap().remove(0);
     let (name, service) = application.services.first_key_value().unwrap();
     let names = service.policies.iter().map(|it| format!("{it}.{name}"));
@@ -77,11 +113,30 @@ fn deployment(file: &Value, profile: Profile) -> Value {
         requests: service.requests,
         ports: service.ports.clone(),
         runtime: service.runtime.clone(),
+        spread: service.spread.map(|_| NodeSpread::default()),
         ..run()
     };
     let name = application.name.service(name);
     let manifest = Manifest::of(&name, &run, &Attach::Chained, profile).unwrap();
-    manifest.deployment(&name, 1)
+    let mut objects = Vec::new();
+    match manifest.slot() {
+        Some(slot) => {
+            objects.push(manifest.stateful_set(&name, slot, 1));
+            objects.extend(slot.claims.iter().map(|it| it.object(&name, slot.instance)));
+        }
+        None => objects.push(manifest.deployment(&name, 1)),
+    }
+    objects.extend(manifest.secret(&name, "uid"));
+    objects
+}
+
+fn export(objects: &[Value]) {
+    let Some(path) = env::var_os("WEFT_TEST_OBJECTS") else {
+        return;
+    };
+    let lines: Vec<_> = objects.iter().map(Value::to_string).collect();
+    let file = OpenOptions::new().create(true).append(true).open(path);
+    writeln!(file.unwrap(), "{}", lines.join("\n")).unwrap();
 }
 
 /// An RFC 1123 label.
@@ -139,7 +194,7 @@ fn validate(deployment: &Value) {
     ] {
         assert!(id.as_u64() < Some(1 << 31), "{id}");
     }
-    for item in items(&pod["volumes"][0]["secret"]["items"]) {
+    for item in items(&pod["volumes"]).flat_map(|it| items(&it["secret"]["items"])) {
         assert!(item["mode"].as_u64().unwrap() <= 0o777, "{item}");
     }
 }
@@ -149,8 +204,10 @@ proptest! {
 
     #[test]
     fn every_valid_goal_file_gives_a_valid_deployment(file in goal_file()) {
-        for profile in [Profile::Standard, Profile::Restricted] {
-            validate(&deployment(&file, profile));
+        for profile in [Profile::NonRoot, Profile::Restricted] {
+            let objects = objects(&file, profile);
+            validate(&objects[0]);
+            export(&objects);
         }
     }
 }

@@ -1,0 +1,286 @@
+//! The worker's part for instances with claims: their StatefulSets, and the list and deletion of claims.
+
+use std::collections::BTreeMap;
+
+use control_core::{name::ServiceName, report::InstanceId};
+use futures::{StreamExt, stream, stream::BoxStream};
+use k8s_openapi::api::{
+    apps::v1::StatefulSet,
+    core::v1::{Event as ObjectEvent, PersistentVolumeClaim},
+};
+use kube::{
+    Api, Client,
+    runtime::watcher::{self, Event},
+};
+use tokio::time::Instant;
+
+use super::{
+    super::{
+        actions::Failure,
+        backoff::Backoff,
+        claims::{self, CachedClaim, ClaimEvent},
+        fleet::{Order, Plan, Pod, PodInstanceStatus},
+        manifest::{MANAGED_BY, MANAGER, set_name},
+        observed::{Mirror, follow, follow_by},
+        request::AT_ONCE,
+        slot_actions::SlotActions,
+        slots::{self, CachedSet, SlotObjects, SlotStep, Written},
+    },
+    Worker,
+};
+use crate::driver::{State, update};
+
+/// A watch event for one object.
+pub(in super::super) enum ClaimedChange {
+    Set(Box<Event<StatefulSet>>),
+    Claim(Box<Event<PersistentVolumeClaim>>),
+    ClaimEvent(Box<Event<ObjectEvent>>),
+}
+
+pub(super) fn changes(
+    client: &Client,
+) -> BoxStream<'static, Result<ClaimedChange, watcher::Error>> {
+    let own = format!("{MANAGED_BY}={MANAGER}");
+    // A claim's status does not say why it is pending.
+    let events = watcher::Config::default().fields("involvedObject.kind=PersistentVolumeClaim");
+    let all = [
+        follow(Api::all(client.clone()), &own, |it| {
+            ClaimedChange::Set(Box::new(it))
+        }),
+        follow(Api::all(client.clone()), &own, |it| {
+            ClaimedChange::Claim(Box::new(it))
+        }),
+        follow_by(Api::all(client.clone()), events, |it| {
+            ClaimedChange::ClaimEvent(Box::new(it))
+        }),
+    ];
+    stream::select_all(all).boxed()
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ClaimedCache {
+    sets: Mirror<Option<CachedSet>>,
+    claims: Mirror<Option<CachedClaim>>,
+    events: Mirror<ClaimEvent>,
+}
+
+impl ClaimedCache {
+    pub(super) fn take(&mut self, change: ClaimedChange) {
+        match change {
+            ClaimedChange::Set(event) => self.sets.take(*event, slots::cached),
+            ClaimedChange::Claim(event) => self.claims.take(*event, claims::cached),
+            ClaimedChange::ClaimEvent(event) => self.events.take(*event, claims::event),
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.sets.is_complete && self.claims.is_complete
+    }
+
+    /// Puts a pending claim before the reason of an instance that has no node yet.
+    fn explain(&self, service: &ServiceName, order: &Order, standing: &mut PodInstanceStatus) {
+        let Order::Run(manifest) = order else { return };
+        let mut wanted = manifest.slot().into_iter().flat_map(|it| &it.claims);
+        let pending = wanted.find_map(|claim| {
+            let key = format!("{}/{}", service.namespace, claim.name);
+            self.claims.known.get(&key)?.as_ref()?.pending(&self.events)
+        });
+        if let Some(pending) = pending.filter(|_| standing.node.is_empty()) {
+            standing.reason = match standing.reason.as_str() {
+                "" => pending,
+                reason => format!("{pending}; {reason}"),
+            };
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Claimed {
+    actions: SlotActions,
+    /// The instances that have, or had, an order with claims or a StatefulSet.
+    records: BTreeMap<InstanceId, Record>,
+    /// The next try to delete claims, after one that failed.
+    deletion: Option<Backoff>,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    written: Written,
+    /// The step that failed last. The same one waits for its back-off.
+    failed: Option<(SlotStep, Failure, Backoff)>,
+}
+
+/// One instance in one round.
+struct Task {
+    service: ServiceName,
+    id: InstanceId,
+    step: Option<SlotStep>,
+    standing: PodInstanceStatus,
+}
+
+impl Claimed {
+    pub(super) fn new(actions: SlotActions) -> Self {
+        Self {
+            actions,
+            records: BTreeMap::new(),
+            deletion: None,
+        }
+    }
+
+    /// The times at which failed steps are due again.
+    pub(super) fn retries(&self) -> impl Iterator<Item = Instant> {
+        let failed = self.records.values().filter_map(|it| it.failed.as_ref());
+        let backoffs = failed.map(|it| it.2).chain(self.deletion);
+        backoffs.map(|it| it.due)
+    }
+}
+
+impl Worker {
+    /// Runs a round for the instances with claims. Returns the other orders, and leaves only their pods in `pods`.
+    pub(super) async fn work_on_claimed(
+        &mut self,
+        pods: &mut BTreeMap<ServiceName, Vec<Pod>>,
+    ) -> BTreeMap<InstanceId, Order> {
+        let mut orders = self.adopt_sets();
+        let ids: Vec<_> = self.claimed.records.keys().cloned().collect();
+        let mut acting = Vec::new();
+        for id in &ids {
+            let Some(task) = self.plan_slot(id, &orders[id], pods) else {
+                continue;
+            };
+            let failed = &self.claimed.records[id].failed;
+            let waits = failed.as_ref().is_some_and(|(step, _, backoff)| {
+                task.step.as_ref() == Some(step) && Instant::now() < backoff.due
+            });
+            let actions = self.claimed.actions.clone();
+            acting.push(async move {
+                let key = (task.id.instance, task.id.epoch);
+                let outcome = match task.step.as_ref().filter(|_| !waits) {
+                    Some(step) => Some(actions.act(&task.service, key, step).await),
+                    None => None,
+                };
+                (task, outcome)
+            });
+        }
+        let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
+        while let Some((task, outcome)) = done.next().await {
+            self.conclude(task, outcome, &orders);
+        }
+        self.keep_claims().await;
+        let records = &self.claimed.records;
+        for (service, pods) in pods {
+            pods.retain(|pod| {
+                let id = pod.instance.map(|it| service.slot(it.0).at(it.1));
+                id.is_none_or(|id| !records.contains_key(&id))
+            });
+        }
+        orders.retain(|id, _| !records.contains_key(id));
+        orders
+    }
+
+    /// Adopts a previous agent's StatefulSets, and returns all orders. Each record has one.
+    fn adopt_sets(&mut self) -> BTreeMap<InstanceId, Order> {
+        let (mut orders, records) = (self.shared.orders(), &mut self.claimed.records);
+        records.retain(|id, _| orders.contains_key(id));
+        for set in self.seen.claimed.sets.known.values().flatten() {
+            let id = set.service.slot(set.instance.0).at(set.instance.1);
+            let keep = || Order::Keep(set.state.version.clone());
+            orders.entry(id.clone()).or_insert_with(keep);
+            records.entry(id).or_default();
+        }
+        for (id, order) in orders.iter() {
+            if matches!(order, Order::Run(manifest) if manifest.slot().is_some()) {
+                records.entry(id.clone()).or_default();
+            }
+        }
+        orders.clone()
+    }
+
+    fn plan_slot(
+        &self,
+        id: &InstanceId,
+        order: &Order,
+        pods: &BTreeMap<ServiceName, Vec<Pod>>,
+    ) -> Option<Task> {
+        let service: ServiceName = id.service.parse().ok()?;
+        let name = set_name(&service, id.instance);
+        let sets = &self.seen.claimed.sets.known;
+        let set = sets.get(&format!("{}/{name}", service.namespace));
+        let pod_name = format!("{name}-0");
+        let mut pods = pods.get(&service).into_iter().flatten();
+        let objects = SlotObjects {
+            set: set
+                .and_then(Option::as_ref)
+                .filter(|it| it.service == service),
+            pod: pods.find(|it| it.name == pod_name),
+        };
+        let written = &self.claimed.records.get(id)?.written;
+        let (step, mut standing) = slots::plan(((id.instance, id.epoch), order), objects, written);
+        self.seen.claimed.explain(&service, order, &mut standing);
+        Some(Task {
+            service,
+            id: id.clone(),
+            step,
+            standing,
+        })
+    }
+
+    /// Records the outcome of a task's step, if it was tried, and publishes the status.
+    fn conclude(
+        &mut self,
+        mut task: Task,
+        outcome: Option<Result<Written, Failure>>,
+        orders: &BTreeMap<InstanceId, Order>,
+    ) {
+        let (service, key) = (task.service, (task.id.instance, task.id.epoch));
+        let record = self.claimed.records.entry(task.id).or_default();
+        match (task.step, outcome) {
+            (None, _) => record.failed = None,
+            (Some(_), None) => {}
+            (Some(_), Some(Ok(written))) => (record.written, record.failed) = (written, None),
+            (Some(step), Some(Err(failure))) => {
+                tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile a slot");
+                let now = Instant::now();
+                let backoff = record.failed.take().map_or(Backoff::new(now), |it| it.2);
+                record.written = Written::Unknown;
+                record.failed = Some((step, failure, backoff.next(now)));
+            }
+        }
+        let failure = record.failed.as_ref().map(|it| it.1.clone());
+        // A refusal to delete objects that no watch shows leaves nothing to wait for.
+        if task.standing.state == State::Gone && matches!(failure, Some(Failure::Passes(_))) {
+            task.standing.state = State::Stopping;
+        }
+        let plan = Plan {
+            standings: [(key, task.standing)].into(),
+            ..Plan::default()
+        };
+        self.publish(&service, orders, plan, failure.as_ref());
+    }
+
+    /// Lists the claims for the leads, and deletes those that a user has given up.
+    async fn keep_claims(&mut self) {
+        let claims = || self.seen.claimed.claims.known.values().flatten();
+        let reports = claims().map(CachedClaim::report).collect();
+        update(&self.shared.volumes, Some(reports));
+        let now = Instant::now();
+        if self.claimed.deletion.is_some_and(|it| now < it.due) {
+            return;
+        }
+        let unwanted = self.shared.unwanted_volumes.borrow().clone();
+        let due = claims().filter(|it| !it.is_terminating && unwanted.contains(&it.id));
+        let due: Vec<_> = due.collect();
+        let before = self.claimed.deletion.take();
+        for claim in due {
+            if let Err(failure) = self.claimed.actions.delete_claim(claim).await {
+                tracing::warn!(service = %claim.service, %failure, "failed to delete a claim");
+                let now = Instant::now();
+                self.claimed.deletion = Some(before.unwrap_or(Backoff::new(now)).next(now));
+                // The API server may be away: each further claim would wait for its own timeout.
+                if matches!(failure, Failure::Passes(_)) {
+                    return;
+                }
+            }
+        }
+    }
+}
