@@ -58,6 +58,18 @@ pub(super) fn write_built(image: (&str, &[&str]), built: &Path, path: &Path) -> 
     write_platforms(image, &[built.to_owned()], path)
 }
 
+/// Writes an image of busybox alone, with this `USER`.
+pub(super) fn write_busybox(name: &str, user: &str, path: &Path) -> Result<()> {
+    let image = Image {
+        name,
+        busybox: &busybox()?,
+        programs: &[],
+    };
+    let mut blobs = Blobs::default();
+    let manifest = image.manifest(&mut blobs, user)?;
+    blobs.write(name, vec![manifest], path)
+}
+
 /// Writes an image with one platform per folder. The programs lose their symbols: a node holds each several times.
 fn write_platforms(
     (name, programs): (&str, &[&str]),
@@ -89,7 +101,7 @@ fn write_platforms(
             },
             programs: &Vec::from_iter(programs.iter().map(|it| lean.join(it))),
         };
-        let earlier = manifests.insert(arch, image.manifest(&mut blobs)?);
+        let earlier = manifests.insert(arch, image.manifest(&mut blobs, "")?);
         ensure!(earlier.is_none(), "two folders hold binaries for {arch}");
     }
     blobs.write(name, manifests.into_values().collect(), path)
@@ -108,19 +120,22 @@ pub(crate) struct Image<'a> {
 impl Image<'_> {
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let mut blobs = Blobs::default();
-        let manifest = self.manifest(&mut blobs)?;
+        let manifest = self.manifest(&mut blobs, "")?;
         blobs.write(self.name, vec![manifest], path)
     }
 
-    /// Adds the image's blobs and returns the descriptor of its manifest.
-    fn manifest(&self, blobs: &mut Blobs) -> Result<Value> {
+    /// Adds the image's blobs and returns the descriptor of its manifest. An empty `user` means root.
+    fn manifest(&self, blobs: &mut Blobs, user: &str) -> Result<Value> {
         let arch = Elf::read(self.busybox)?.arch;
         let layer = blobs.add("layer.v1.tar", self.layer(arch)?)?;
-        let config = json!({
+        let mut config = json!({
             "architecture": arch.to_string(), "os": "linux",
             "config": { "Env": ["PATH=/bin:/usr/bin"], "Cmd": ["/bin/sleep", "2147483647"] },
             "rootfs": { "type": "layers", "diff_ids": [layer["digest"]] },
         });
+        if !user.is_empty() {
+            config["config"]["User"] = json!(user);
+        }
         let config = blobs.add("config.v1+json", config.to_string().into_bytes())?;
         let manifest = json!({
             "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",

@@ -2,23 +2,37 @@
 
 mod annotated;
 mod attachments;
+mod autoscaler;
 mod bpffs;
 mod chart;
+mod drains;
+mod claims;
+mod dry_runs;
+mod exec;
 mod failed_install;
 mod faults;
 mod goals;
 mod host;
+mod image_user;
 mod load;
+mod multicluster;
+mod namespaces;
 mod nodes;
 mod partition;
 mod paths;
+mod pod_template;
 pub(super) mod pods;
+mod primary_address;
 mod published;
 mod reboots;
 mod refusals;
 mod release;
+mod renewal;
 mod restricted;
 mod services;
+mod standby;
+mod slow_requests;
+mod ten_replicas;
 mod values;
 
 use anyhow::{Result, ensure};
@@ -43,6 +57,20 @@ pub(super) type Story = fn(&Testbed) -> Result<()>;
 
 /// The stories of `cargo xtask kubernetes stories`, in their order.
 pub(super) const NAMED: &[(&str, Story)] = &[
+    ("multicluster", multicluster::show),
+    ("dry-runs", dry_runs::show),
+    ("image-user", image_user::show),
+    ("claims", claims::show),
+    ("pod-template", pod_template::show),
+    ("namespaces", namespaces::show),
+    ("standby", standby::show),
+    ("ten-replicas", ten_replicas::show),
+    ("slow-requests", slow_requests::show),
+    ("drains", drains::show),
+    ("exec", exec::show),
+    ("autoscaler", autoscaler::show),
+    ("primary-address", primary_address::show),
+    ("renewal", renewal::show),
     // Last, because a node loses its pins.
     ("bpffs", bpffs::show),
 ];
