@@ -36,6 +36,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// A stream that lasts this long resets the back-off.
 const STEADY: Duration = Duration::from_secs(10);
+/// A stream that the agent ends after this time was not refused, and resets it too: a rollout hands over twice in seconds.
+const ACCEPTED: Duration = Duration::from_secs(1);
 /// TCP connect timeout; the agent is in the same cluster.
 const CONNECT: Duration = Duration::from_secs(2);
 /// Timeout for the agent to answer a new connection.
@@ -153,7 +155,8 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
         }
         let started = Instant::now();
         let ended = session(&agent, &mut outbox, &inbox, &mut revoked).await;
-        if started.elapsed() >= STEADY {
+        let has_streamed = matches!(ended, Err(FollowError::Ended(_)));
+        if started.elapsed() >= if has_streamed { ACCEPTED } else { STEADY } {
             pause = FIRST_PAUSE;
         }
         match ended {

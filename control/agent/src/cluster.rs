@@ -38,6 +38,7 @@ use crate::{
     relays::Relays,
     report::report,
     tables::{NodeTables, known_state},
+    terminating::Terminations,
     workers::{Roster, Workers},
 };
 
@@ -84,6 +85,8 @@ pub struct Cluster {
     pub workers: Workers,
     /// A scheduler chooses the nodes, not the agent.
     pub has_scheduler: bool,
+    /// The node on which the previous agent fell silent. The first report does not wait for it.
+    pub silent_node: Option<String>,
     pub external_ips: ExternalIps,
     pub relays: Relays,
     charge: LeadSession,
@@ -92,6 +95,7 @@ pub struct Cluster {
     renewed: BTreeSet<InstanceId>,
     loads: Loads,
     admissions: Admissions,
+    terminations: Terminations,
     /// The latest mesh-wide conditions from a lead, and their time of arrival.
     heard: Option<(Conditions, Instant)>,
     ledger: Ledger,
@@ -146,6 +150,7 @@ impl Cluster {
             renewed: orders.iter().flat_map(Orders::keys).cloned().collect(),
             loads: Loads::default(),
             admissions: Admissions::default(),
+            terminations: Terminations::default(),
             heard: None,
             nodes,
             policy: Policy::default(),
@@ -156,6 +161,7 @@ impl Cluster {
             is_blank: orders.is_none(),
             first_orders: None,
             has_scheduler: false,
+            silent_node: None,
             external_ips: ExternalIps::new(),
             relays: Relays::default(),
             orders,
@@ -183,9 +189,10 @@ impl Cluster {
     /// nodes: only they know the endpoints, and an instance without an endpoint gets no traffic.
     #[must_use]
     pub fn knows_enough(&self, now: Instant) -> bool {
+        let mut nodes = self.nodes.iter();
         !self.has_scheduler
             || now >= self.started + NODE_STARTUP_WAIT
-            || self.nodes.values().all(|node| node.has_listed)
+            || nodes.all(|(name, node)| node.has_listed || self.silent_node.as_ref() == Some(name))
     }
 
     /// The endpoints of Kubernetes pods; the newest one if a pod's sandbox was recreated.
@@ -211,6 +218,7 @@ impl Cluster {
                         .iter()
                         .all(|it| it.instance.is_none() || !it.pod.is_empty()),
                 endpoints: endpoints.collect(),
+                misbound_ports: node.measured.misbound_ports.clone(),
             }
         };
         let listed = self.nodes.iter().filter(|(_, node)| node.has_listed);
@@ -475,6 +483,10 @@ impl Cluster {
             // Every action shows in the statuses or the ledger; when none did, the next change wakes the engine.
             if !verdict && before == statuses {
                 let mut report = report(&self.view(&statuses, now));
+                if self.has_scheduler {
+                    let (pods, cluster) = (driver.terminating_pods(), (&statuses, &self.nodes));
+                    self.terminations.add_to(&mut report, &pods, cluster, now);
+                }
                 self.await_links(&mut report, now);
                 let state = known_state(&report, &statuses, &self.nodes);
                 self.tables.update(self.charge.orders.as_ref(), state);
@@ -631,6 +643,19 @@ pub(crate) fn show(id: &InstanceId) -> String {
 mod tests {
     use super::*;
     use crate::reconcile::tests::{hello, needs};
+
+    #[test]
+    fn the_first_report_does_not_wait_for_the_node_of_a_silent_agent() {
+        let start = Instant::now();
+        let capacity = ["n1", "n2"].map(|name| (name.to_owned(), needs(1000)));
+        let mut cluster = Cluster::new(capacity.into(), RestoredState::default(), start);
+        cluster.has_scheduler = true;
+        cluster.nodes.get_mut("n1").unwrap().has_listed = true;
+        for (silent, is_enough) in [(None, false), (Some("n1"), false), (Some("n2"), true)] {
+            cluster.silent_node = silent.map(str::to_owned);
+            assert_eq!(cluster.knows_enough(start), is_enough, "{silent:?}");
+        }
+    }
 
     #[test]
     fn what_has_one_writer_may_run_until_the_lease_ends_or_its_node_was_away_for_one() {

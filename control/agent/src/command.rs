@@ -1,5 +1,8 @@
 //! The `weft agent` command: its arguments and startup.
 
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+
 use std::{io, net::SocketAddr, path::PathBuf};
 
 use netmanager_api::{
@@ -12,6 +15,7 @@ use tokio::{
         ctrl_c,
         unix::{SignalKind, signal},
     },
+    task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +29,7 @@ use crate::{
 };
 
 #[cfg(feature = "kubernetes")]
-use crate::driver::kubernetes::{KubernetesDriver, KubernetesError};
+use crate::driver::kubernetes::{ElectionError, KubernetesError};
 
 /// The agent's command line.
 #[derive(Clone, Debug, clap::Args)]
@@ -79,6 +83,9 @@ pub enum CommandError {
     #[cfg(feature = "kubernetes")]
     #[error("the kubernetes driver does not start")]
     Kubernetes(#[from] KubernetesError),
+    #[cfg(feature = "kubernetes")]
+    #[error(transparent)]
+    Election(#[from] ElectionError),
     /// This build has no Kubernetes driver.
     #[cfg(not(feature = "kubernetes"))]
     #[error("driver.kubernetes: this weft was built without it (cargo feature kubernetes)")]
@@ -92,11 +99,7 @@ pub enum CommandError {
 /// Runs the agent until SIGTERM or SIGINT; the instances go on without it.
 pub async fn run(args: Args) -> Result<(), CommandError> {
     let config = Config::load(&args.config)?;
-    let credentials =
-        Credentials::load(&args.credentials).map_err(|source| CommandError::Credentials {
-            path: args.credentials.clone(),
-            source,
-        })?;
+    let credentials = load_credentials(&args)?;
     match &config.driver {
         DriverConfig::Local(local) => {
             let own = AgentPaths {
@@ -105,28 +108,36 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
                 state: args.state.clone(),
             };
             let driver = LocalDriver::open(local, own)?;
-            serve(args, config, credentials, driver).await
+            let (agent, _node_renewal) = prepare(args, config, credentials, driver).await?;
+            let shutdown = CancellationToken::new();
+            let serving = async { Ok(agent.serve(shutdown.clone()).await?) };
+            until_signal(&shutdown, serving).await
         }
         #[cfg(not(feature = "kubernetes"))]
         DriverConfig::Kubernetes(_) => Err(CommandError::Kubernetes),
         #[cfg(feature = "kubernetes")]
-        DriverConfig::Kubernetes(kubernetes) => {
-            let driver = KubernetesDriver::open(kubernetes).await?;
-            let mut config = config;
-            config.facts.prefixes.extend(driver.prefixes());
-            serve(args, config, credentials, driver).await
+        DriverConfig::Kubernetes(settings) => {
+            Box::pin(kubernetes::run(args, &config, settings)).await
         }
     }
 }
 
-async fn serve(
+fn load_credentials(args: &Args) -> Result<Credentials, CommandError> {
+    Credentials::load(&args.credentials).map_err(|source| CommandError::Credentials {
+        path: args.credentials.clone(),
+        source,
+    })
+}
+
+/// Binds the agent's ports. The node's certificate is renewed until the returned set is dropped.
+async fn prepare<D: Driver>(
     args: Args,
     config: Config,
     credentials: Credentials,
-    driver: impl Driver,
-) -> Result<(), CommandError> {
+    driver: D,
+) -> Result<(Agent<D>, JoinSet<()>), CommandError> {
     let listener = bind(args.listen).await?;
-    let mut node_renewal = tokio::task::JoinSet::new();
+    let mut node_renewal = JoinSet::new();
     if let Some(path) = args.node_credentials.clone() {
         let renewal = crate::node_renewal::for_directory(&path, args.leads.clone());
         node_renewal.spawn(renewal.map_err(|source| CommandError::Credentials { path, source })?);
@@ -135,8 +146,6 @@ async fn serve(
         Some(address) => Some(bind(address).await?),
         None => None,
     };
-    let shutdown = CancellationToken::new();
-    let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Signals)?;
     let agent = Agent {
         config,
         config_file: Some(args.config),
@@ -147,10 +156,18 @@ async fn serve(
         state: args.state,
         driver,
     };
-    let serving = agent.serve(shutdown.clone());
-    tokio::pin!(serving);
+    Ok((agent, node_renewal))
+}
+
+/// Runs `work` to its end, and cancels `shutdown` on SIGTERM or SIGINT.
+async fn until_signal(
+    shutdown: &CancellationToken,
+    work: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Signals)?;
+    let mut work = Box::pin(work);
     tokio::select! {
-        result = &mut serving => return Ok(result?),
+        result = &mut work => return result,
         _ = terminate.recv() => tracing::info!("SIGTERM: ending"),
         result = ctrl_c() => {
             result.map_err(CommandError::Signals)?;
@@ -158,7 +175,7 @@ async fn serve(
         }
     }
     shutdown.cancel();
-    Ok(serving.await?)
+    work.await
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, CommandError> {

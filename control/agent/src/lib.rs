@@ -94,6 +94,7 @@ mod report_encoder;
 pub mod smooth;
 pub mod store;
 pub mod tables;
+mod terminating;
 pub mod worker;
 pub mod workers;
 
@@ -146,6 +147,15 @@ impl<D: Driver> Agent<D> {
     /// # Errors
     /// If the credentials are not this cluster's, the state cannot be read, or the node server fails.
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), AgentError> {
+        self.take_over(None, shutdown).await
+    }
+
+    /// Serves after another agent, which may have fallen silent together with its node.
+    async fn take_over(
+        self,
+        silent_node: Option<String>,
+        shutdown: CancellationToken,
+    ) -> Result<(), AgentError> {
         let identity = self.credentials.identity.clone();
         let cluster = self.config.cluster.clone();
         if !matches!(&identity.role, Role::Agent { cluster: named } if *named == cluster) {
@@ -252,6 +262,7 @@ impl<D: Driver> Agent<D> {
             declared,
         };
         let mut state = Cluster::new(capacity, kept, now);
+        state.silent_node = silent_node;
         state.policy = self.config.accepts;
         state.strategy = self.config.placement;
         let own = self.config.driver.nodes().iter();

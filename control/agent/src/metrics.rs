@@ -45,6 +45,17 @@ impl Exporter {
     }
 }
 
+/// Serves scrapers of an agent on standby; runs until it is dropped.
+#[cfg(feature = "kubernetes")]
+pub(crate) async fn serve_standby(listener: TcpListener, cluster: &str) {
+    let scrape = || {
+        let mut text = Text::of("cluster", cluster);
+        text.single(&families::ACTIVE, 0);
+        std::future::ready(text.end())
+    };
+    metrics::serve(listener, scrape).await;
+}
+
 /// Renders all metrics in the text format.
 fn render(cluster: &str, gauges: &Gauges, certificate_left: Duration, now: Instant) -> String {
     let report = &gauges.report;
@@ -64,6 +75,7 @@ fn render(cluster: &str, gauges: &Gauges, certificate_left: Duration, now: Insta
         ([name.to_owned()], of.count())
     });
     let mut text = Text::of("cluster", cluster);
+    text.single(&families::ACTIVE, 1);
     let lease = gauges.lease_ends;
     let left = lease.map(|end| end.saturating_duration_since(now).as_secs_f64());
     text.maybe(&families::LEASE, left);

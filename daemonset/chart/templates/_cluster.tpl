@@ -21,3 +21,27 @@
 {{- dict "join" "empty" "cluster" .Values.cluster "leads.count" (toString $leads.count) "leads.lease" $leads.lease "leads.prefix4" $leads.prefix4 | toJson }}
 {{- end }}
 {{- end }}
+
+{{- /* Not empty if Helm sees at most one node for agents. A disruption budget would block its drain for ever. */}}
+{{- define "weft.hasOneAgentNode" }}
+{{- if include "weft.isConnected" . }}
+{{- $agent := .Values.agent | default dict }}
+{{- $tolerated := list }}
+{{- range $agent.tolerations }}
+{{- $tolerated = append $tolerated (.key | default "*") }}
+{{- end }}
+{{- $count := 0 }}
+{{- range $node := (lookup "v1" "Node" "" "").items }}
+{{- $fits := true }}
+{{- range $key, $value := $agent.nodeSelector }}
+{{- if ne (dig "metadata" "labels" $key "" $node) $value }}{{ $fits = false }}{{ end }}
+{{- end }}
+{{- range dig "spec" "taints" list $node }}
+{{- /* Kubernetes' own taints pass, as that of a cordoned node does. */}}
+{{- if not (or (eq .effect "PreferNoSchedule") (hasPrefix "node.kubernetes.io/" .key) (has .key $tolerated) (has "*" $tolerated)) }}{{ $fits = false }}{{ end }}
+{{- end }}
+{{- if $fits }}{{ $count = add1 $count }}{{ end }}
+{{- end }}
+{{- if lt (int $count) 2 }}true{{ end }}
+{{- end }}
+{{- end }}

@@ -3,6 +3,8 @@
 use netmanager_api::families;
 
 families! {
+    ACTIVE: "weft_agent_active" "gauge" []
+        "1 for the active agent; 0 for a standby, which has none of the series below.";
     LEASE: "weft_agent_lease_left_seconds" "gauge" []
         "How long the cluster's lease still lasts; absent before the first one.";
     RENEWALS: "weft_agent_renewals_total" "counter" []

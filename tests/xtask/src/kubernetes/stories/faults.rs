@@ -1,12 +1,12 @@
 //! Faults in berlin: parts that die, and changes by hand.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     chart, goals,
     load::{self, NGINX, SITE},
-    pods, says,
+    pods, says, standby,
 };
 use crate::kubernetes::testbed::Testbed;
 
@@ -31,16 +31,15 @@ fn killed(bed: &Testbed) -> Result<()> {
         )?;
         chart::is_in_mesh(bed, berlin)
     };
-    for (part, count) in [("agent", 1), ("netmanager", 2)] {
-        let first = || {
-            anyhow::Ok(
-                berlin.get(&format!(
-                    "pods -n weft-system -l app.kubernetes.io/name=weft-{part}"
-                ))?["items"][0]
-                    .take(),
-            )
+    for (part, count) in [("agent", 2), ("netmanager", 2)] {
+        let pod = match part {
+            "agent" => standby::active(berlin)?,
+            _ => berlin.get(&format!(
+                "pods -n weft-system -l app.kubernetes.io/name=weft-{part}"
+            ))?["items"][0]
+                .take(),
         };
-        let pod = first()?;
+        let current = || berlin.get(&format!("-n weft-system pod {}", standby::name(&pod)));
         let container = pod["status"]["containerStatuses"][0]["containerID"].to_string();
         let kill = format!(
             "ctr -n k8s.io tasks kill -s KILL {}",
@@ -49,7 +48,7 @@ fn killed(bed: &Testbed) -> Result<()> {
         berlin.on(pod["spec"]["nodeName"].as_str().unwrap_or_default(), &kill)?;
         bed.soon(&format!("a killed {part} is back"), || {
             says(
-                &first()?["status"]["containerStatuses"][0]["lastState"].to_string(),
+                &current()?["status"]["containerStatuses"][0]["lastState"].to_string(),
                 &container,
             )?;
             is_back(part, count)
@@ -90,6 +89,7 @@ fn api_server(bed: &Testbed) -> Result<()> {
             "replicas: 2, files: [{ path: /etc/late, content: x }],",
         ),
     )?;
+    let agent = standby::active(berlin)?;
     // With leader election the controllers would end by themselves meanwhile. Both are started again.
     berlin.on(
         "cp",
@@ -106,8 +106,14 @@ fn api_server(bed: &Testbed) -> Result<()> {
         );
         Ok(())
     })?;
+    bed.check("the same agent has stayed active", || {
+        let container = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+        let (now, before) = (container(&standby::active(berlin)?), container(&agent));
+        ensure!(now == before, "{now}, before {before}");
+        Ok("")
+    });
     bed.check("the agent has backed off meanwhile", || {
-        let log = berlin.kubectl("-n weft-system logs deployment/weft-agent")?;
+        let log = berlin.kubectl(&format!("-n weft-system logs {}", standby::name(&agent)))?;
         let tries = log.lines().filter(|it| it.contains("API server")).count();
         // Seven watches and one service, each some ten times.
         ensure!(tries < 100, "{tries} failed calls");

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{
     chart,
     load::{self, NGINX, SITE},
-    pods, refuses, says,
+    pods, refuses, says, standby,
 };
 use crate::{
     demo::mesh::{socket, text, vip},
@@ -122,8 +122,8 @@ fn crowd(bed: &Testbed) -> Result<()> {
 pub(super) fn changes(bed: &Testbed) -> Result<()> {
     bed.report.step("a node is deleted");
     let paris = &bed.paris;
-    let agent = paris.get("pods -n weft-system -l app.kubernetes.io/name=weft-agent")?;
-    let node = if agent["items"][0]["spec"]["nodeName"] == "n1" {
+    let agent = standby::active(paris)?;
+    let node = if agent["spec"]["nodeName"] == "n1" {
         "n2"
     } else {
         "n1"
