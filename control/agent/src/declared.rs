@@ -1,7 +1,7 @@
 //! The channels between a cluster's own objects and the stream to the leads; the protocol is in [`control_api::declared`].
 
 use control_api::{
-    declared::{Addresses, Exports, GoalStates, Goals},
+    declared::{Addresses, Exports, GoalStates, Goals, Imports},
     stream::FromAgent,
 };
 use tokio::sync::watch;
@@ -20,6 +20,8 @@ pub struct Declarations {
 pub struct Answers {
     pub addresses: Addresses,
     pub goals: GoalStates,
+    /// `None` until a lead has sent them; older leads never do.
+    pub imports: Option<Imports>,
 }
 
 impl Declarations {

@@ -354,6 +354,10 @@ impl LeadClient {
                             self.answered(|it| it.addresses = addresses);
                             continue;
                         }
+                        ToAgent::Imports(imports) => {
+                            self.answered(|it| it.imports = Some(imports));
+                            continue;
+                        }
                         ToAgent::GoalStates(goals) => {
                             self.answered(|it| it.goals = goals);
                             continue;

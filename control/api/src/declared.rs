@@ -1,7 +1,7 @@
 //! The part of the agent stream in which a Kubernetes cluster declares its own objects.
 //!
 //! ```text
-//!  agent -> lead   Exports   annotated Services and attached pods     lead -> agent   Addresses
+//!  agent -> lead   Exports   annotated Services and attached pods     lead -> agent   Addresses, Imports
 //!                  Goals     MeshApplications                                         GoalStates
 //! ```
 //!
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_core::{
     base::Vip,
-    declared::Export,
+    declared::{Export, Import},
     name::{AppName, Atom, Name, ServiceName},
 };
 use serde::{Deserialize, Serialize};
@@ -29,10 +29,16 @@ pub struct Exports {
     /// Nodes that have not listed their endpoints to this agent yet. They forward all the same, so their known pods stay.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unlisted: BTreeSet<Atom>,
+    /// The cluster has the Multi-Cluster Services API, and its agent reads [`Imports`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_imports: bool,
 }
 
 /// The VIPs of each export, or the reason for its refusal.
 pub type Addresses = BTreeMap<ServiceName, Result<Vec<Vip>, String>>;
+
+/// The services with a ServiceExport in any cluster, in the namespaces that this cluster may use.
+pub type Imports = BTreeMap<ServiceName, Import>;
 
 /// The MeshApplications of a cluster.
 pub type Goals = BTreeMap<AppName, Goal>;

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     call::CallOperation,
-    declared::{Addresses, Exports, GoalStates, Goals},
+    declared::{Addresses, Exports, GoalStates, Goals, Imports},
 };
 
 /// The largest message that either side takes, bytes: some 20,000 table rows.
@@ -129,6 +129,8 @@ pub enum ToAgent {
     Addresses(Addresses),
     /// The answer to [`FromAgent::Goals`].
     GoalStates(GoalStates),
+    /// The second answer to [`FromAgent::Exports`]. Needs [`Exports::wants_imports`].
+    Imports(Imports),
 }
 
 /// A call that waits for the agent, on another connection to the same lead.

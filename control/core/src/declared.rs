@@ -18,9 +18,13 @@ use std::{
 use ebpf_common::addr::Policy;
 use serde::{Deserialize, Serialize};
 
+pub use self::multicluster::{
+    Import, ImportEndpoint, ImportSource, MAX_NAMED_PODS, PodNumbers, ServiceExport, ServicePort,
+};
 use crate::{
     base::KnowledgeBase,
     command::{Applied, Outcome, Refusal},
+    feature::Feature,
     goal::{
         Application, Constraints, Grant, Grantee, PolicyName, Port, Requests, Runtime, Service,
         Weights, Writers,
@@ -31,6 +35,7 @@ use crate::{
     table::{Backend, BackendState, unnamed_ports},
 };
 
+mod multicluster;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +53,16 @@ pub struct Declared {
     pub clients: BTreeMap<Name, BTreeMap<Name, BTreeSet<Atom>>>,
     /// The cluster that keeps an application's goal.
     pub owners: BTreeMap<AppName, Name>,
+    /// The numbers of headless services' pods, by service, cluster and hostname.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pod_numbers: BTreeMap<ServiceName, BTreeMap<Name, BTreeMap<Name, PodNumbers>>>,
+    /// Counts the pods that have got numbers, so that an IPv6 VIP is not reused.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub named_pods: u32,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 /// One cluster's part of an exported Service. Ports, policies and callers of all parts add up.
@@ -63,6 +78,9 @@ pub struct Export {
     pub hosts: bool,
     /// Its attached pods.
     pub pods: Vec<ExportedPod>,
+    /// Its ServiceExport, which gives it an import in every cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub multicluster: Option<Box<ServiceExport>>,
 }
 
 /// A pod behind an exported Service.
@@ -76,6 +94,9 @@ pub struct ExportedPod {
     /// Its ports, where a named `targetPort` makes them differ from the export's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Port>>,
+    /// Its label in DNS, if the Service has a ServiceExport.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<Name>,
 }
 
 impl ExportedPod {
@@ -177,6 +198,7 @@ impl Export {
                 &other.namespaces,
                 other.hosts,
             )
+            && self.multicluster == other.multicluster
     }
 }
 
@@ -382,7 +404,17 @@ impl KnowledgeBase {
         Ok(applied)
     }
 
-    fn export(&mut self, cluster: &Name, service: &ServiceName, export: Option<Export>) -> Outcome {
+    fn export(
+        &mut self,
+        cluster: &Name,
+        service: &ServiceName,
+        mut export: Option<Export>,
+    ) -> Outcome {
+        if let Some(export) = &mut export
+            && !self.supports(Feature::Multicluster)
+        {
+            export.clear_multicluster();
+        }
         let known = self.declared.export(service, cluster);
         if known == export.as_ref() {
             return Ok(Applied::Unchanged);
@@ -399,6 +431,7 @@ impl KnowledgeBase {
             put(&mut self.declared.exports, key, before);
             return Err(refusal);
         }
+        self.number_pods(service);
         self.touch_export(service);
         Ok(Applied::Changed)
     }
@@ -424,7 +457,7 @@ impl KnowledgeBase {
                 ),
             });
         }
-        Ok(())
+        export.multicluster.as_ref().map_or(Ok(()), |it| it.check())
     }
 
     fn regenerate(&mut self, app: &AppName) -> Outcome {
@@ -483,7 +516,18 @@ impl KnowledgeBase {
                 Arc::make_mut(export).pods = pods.unwrap_or_default();
             }
         }
+        self.declared.named_pods = self.declared.named_pods.max(present.named_pods);
+        let services: Vec<_> = self.declared.exports.keys().cloned().collect();
+        for service in &services {
+            self.number_pods(service);
+        }
         self.prune_declared();
+    }
+
+    /// True if an exported service has a ready pod in a cluster that is not lost.
+    fn is_served(&self, service: &ServiceName) -> bool {
+        let mut pods = self.declared.pods(service);
+        pods.any(|(cluster, pod)| pod.is_ready && !self.is_lost(cluster))
     }
 
     /// The pods of an exported service as backends.
@@ -494,12 +538,18 @@ impl KnowledgeBase {
             return Vec::new();
         };
         let goal = self.goal(service).map(|goal| &goal.ports);
-        let mut pods = self.declared.pods(service);
-        let is_served = pods.any(|(cluster, pod)| pod.is_ready && !self.is_lost(cluster));
+        let is_served = self.is_served(service);
+        let mut taken = BTreeSet::new();
         let backend = |(cluster, pod): (&Name, &ExportedPod)| {
             let node = self.clusters.get(cluster)?.nodes.get(&pod.node)?.number;
             let ports = pod.ports.as_ref().unwrap_or(&parts[cluster].ports);
             let mut backend = pod.backend(node);
+            if let Some(hostname) = &pod.hostname
+                && let Some(numbers) = self.declared.numbers_of(service, cluster, hostname)
+                && taken.insert(numbers.instance)
+            {
+                backend.instance = numbers.instance;
+            }
             if is_served && self.is_lost(cluster) {
                 backend.state = BackendState::Draining;
             }

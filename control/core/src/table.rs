@@ -2,7 +2,7 @@
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
 //! probing. An unready or stopping one counts as draining, and so does a starting one on the nodes of the replicas that
-//! call it. A node's table holds the services that its instances link to, that are granted to it or
+//! call it. The terminating pods of an instance are draining backends of epoch 0. A node's table holds the services that its instances link to, that are granted to it or
 //! published in its cluster, and no other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
 //! neighbour.
 
@@ -164,6 +164,7 @@ fn service(
         addr6: vip.addr6,
         addr4: vip.addr4.filter(|_| with4),
     };
+    let vips = kb.vips(name).into_iter().chain(kb.pod_vips(name));
     let mut backends = backends(kb, name, access);
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
@@ -172,7 +173,7 @@ fn service(
         name: name.to_string(),
         number,
         ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
-        vips: kb.vips(name).into_iter().map(vip).collect(),
+        vips: vips.map(vip).collect(),
         backends,
         callers: Some(Callers {
             services: access.services.iter().map(ToString::to_string).collect(),
@@ -221,7 +222,23 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
             })
         })
         .chain(kb.exported_backends(name))
+        .chain(terminating(kb, name))
         .collect()
+}
+
+/// The terminating pods of a service's instances, on nodes that are ready.
+fn terminating(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
+    let mut backends = Vec::new();
+    for (slot, bindings) in kb.slots.range(name.slots()) {
+        for binding in bindings.values() {
+            backends.extend(binding.terminating.iter().filter_map(|pod| {
+                let node = kb.clusters.get(&binding.cluster)?.nodes.get(&*pod.node)?;
+                let is_ready = node.not_ready_since_ms.is_none();
+                is_ready.then(|| pod.backend(slot.instance, node.number))
+            }));
+        }
+    }
+    backends
 }
 
 /// The facts that decide how a table lists an instance.

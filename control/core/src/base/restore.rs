@@ -70,6 +70,9 @@ impl KnowledgeBase {
         if !self.supports(Feature::Declarations) {
             new.declared = Declared::default();
         }
+        if !self.supports(Feature::Multicluster) {
+            new.declared.clear_multicluster();
+        }
         new.security = std::mem::take(&mut self.security).after(&backup.security);
         let incarnation = |kb: &Self| kb.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);
         let (now, then) = (incarnation(self), incarnation(backup));
@@ -121,6 +124,9 @@ impl KnowledgeBase {
             for (_, binding) in bindings.iter_mut() {
                 if matches!(binding.state, BindingState::Draining { .. }) {
                     Arc::make_mut(binding).state = BindingState::Stopping;
+                }
+                if !binding.terminating.is_empty() {
+                    Arc::make_mut(binding).terminating.clear();
                 }
             }
         }
@@ -231,6 +237,7 @@ impl KnowledgeBase {
             endpoint: report.endpoint.clone(),
             digest: Atom::default(),
             pull: None,
+            terminating: Vec::new(),
         };
         self.put_binding(slot, report.id.epoch, binding);
         self.report_image(slot, report);

@@ -261,6 +261,39 @@ impl KnowledgeBase {
         }
     }
 
+    /// An IPv4 instance number for a pod; `None` if the mesh has none left.
+    pub(crate) fn take_instance4(&mut self) -> Option<u32> {
+        let size = 1 << self.mesh.as_ref()?.space4()?.number_bits();
+        let pool = &mut self.numbers.instances4;
+        pool.take(size, "IPv4 instance numbers").ok()
+    }
+
+    pub(crate) fn release_instance4(&mut self, service: &ServiceName, number: u32) {
+        let rest = self.rest_of(service);
+        self.numbers.instances4.release(number, rest);
+    }
+
+    /// The `instance` VIP of a service with these numbers.
+    pub(crate) fn instance_vip(
+        &self,
+        name: &ServiceName,
+        instance: u32,
+        number4: Option<u32>,
+    ) -> Option<Vip> {
+        let (mesh, policy) = (self.mesh.as_ref()?, Policy::Instance);
+        let number6 = self.services.get(name)?.number6;
+        Some(Vip {
+            policy: PolicyName(policy),
+            instance: Some(instance),
+            addr6: address6(mesh.space6()?, policy, number6, instance),
+            addr4: mesh
+                .space4()
+                .zip(number4)
+                .and_then(|(space, number)| space.encode(Name4::Vip { policy, number }))
+                .map(Into::into),
+        })
+    }
+
     /// Removes a service: quarantines its addresses and stops its instances.
     fn end_service(&mut self, name: &ServiceName) {
         let Some(service) = self.services.remove(name) else {

@@ -11,6 +11,8 @@ use crate::{
     world::{SHOP, World, facts, name, service},
 };
 
+mod multicluster;
+
 const WEB: &str = "shop/kubernetes/web";
 
 fn world() -> World {
@@ -57,6 +59,7 @@ fn export(world: &mut World, cluster: &str, target_port: u16) -> Outcome {
             endpoint: EndpointFact { addr6, addr4: None },
             is_ready: true,
             ports: None,
+            hostname: None,
         }],
         ..Export::default()
     };

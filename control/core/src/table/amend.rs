@@ -25,7 +25,7 @@ use crate::{
     base::BindingState,
     declared::Export,
     name::{Atom, Name, ServiceName},
-    report::{InstanceId, InstanceReport, Report},
+    report::{InstanceId, InstanceReport, Report, TerminatingPod},
 };
 
 #[cfg(test)]
@@ -173,8 +173,11 @@ impl<'a> LocalCluster<'a> {
         for instance in instances.filter(|it| self.assignments.contains_key(&it.id)) {
             let (node, service) = (&*instance.node, &*instance.id.service);
             let namespace = service.split('/').next().unwrap_or_default();
-            callers.insert((node, Caller::Service(service)));
-            callers.insert((node, Caller::Namespace(namespace)));
+            let earlier = instance.terminating.iter().map(|pod| &*pod.node);
+            for node in earlier.chain([node]) {
+                callers.insert((node, Caller::Service(service)));
+                callers.insert((node, Caller::Namespace(namespace)));
+            }
         }
         let clients = self.pods.clients.iter();
         for (namespace, nodes) in clients {
@@ -211,7 +214,11 @@ impl<'a> LocalCluster<'a> {
             return None;
         }
         let key = |it: &Backend| (it.instance, it.epoch);
-        let listed: BTreeMap<_, _> = service.backends.iter().map(|it| (key(it), it)).collect();
+        let (was_terminating, current): (Vec<&Backend>, Vec<&Backend>) = service
+            .backends
+            .iter()
+            .partition(|it| it.epoch == TerminatingPod::EPOCH);
+        let listed: BTreeMap<_, _> = current.into_iter().map(|it| (key(it), it)).collect();
         let mut replaced = BTreeSet::new();
         let mut own = Vec::new();
         for instance in instances.into_iter().flatten() {
@@ -223,11 +230,17 @@ impl<'a> LocalCluster<'a> {
             nodes.retain(|node, _| !self.pods.unlisted.contains(*node));
             let is_known = |it: &&Backend| nodes.values().any(|node| *node == it.node);
             replaced.extend(service.backends.iter().filter(is_known).map(key));
+            // The leads number the pods of a headless service.
+            let numbered = service.backends.iter().filter(is_known);
+            let numbered: BTreeMap<_, _> = numbered.map(|it| (it.addr6, it.instance)).collect();
             own.extend(export.pods.iter().filter_map(|pod| {
+                let backend = pod.backend(*nodes.get(&*pod.node)?);
+                let instance = numbered.get(&backend.addr6).copied();
                 let served = unnamed_ports(pod.ports.as_ref().unwrap_or(&export.ports));
                 Some(Backend {
                     ports: ports::if_other(served, &service.ports),
-                    ..pod.backend(*nodes.get(&*pod.node)?)
+                    instance: instance.unwrap_or(backend.instance),
+                    ..backend
                 })
             }));
         }
@@ -237,7 +250,41 @@ impl<'a> LocalCluster<'a> {
         let others = listed.iter().filter(|(key, _)| !replaced.contains(*key));
         let mut backends: Vec<_> = others.map(|(_, it)| (*it).clone()).chain(own).collect();
         backends.sort_by_key(key);
-        (!listed.into_values().eq(&backends)).then_some(backends)
+        let terminating = self.terminating(table, service, &was_terminating);
+        let is_same =
+            listed.into_values().eq(&backends) && was_terminating.into_iter().eq(&terminating);
+        backends.extend(terminating);
+        (!is_same).then_some(backends)
+    }
+
+    /// The terminating pods of a service: of `listed` those that are not known to be gone, then the cluster's others.
+    fn terminating(&self, table: &Table, service: &Service, listed: &[&Backend]) -> Vec<Backend> {
+        let instances = self.instances.get(&*service.name);
+        let mut slots = BTreeSet::new();
+        let mut own = BTreeMap::new();
+        for instance in instances.into_iter().flatten() {
+            slots.insert(instance.id.instance);
+            if !self.assignments.contains_key(&instance.id) {
+                continue;
+            }
+            for pod in &instance.terminating {
+                if let Some(node) = self.numbers.get(&*pod.node) {
+                    let mut backend = pod.backend(instance.id.instance, *node);
+                    backend.addr4 = table.mesh.prefix4.and(backend.addr4);
+                    own.insert(backend.addr6, backend);
+                }
+            }
+        }
+        let mut backends = Vec::new();
+        for &backend in listed {
+            let is_known = slots.contains(&backend.instance)
+                && self.numbers.values().any(|node| *node == backend.node);
+            if own.remove(&backend.addr6).is_some() || !is_known {
+                backends.push(backend.clone());
+            }
+        }
+        backends.extend(own.into_values());
+        backends
     }
 
     /// An instance as a backend. `listed` holds the leads' backends by slot and epoch.

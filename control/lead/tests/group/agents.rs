@@ -11,7 +11,7 @@ use std::{
 };
 
 use control_api::{
-    declared::{Addresses, GoalStates},
+    declared::{Addresses, GoalStates, Imports},
     http::{Binding, Cluster, List},
     stream::{Assignments, Call, FromAgent, Hello, LeadDoorClient, ResumePoint, ToAgent, Welcome},
 };
@@ -96,6 +96,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
         reason: String::new(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     }
 }
 
@@ -113,6 +114,7 @@ pub(crate) struct TestAgent {
     pub(crate) calls: Vec<Call>,
     pub(crate) addresses: Addresses,
     pub(crate) goals: GoalStates,
+    pub(crate) imports: Option<Imports>,
 }
 
 impl TestAgent {
@@ -184,6 +186,7 @@ impl TestAgent {
             calls: Vec::new(),
             addresses: Addresses::new(),
             goals: GoalStates::new(),
+            imports: None,
         };
         match agent.inbound.message().await? {
             Some(ToAgent::Welcome(welcome)) => Ok((agent, welcome)),
@@ -242,6 +245,7 @@ impl TestAgent {
                 ToAgent::Call(call) => self.calls.push(call),
                 ToAgent::Addresses(addresses) => self.addresses = addresses,
                 ToAgent::GoalStates(goals) => self.goals = goals,
+                ToAgent::Imports(imports) => self.imports = Some(imports),
             }
         }
         Ok(())

@@ -57,6 +57,29 @@ async fn a_cluster_exports_only_its_own_pods_and_only_in_shared_namespaces() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_gets_imports_only_when_it_asks_for_them() {
+    undisturbed(async || {
+        let mesh = TestMesh::start(&["a"]).await;
+        let mut agent = edge(&mesh).await?;
+        let export = json!({ "ports": [], "policies": [], "namespaces": [], "hosts": false, "pods": [], "multicluster": { "has_affinity": true } });
+        let mut exports = json!({ "services": { "bank/kubernetes/web": export, "shop/kubernetes/web": export }, "clients": {} });
+        agent.say(FromAgent::Exports(from_value(exports.clone()).unwrap())).await?;
+        agent.hear("the export", |it| it.addresses.values().any(Result::is_ok)).await?;
+        assert_eq!(agent.imports, None);
+
+        exports["wants_imports"] = json!(true);
+        agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+        agent.hear("the imports", |it| it.imports.is_some()).await?;
+        let imports = agent.imports.iter().flatten();
+        let imports: Vec<_> = imports.map(|(name, it)| format!("{name} {}", it.vip.policy)).collect();
+        assert_eq!(imports, ["shop/kubernetes/web sticky"]);
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_applies_goals_only_in_shared_namespaces_whatever_it_calls_them() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a"]).await;

@@ -1,9 +1,6 @@
 //! The loop that declares the cluster's own objects to the leads and writes their answers back.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use control_api::declared::{Addresses, Exports, Goals};
 use futures::{StreamExt, stream};
@@ -21,12 +18,16 @@ use tokio::{
 use super::{
     admission::Admission,
     attach::{PodInventory, ReplacementScope},
+    denials::Denials,
+    egress,
     exports::{self, NameEndpoints, Services},
     goals::{self, CachedGoal},
+    multicluster::{self, Multicluster},
     observed::{Mirror, follow},
     writes::{Kind, Write, WriteQueue, Writer},
 };
 use crate::{
+    config::KubernetesConfig,
     declared::{Answers, Declarations},
     driver::{AttachedPods, update},
 };
@@ -42,7 +43,6 @@ enum Change {
 
 pub(super) struct Controller {
     client: Client,
-    open: BTreeSet<String>,
     residents: watch::Receiver<PodInventory>,
     replacement: ReplacementScope,
     pub(super) attached: watch::Sender<Option<AttachedPods>>,
@@ -50,29 +50,29 @@ pub(super) struct Controller {
     exports: watch::Sender<Option<Exports>>,
     goals: watch::Sender<Option<Goals>>,
     services: Services,
+    multicluster: Multicluster,
     applications: Mirror<CachedGoal>,
 }
 
 impl Controller {
     pub(super) fn new(
         client: Client,
-        open: BTreeSet<String>,
         residents: watch::Receiver<PodInventory>,
-        evictable: BTreeSet<String>,
+        config: &KubernetesConfig,
     ) -> Self {
         Self {
             replacement: ReplacementScope {
                 system_namespace: client.default_namespace().to_owned(),
-                evictable,
+                may_evict: config.network.is_none(),
             },
             client,
-            open,
             residents,
             attached: watch::Sender::default(),
             answers: watch::Sender::default(),
             exports: watch::Sender::default(),
             goals: watch::Sender::default(),
             services: Services::default(),
+            multicluster: Multicluster::default(),
             applications: Mirror::default(),
         }
     }
@@ -98,8 +98,10 @@ impl Controller {
             ),
         ]);
         let mut endpoints = NameEndpoints::changes(client());
+        let mut multicluster = Multicluster::changes(&self.client);
         let (writer, mut queue) = (Writer::new(client()), WriteQueue::default());
         let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
+        let mut denials = Denials::default();
         let (mut due, mut earliest) = (None, Instant::now());
         loop {
             tokio::select! {
@@ -108,12 +110,13 @@ impl Controller {
                     Err(error) => tracing::warn!(%error, "a watch of the API server broke: what is known stays"),
                 },
                 Some(event) = endpoints.next() => self.services.endpoints.take(event),
+                Some(change) = multicluster.next() => self.multicluster.take(change),
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}
                 _ = answers.changed() => {}
                 () = sleep_until(due.unwrap_or(earliest).max(earliest)), if due.is_some() => {
-                    queue.set(self.round(), Instant::now());
-                    queue.flush(&writer).await;
+                    queue.set(denials.with_warnings(self.round()), Instant::now());
+                    denials.note(&queue.flush(&writer).await);
                     (due, earliest) = (queue.next_due(), Instant::now() + PACE);
                     continue;
                 }
@@ -131,9 +134,9 @@ impl Controller {
     }
 
     /// Declares only complete lists, because a partial list would withdraw the rest.
-    fn round(&self) -> Vec<Write> {
+    fn round(&mut self) -> Vec<Write> {
         let (residents, answers) = (self.residents.borrow(), self.answers.borrow());
-        let admission = || Admission::new(&self.open);
+        let admission = || Admission::new(&residents.open);
         let mut writes = Vec::new();
         if self.applications.is_complete {
             let goals =
@@ -142,19 +145,25 @@ impl Controller {
         }
         if let Some(attached) = &*self.attached.borrow()
             && self.services.is_complete()
+            && self.multicluster.is_settled()
         {
+            self.services.requests = self.multicluster.requests(&self.services, &residents);
             residents.review(attached, &self.replacement, &mut writes);
             let services = self
                 .services
                 .declare(&residents, attached, admission(), &mut writes);
             self.services
                 .publish(&services, &answers.addresses, &mut writes);
+            let declared = (&self.services, &services);
+            self.multicluster
+                .publish(declared, &residents, &answers, &mut writes);
             update(
                 &self.exports,
                 Some(Exports {
                     services,
                     clients: residents.clients(attached),
                     unlisted: residents.unlisted(attached),
+                    wants_imports: self.multicluster.is_served(),
                 }),
             );
         }
@@ -162,7 +171,7 @@ impl Controller {
     }
 }
 
-/// Removes the annotations, DNS names, published ports and finalizers that the agent wrote in a namespace. The agent must have ended.
+/// Removes the annotations, DNS names, imports, published ports, policy and finalizers that the agent wrote in a namespace. The agent must have ended.
 ///
 /// # Errors
 /// The first API error; the remaining writes are still attempted.
@@ -189,9 +198,10 @@ pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Erro
             .filter_map(|it| goals::goal(it).1.release()),
     );
     writes.extend(super::ports::removals(client, namespace).await?);
+    writes.extend(multicluster::removals(client, namespace).await?);
     let (writer, mut result) = (Writer::new(client.clone()), Ok(()));
     for write in &writes {
         result = result.and(writer.write(write).await);
     }
-    result
+    result.and(egress::remove_policy(client, namespace).await)
 }

@@ -11,7 +11,7 @@ use std::{
 use control_api::declared::Addresses;
 use control_core::{
     base::Vip,
-    declared::{Export, ExportedPod, exports_of},
+    declared::{Export, ExportedPod, ServiceExport, exports_of},
     goal::{Port, Protocol},
     name::{Name, ServiceName},
 };
@@ -37,6 +37,7 @@ use super::{
 use crate::driver::AttachedPods;
 
 mod endpoints;
+mod listeners;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,10 @@ pub(super) struct CachedService {
     created_s: i64,
     wish: Option<Export>,
     mistake: Option<String>,
+    /// The callers that it allows if only a ServiceExport asks for it, and the mistake in those annotations.
+    callers: (Export, Option<String>),
+    /// `None` if no ServiceExport can export it.
+    pub(super) importable: Option<ServiceExport>,
     backends: Backends,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
@@ -69,6 +74,8 @@ pub(super) struct CachedSlice {
     targets: BTreeMap<String, u16>,
     /// The UID of each pod, and its readiness.
     pods: Vec<(String, bool)>,
+    /// The possible DNS labels of each pod, by UID.
+    hostnames: BTreeMap<String, Vec<Name>>,
     /// Some endpoint names no pod.
     has_other_targets: bool,
     /// Kept only for the slices behind DNS names.
@@ -94,6 +101,8 @@ pub(super) fn service(service: &Service) -> (String, CachedService) {
             .map_or(0, |it| it.0.as_second()),
         wish,
         mistake,
+        callers: annotations::callers(metadata),
+        importable: spec::importable(&spec),
         backends: Backends::of(&spec),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
@@ -146,6 +155,9 @@ pub(super) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
             })
             .collect(),
         pods: slice.endpoints.iter().filter_map(pod).collect(),
+        hostnames: (slice.endpoints.iter())
+            .filter_map(|it| Some((pod(it)?.0, spec::hostnames(it))))
+            .collect(),
         has_other_targets: slice.endpoints.iter().any(|it| pod(it).is_none()),
         addresses: own.flat_map(|it| it.addresses.clone()).collect(),
         name_of,
@@ -159,6 +171,8 @@ pub(super) struct Services {
     pub(super) services: Mirror<CachedService>,
     pub(super) slices: Mirror<CachedSlice>,
     pub(super) endpoints: NameEndpoints,
+    /// The ServiceExports that count, by `NAMESPACE/NAME`.
+    pub(super) requests: BTreeMap<String, ServiceExport>,
 }
 
 impl Services {
@@ -184,29 +198,35 @@ impl Services {
         let mut asking: Vec<_> = self
             .services
             .known
-            .values()
-            .filter(|it| it.wish.is_some() || it.mistake.is_some())
+            .iter()
+            .map(|(key, it)| (it, self.requests.get(key)))
+            .filter(|(it, request)| it.wish.is_some() || it.mistake.is_some() || request.is_some())
             .collect();
-        asking.sort_by_key(|it| (it.vips.is_empty(), it.created_s));
+        asking.sort_by_key(|(it, request)| {
+            let since = request.map_or(it.created_s, |it| it.created_s);
+            (it.vips.is_empty(), since)
+        });
         let mut exports = BTreeMap::new();
-        for service in asking {
+        for (service, request) in asking {
             let object = &service.object;
             let warn = |reason, note| object.write(Op::Warn(reason, note));
-            writes.extend(
-                service
-                    .mistake
-                    .clone()
-                    .map(|it| warn("InvalidAnnotation", it)),
-            );
+            let mistake = request.and(service.callers.1.as_ref());
+            let mistake = service.mistake.as_ref().or(mistake);
+            writes.extend(mistake.map(|it| warn("InvalidAnnotation", it.clone())));
             let slices = slices
                 .remove(&(&object.namespace, &object.name))
                 .unwrap_or_default();
-            let Some(mut export) = service.wish.clone() else {
+            let Some(mut export) = service.wanted(request) else {
                 continue;
             };
             export.ports = service.ports.iter().map(|(_, it)| it.clone()).collect();
-            export.pods = service.pods(&slices, residents, attached);
+            let pods = service.pods(&slices, residents, attached);
+            export.pods = match request {
+                Some(_) => named(pods, &slices),
+                None => pods.into_values().collect(),
+            };
             writes.extend(service.backends.warning(object, &slices));
+            writes.extend(listeners::warnings(object, &export, attached));
             if export.ports.is_empty() {
                 writes.push(warn(
                     "NoPorts",
@@ -237,7 +257,9 @@ impl Services {
         let (mut unanswered, mut wanted) = (BTreeSet::new(), BTreeSet::new());
         for service in self.services.known.values() {
             let object = &service.object;
-            let name = service.name().filter(|it| exports.contains_key(it));
+            // A ServiceExport alone gives neither annotations nor names.
+            let name = service.wish.as_ref().and_then(|_| service.name());
+            let name = name.filter(|it| exports.contains_key(it));
             let vips = match name.map(|it| addresses.get(&it)) {
                 None => &[][..],
                 Some(Some(Ok(vips))) => vips,
@@ -348,6 +370,18 @@ fn manifest(object: &Object, owner: &Object) -> Value {
     }})
 }
 
+/// Gives each pod a DNS label of its own. A ready pod keeps a hostname that its predecessor has too.
+fn named(mut pods: BTreeMap<&String, ExportedPod>, slices: &[&CachedSlice]) -> Vec<ExportedPod> {
+    let mut by_readiness: Vec<_> = pods.iter_mut().collect();
+    by_readiness.sort_by_key(|(_, pod)| !pod.is_ready);
+    let mut taken = BTreeSet::new();
+    for (uid, pod) in by_readiness {
+        let names = slices.iter().filter_map(|it| it.hostnames.get(*uid));
+        pod.hostname = names.flatten().find(|it| taken.insert(*it)).cloned();
+    }
+    pods.into_values().collect()
+}
+
 impl CachedService {
     fn name(&self) -> Option<ServiceName> {
         Some(
@@ -356,15 +390,29 @@ impl CachedService {
         )
     }
 
-    /// Its attached pods, each once: a dual-stack Service has them in two slices.
-    fn pods(
+    /// The export that its annotations and its ServiceExport ask for, without ports and pods.
+    fn wanted(&self, request: Option<&ServiceExport>) -> Option<Export> {
+        let Some(request) = request else {
+            return self.wish.clone();
+        };
+        let mut export = self.wish.as_ref().unwrap_or(&self.callers.0).clone();
+        // A misspelt annotation must stay without policies, to keep its VIPs; the lead adds this one.
+        if self.wish.is_none() || !export.policies.is_empty() {
+            export.policies.insert(request.policy());
+        }
+        export.multicluster = Some(Box::new(request.clone()));
+        Some(export)
+    }
+
+    /// Its attached pods by UID: a dual-stack Service has them in two slices.
+    fn pods<'a>(
         &self,
-        slices: &[&CachedSlice],
+        slices: &[&'a CachedSlice],
         residents: &PodInventory,
         attached: &AttachedPods,
-    ) -> Vec<ExportedPod> {
+    ) -> BTreeMap<&'a String, ExportedPod> {
         let mut pods = BTreeMap::new();
-        for slice in slices {
+        for &slice in slices {
             let target = |(name, port): &(String, Port)| {
                 Some(Port {
                     target_port: *slice.targets.get(name)?,
@@ -390,12 +438,13 @@ impl CachedService {
                             endpoint: endpoint.clone(),
                             is_ready: *is_ready,
                             ports: ports.clone(),
+                            hostname: None,
                         },
                     );
                 }
             }
         }
-        pods.into_values().collect()
+        pods
     }
 
     fn annotate(&self, vips: &[Vip]) -> Option<Write> {

@@ -42,11 +42,14 @@ pub(super) enum Kind {
     Deployment,
     EndpointSlice,
     Endpoints,
+    HorizontalPodAutoscaler,
     MeshApplication,
     Namespace,
     Node,
     Pod,
     Service,
+    ServiceExport,
+    ServiceImport,
 }
 
 impl Kind {
@@ -55,11 +58,14 @@ impl Kind {
             Self::Deployment => ("apps", "v1", "Deployment"),
             Self::EndpointSlice => ("discovery.k8s.io", "v1", "EndpointSlice"),
             Self::Endpoints => ("", "v1", "Endpoints"),
+            Self::HorizontalPodAutoscaler => ("autoscaling", "v2", "HorizontalPodAutoscaler"),
             Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
             Self::Namespace => ("", "v1", "Namespace"),
             Self::Node => ("", "v1", "Node"),
             Self::Pod => ("", "v1", "Pod"),
             Self::Service => ("", "v1", "Service"),
+            Self::ServiceExport => ("multicluster.x-k8s.io", "v1beta1", "ServiceExport"),
+            Self::ServiceImport => ("multicluster.x-k8s.io", "v1beta1", "ServiceImport"),
         };
         ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
     }
@@ -107,6 +113,8 @@ pub(super) enum Op {
     Metadata(Value),
     /// A condition without a time of transition gets the time of the write.
     Status(crd::Status),
+    /// The same for any kind: a merge patch of its status.
+    StatusFields(Value),
     Delete,
     /// A pod's deletion within its disruption budget.
     Evict,
@@ -163,6 +171,17 @@ impl Writer {
                     .filter(|it| it.last_transition_time.is_empty())
                 {
                     it.last_transition_time = format!("{:.0}", Timestamp::now());
+                }
+                let patch = Patch::Merge(json!({ "status": status }));
+                api.patch_status(name, &params, &patch).await.map(drop)
+            }
+            Op::StatusFields(status) => {
+                let mut status = status.clone();
+                let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
+                for it in conditions.into_iter().flatten() {
+                    if it.is_object() && it["lastTransitionTime"].is_null() {
+                        it["lastTransitionTime"] = json!(format!("{:.0}", Timestamp::now()));
+                    }
                 }
                 let patch = Patch::Merge(json!({ "status": status }));
                 api.patch_status(name, &params, &patch).await.map(drop)

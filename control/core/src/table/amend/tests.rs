@@ -135,6 +135,82 @@ fn a_cut_off_cluster_gets_the_backends_and_links_that_the_leads_would_give_it() 
     }
 }
 
+/// Moves the web instance to the other node, and reports its earlier pod as terminating.
+fn evict(world: &mut World) -> (Report, TerminatingPod) {
+    let before = Edge::of(world).instance(WEB).clone();
+    restart(world, WEB, other);
+    let pod = TerminatingPod {
+        node: before.node,
+        endpoint: before.endpoint.unwrap(),
+    };
+    let mut report = world.agent("edge").cluster.report();
+    let mut instances = report.instances.iter_mut();
+    let web = instances.find(|it| it.id.service == WEB).unwrap();
+    web.terminating = vec![pod.clone()];
+    (report, pod)
+}
+
+fn log(world: &mut World, report: &Report) {
+    let cluster = name("edge");
+    let command = Command::Report {
+        session: world.kb.clusters[&cluster].session,
+        cluster,
+        report: Box::new(report.clone()),
+    };
+    world.one(command).unwrap();
+}
+
+#[test]
+fn a_terminating_pod_drains_until_it_is_gone_with_or_without_the_leads() {
+    let mut world = running(GOAL);
+    let stale = Edge::of(&world).tables;
+    let (report, pod) = evict(&mut world);
+    log(&mut world, &report);
+    let mut heard = Edge {
+        state: LocalState::of(&report),
+        ..Edge::of(&world)
+    };
+    for (node, table) in heard.amended() {
+        assert!(Arc::ptr_eq(&table, &heard.tables[&node]), "{table:?}");
+    }
+    let backends = heard.backends(WEB);
+    let states: Vec<_> = backends.iter().map(|it| it.state).collect();
+    assert_eq!(states, [BackendState::Ready, BackendState::Draining]);
+    assert_eq!(backends[1].addr6, pod.endpoint.addr6);
+    let mut cut_off = Edge {
+        tables: stale,
+        ..heard.clone()
+    };
+    assert_eq!(cut_off.backends(WEB), backends);
+
+    heard.instance(WEB).terminating.clear();
+    assert_eq!(heard.backends(WEB), backends[..1]);
+    let report = world.agent("edge").cluster.report();
+    log(&mut world, &report);
+    let tables = Edge::of(&world).tables;
+    let services = tables.values().flat_map(|it| &it.services);
+    assert!(services.flat_map(|it| &it.backends).eq(&backends[..1]));
+}
+
+#[test]
+fn the_node_of_a_terminating_pod_keeps_its_links_from_level_12() {
+    let both = "[{ from: client, to: web }, { from: web, to: client }]";
+    for (level, is_kept) in [(11, false), (12, true)] {
+        let mut world = World::new();
+        world.one(Command::RaiseLevel { level }).unwrap();
+        let goal = GOAL.replace("[{ from: client, to: web }]", both);
+        let port = "command: [client], ports: [{ name: http, port: 80, targetPort: 8080 }],";
+        world
+            .apply(&goal.replace("command: [client],", port))
+            .unwrap();
+        world.settle();
+        let (report, pod) = evict(&mut world);
+        log(&mut world, &report);
+        let table = project(&world.kb, &name("edge"), &pod.node).unwrap();
+        assert_eq!(table.services.iter().any(|it| it.name == CLIENT), is_kept);
+    }
+}
+
 #[test]
 fn a_backend_follows_its_instance_whatever_the_leads_heard_last() {
     for heard in [Phase::Ready, Phase::NotReady, Phase::Starting] {
@@ -246,6 +322,7 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
             },
             is_ready: true,
             ports: None,
+            hostname: None,
         }],
         ..Export::default()
     };

@@ -1,9 +1,13 @@
-//! The fields of a Service's spec that imply a policy, or that leave its VIPs without backends.
+//! The fields of a Service's spec that imply a policy, that an import repeats, or that leave its VIPs without backends.
 
 use std::time::Duration;
 
-use control_core::goal::PolicyName;
-use k8s_openapi::api::core::v1::ServiceSpec;
+use control_core::{
+    declared::{ServiceExport, ServicePort},
+    goal::PolicyName,
+    name::Name,
+};
+use k8s_openapi::api::{core::v1::ServiceSpec, discovery::v1::Endpoint};
 
 use super::{
     super::{
@@ -23,6 +27,45 @@ pub(super) fn policies(spec: &ServiceSpec) -> impl Iterator<Item = PolicyName> {
     .then_some("closest");
     let names = sticky.into_iter().chain(closest);
     names.map(|it| PolicyName::try_from(it.to_owned()).expect("the constants are policies"))
+}
+
+/// The Service's part of a ServiceExport; `None` for a type that cannot be exported.
+pub(super) fn importable(spec: &ServiceSpec) -> Option<ServiceExport> {
+    if spec.type_.as_deref() == Some("ExternalName") {
+        return None;
+    }
+    let ports = spec.ports.iter().flatten().filter_map(|it| {
+        Some(ServicePort {
+            name: it.name.clone().unwrap_or_default(),
+            protocol: it.protocol.as_deref().unwrap_or("TCP").to_owned(),
+            port: it.port.try_into().ok()?,
+            app_protocol: it.app_protocol.clone(),
+        })
+    });
+    let affinity = spec.session_affinity_config.as_ref();
+    Some(ServiceExport {
+        is_headless: spec.cluster_ip.as_deref() == Some("None"),
+        has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
+        ports: ports.collect(),
+        has_affinity: spec.session_affinity.as_deref() == Some("ClientIP"),
+        affinity_timeout_s: affinity.and_then(|it| it.client_ip.as_ref()?.timeout_seconds),
+        internal_traffic_policy: spec.internal_traffic_policy.clone(),
+        traffic_distribution: spec.traffic_distribution.clone(),
+        ..ServiceExport::default()
+    })
+}
+
+/// A pod's labels in the cluster's own DNS, the better first: its hostname, and its address with dashes.
+pub(super) fn hostnames(endpoint: &Endpoint) -> Vec<Name> {
+    let dashed = endpoint.addresses.first().map(|address| {
+        let dashed = address.replace(['.', ':'], "-");
+        match dashed.ends_with('-') {
+            true => format!("{dashed}0"),
+            false => dashed,
+        }
+    });
+    let names = endpoint.hostname.iter().chain(&dashed);
+    names.filter_map(|it| it.parse().ok()).collect()
 }
 
 /// The source of a Service's backends.
