@@ -1,5 +1,4 @@
-//! Calls to pods. The agent reads logs from the API server, forwards ports over the cluster's own network, and leaves
-//! exec to kubectl.
+//! Calls to pods. Logs and commands go through the API server, and forwarded ports over the cluster's own network.
 
 use std::{fmt, io};
 
@@ -7,7 +6,7 @@ use control_api::call::{ExecQuery, LogsQuery, PortForwardQuery};
 use control_core::report::InstanceId;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{instance_pods::InstancePod, logs::PodLogs};
+use super::{exec, instance_pods::InstancePod, logs::PodLogs};
 use crate::driver::{
     CallChannels, CallFuture, InstanceAccess,
     port_forward::{CONNECT_TIMEOUT, bridge, connect_error},
@@ -34,16 +33,9 @@ impl InstanceAccess for PodAccess {
         Box::pin(self.0.clone().stream(id.clone(), query, ends.to))
     }
 
-    fn exec(&self, id: &InstanceId, _: ExecQuery, _: CallChannels) -> CallFuture {
-        let pod = self.pod(id);
-        Box::pin(async move {
-            let InstancePod {
-                namespace, name, ..
-            } = pod?;
-            Err(format!(
-                "it is a pod on Kubernetes: use kubectl -n {namespace} exec {name}"
-            ))
-        })
+    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture {
+        let (client, pod) = (self.0.client.clone(), self.pod(id));
+        Box::pin(async move { exec::run(client, pod?, query, ends).await })
     }
 
     fn port_forward(

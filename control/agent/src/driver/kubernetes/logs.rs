@@ -23,7 +23,7 @@ use crate::{
 mod tests;
 
 /// Below the 10 s for which a lead waits for a call's first frame.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time in which a pod's status shows that its container has ended, with a wide margin.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause before the next request for the log of a container that has not started.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::{goals, pods, refuses, says};
+use super::{goals, pods, says};
 use crate::kubernetes::{
     cluster::{Cluster, wait},
     testbed::Testbed,
@@ -36,7 +36,7 @@ pub(super) fn show(bed: &Testbed) {
         },
     );
     bed.check(
-        "weft logs shows a pod's output, and weft exec names kubectl",
+        "weft logs shows a pod's output, and weft exec runs there",
         || logs(&bed.berlin),
     );
 }
@@ -92,10 +92,10 @@ pub(super) fn logs(cluster: &Cluster) -> Result<&'static str> {
             tail.lines().count() == 1 && !tail.contains("first"),
             "{tail}"
         );
-        refuses(
-            cluster.weft("exec shop/talker/one -- true", ""),
-            "use kubectl -n shop exec",
-        )
+        let (host, _) = wait(TIMEOUT, || {
+            cluster.weft("exec shop/talker/one -- hostname", "")
+        })?;
+        says(&host, "talker-one-").map(|()| "")
     });
     cluster.kubectl("-n shop delete meshapplication talker --ignore-not-found --wait=false")?;
     seen
