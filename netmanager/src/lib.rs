@@ -19,6 +19,7 @@ pub mod guard;
 pub mod install;
 pub mod janitor;
 pub mod links;
+mod listeners;
 pub mod metrics;
 pub mod observe;
 pub mod paths;

@@ -20,7 +20,13 @@ pub mod lifecycle;
 pub mod local;
 mod port_forward;
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery};
 pub use control_api::worker::{Families, State, Status};
@@ -63,6 +69,8 @@ pub struct NodePods {
     pub is_current: bool,
     /// The endpoints by their pods' UIDs.
     pub endpoints: BTreeMap<String, EndpointFact>,
+    /// TCP ports on which a pod listens at its other addresses only, by its IPv6 address in the mesh.
+    pub misbound_ports: BTreeMap<Ipv6Addr, BTreeSet<u16>>,
 }
 
 /// Sends a value, waking receivers only if it changed.
@@ -133,6 +141,11 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Opens these ports on every node and closes all others. The outcome appears in [`Driver::hosts`].
     fn publish(&self, _ports: &[Publication]) {}
+
+    /// The UIDs of the instances' pods that are being deleted; never older than [`Driver::statuses`].
+    fn terminating_pods(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// The external scheduler. With `None`, the agent chooses among its configured nodes.
     fn scheduler(&self) -> Option<Scheduler> {

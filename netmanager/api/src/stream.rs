@@ -105,6 +105,9 @@ pub struct Measured {
     /// Path MTUs below [`Measured::tunnel_mtu`], by node number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub path_mtu: BTreeMap<u32, u32>,
+    /// TCP ports on which a pod listens at its other addresses only, by [`Endpoint::addr6`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub misbound_ports: BTreeMap<Ipv6Addr, BTreeSet<u16>>,
 }
 
 fn is_zero(number: &u32) -> bool {

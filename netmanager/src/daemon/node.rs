@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings, conditions::ConditionsCache, monotonic, path_mtu::Paths,
-    prefixes::without_ipv4, traversal::Traversal, tunnels::TunnelHandle, wall_ms,
+    DaemonError, Settings, conditions::ConditionsCache, departed::without_departed, monotonic,
+    path_mtu::Paths, prefixes::without_ipv4, traversal::Traversal, tunnels::TunnelHandle, wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -28,6 +28,7 @@ use crate::{
     install::Chainer,
     janitor::{Census, Janitor, Limits},
     links::{Links, LinksError, NodeEndpointSpec},
+    listeners::Listeners,
     metrics::Gauges,
     observe::Names,
     plan::{Inputs, KernelState, NodeEndpoint, Op, Planner, Shortage, TunnelDevice},
@@ -96,6 +97,7 @@ pub(super) struct Node {
     pub(super) told: ConditionsCache,
     pub(super) probes: Option<(Probes, watch::Receiver<ProbeResults>)>,
     pub(super) paths: Paths,
+    pub(super) listeners: Listeners,
     pub(super) janitor: Janitor<FlowTable>,
     pub(super) accounts: FlowAccounts,
     pub(super) books: QuotaLedger,
@@ -180,6 +182,7 @@ impl Node {
             told: ConditionsCache::default(),
             probes: None,
             paths: Paths::new(parts.datapath.peers()?)?,
+            listeners: Listeners::start(parts.outbox.subscribe()),
             books: QuotaLedger::new(accounts.settled()?),
             pressed: BTreeSet::new(),
             deaths: parts.deaths.clone(),
@@ -396,7 +399,7 @@ impl Node {
         self.configure_paths();
         self.attach_programs(&endpoint)?;
         let inputs = Inputs {
-            table: &table,
+            table: &without_departed(&table, &self.attachments),
             node: &endpoint,
             pods: &self.attachments.pods(),
             sight: &self.sight,

@@ -114,6 +114,7 @@ impl Node {
             candidates: self.candidates(),
             tunnel_mtu: self.tunnel().map_or(0, |tunnel| tunnel.mtu),
             path_mtu: self.paths.narrow.borrow().clone(),
+            misbound_ports: self.listeners.misbound_ports(),
         };
         let hello = self.hello();
         let endpoints = self.attachments.endpoints();
