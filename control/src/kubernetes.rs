@@ -1,4 +1,4 @@
-//! `weft kubernetes`: the Helm chart's one-off jobs, which make `helm install` sufficient.
+//! `weft kubernetes`: the Helm chart's jobs, which make `helm install` sufficient.
 //!
 //! ```text
 //!  init  --> Secret weft-authority   the mesh's key: keep it, or move it out of the cluster
@@ -8,13 +8,14 @@
 //!            ConfigMap weft-authority  ca.crt, by which nodes know the agent
 //! ```
 //!
-//! A rerun keeps existing objects and creates the missing ones. `leave` runs before `helm uninstall` deletes the
-//! objects.
+//! A rerun keeps existing objects and creates the missing ones. `renew` runs daily, and `leave` before
+//! `helm uninstall` deletes the objects.
 
 mod leave;
+mod objects;
+mod renew;
 
 use std::{
-    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
@@ -23,25 +24,16 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::join::JoinString;
 use ipnet::Ipv4Net;
-use k8s_openapi::{
-    ByteString,
-    api::core::v1::{ConfigMap, Secret},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
-use kube::{Api, Client, api::PostParams};
-use netmanager_api::{
-    dial::HostPort,
-    identity::{Access, Role},
-};
+use kube::Client;
+use netmanager_api::identity::{Access, Role};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions};
 
-use self::leave::{Leave, Withdraw};
+use self::{
+    leave::{Leave, Withdraw},
+    objects::{ADMIN, AGENT, AUTHORITY, Contents, LEADS, Objects, read, write},
+    renew::Renew,
+};
 use crate::daemon::runtime;
-
-const AUTHORITY: &str = "weft-authority";
-const LEADS: &str = "weft-leads";
-const AGENT: &str = "weft-agent";
-const ADMIN: &str = "weft-admin";
 
 /// Prepares a Kubernetes cluster for the chart's other parts.
 #[derive(Debug, Subcommand)]
@@ -50,6 +42,8 @@ pub(crate) enum Kubernetes {
     Init(Init),
     /// Joins an existing mesh; the join string is read from a file.
     Join(Join),
+    /// Renews the certificates that `init` made, once they are due.
+    Renew(Renew),
     /// Removes every node from the mesh before the chart is uninstalled.
     Leave(Leave),
     /// Removes annotations, DNS names and finalizers from namespaces that are no longer open to Weft.
@@ -98,6 +92,7 @@ impl Kubernetes {
             match self {
                 Self::Init(init) => init.run(&client().await?).await,
                 Self::Join(join) => join.run(&client().await?).await,
+                Self::Renew(renew) => renew.run(&client().await?).await,
                 Self::Leave(leave) => leave.run(&client().await?).await,
                 Self::Withdraw(withdraw) => withdraw.run(&client().await?).await,
                 Self::Crd => {
@@ -111,9 +106,6 @@ impl Kubernetes {
         })
     }
 }
-
-/// Files by their names.
-type Contents = BTreeMap<String, Vec<u8>>;
 
 impl Init {
     /// Fails if the Secret of an earlier install lacks one of the leads.
@@ -232,94 +224,6 @@ impl Drop for Folder {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(path = %self.0.display(), %error, "keys are left in this folder");
         }
-    }
-}
-
-fn read(dir: &Path, prefix: &str) -> anyhow::Result<Contents> {
-    let mut files = Contents::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        files.insert(format!("{prefix}{name}"), fs::read(&path)?);
-    }
-    Ok(files)
-}
-
-fn write(dir: &Path, files: &Contents) -> anyhow::Result<()> {
-    use netmanager_api::identity::files::write_new;
-    fs::create_dir_all(dir)?;
-    for (name, content) in files {
-        ensure!(!name.contains('/'), "{name:?} is no file's name");
-        write_new(&dir.join(name), content, 0o600)?;
-    }
-    Ok(())
-}
-
-/// The objects of a namespace.
-struct Objects {
-    secrets: Api<Secret>,
-    maps: Api<ConfigMap>,
-}
-
-impl Objects {
-    fn new(client: &Client, namespace: &str) -> Self {
-        Self {
-            secrets: Api::namespaced(client.clone(), namespace),
-            maps: Api::namespaced(client.clone(), namespace),
-        }
-    }
-
-    async fn read(&self, name: &str) -> anyhow::Result<Option<Contents>> {
-        let secret = self.secrets.get_opt(name).await;
-        let secret = secret.with_context(|| format!("failed to read Secret {name}"))?;
-        Ok(secret.map(|secret| {
-            let data = secret.data.unwrap_or_default().into_iter();
-            data.map(|(name, ByteString(content))| (name, content))
-                .collect()
-        }))
-    }
-
-    async fn make(&self, name: &str, files: Contents) -> anyhow::Result<()> {
-        let data = files.into_iter();
-        let secret = Secret {
-            metadata: metadata(name),
-            data: Some(
-                data.map(|(name, content)| (name, ByteString(content)))
-                    .collect(),
-            ),
-            ..Secret::default()
-        };
-        let made = self.secrets.create(&PostParams::default(), &secret).await;
-        made.with_context(|| format!("failed to make Secret {name}"))?;
-        println!("made Secret {name}");
-        Ok(())
-    }
-
-    /// Publishes the authorities that verify the agent, and the addresses of leads outside this cluster.
-    async fn publish(&self, authorities: &str, leads: &[HostPort]) -> anyhow::Result<()> {
-        if self.maps.get_opt(AUTHORITY).await?.is_some() {
-            return Ok(());
-        }
-        let leads: Vec<_> = leads.iter().map(ToString::to_string).collect();
-        let data = [
-            ("ca.crt", authorities.to_owned()),
-            ("leads", leads.join(",")),
-        ];
-        let map = ConfigMap {
-            metadata: metadata(AUTHORITY),
-            data: Some(data.map(|(name, text)| (name.to_owned(), text)).into()),
-            ..ConfigMap::default()
-        };
-        let made = self.maps.create(&PostParams::default(), &map).await;
-        made.context("failed to make ConfigMap weft-authority")?;
-        Ok(())
-    }
-}
-
-fn metadata(name: &str) -> ObjectMeta {
-    ObjectMeta {
-        name: Some(name.to_owned()),
-        ..ObjectMeta::default()
     }
 }
 

@@ -85,8 +85,8 @@ spec:
             - lead
             - --name=$(NAME)
             - --data=/var/lib/weft
-            - --credentials=/etc/weft/lead
-            - --mesh=/etc/weft/lead/mesh.json
+            - --credentials=/etc/weft/leads/$(NAME)
+            - --mesh=/etc/weft/leads/$(NAME)/mesh.json
             - --listen={{ $family.any }}:7000
             # Its name may still lead to its last pod.
             - --advertise={{ printf $family.host "$(POD)" }}:7000
@@ -104,7 +104,7 @@ spec:
             - --relay-node-rate={{ . }}
             {{- end }}
             {{- end }}
-            {{- range ternary .Values.leads.share .Values.namespaces (hasKey .Values.leads "share") }}
+            {{- range include "weft.shares" . | fromJsonArray }}
             - --share={{ . }}
             {{- end }}
             {{- range $number := until (int .Values.leads.count) }}
@@ -120,7 +120,8 @@ spec:
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: data, mountPath: /var/lib/weft }
-            - { name: credentials, mountPath: /etc/weft/lead, subPathExpr: $(NAME), readOnly: true }
+            # No subPath: the kubelet would not bring renewed files there.
+            - { name: credentials, mountPath: /etc/weft/leads, readOnly: true }
             - { name: admin, mountPath: /etc/weft/admin, readOnly: true }
       volumes:
         - name: credentials

@@ -50,11 +50,13 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
         ("join=", "DAC_OVERRIDE]", 1),
         ("join=", "checksum/configuration: \"", 1),
         ("join=", "\"tolerationSeconds\":10", 2),
-        ("join=", "\"kubernetes.io/os\":\"linux\"", 5),
-        (PULL_SECRET, "[{\"name\":\"login\"}]", 6),
+        ("join=", "\"kubernetes.io/os\":\"linux\"", 6),
+        (PULL_SECRET, "[{\"name\":\"login\"}]", 7),
         ("node.nodeSelector.pool=mesh", "\"pool\":\"mesh\"", 2),
         ("leads.tolerations[0].key=mine", "\"key\":\"mine\"", 1),
         ("agent.priorityClassName=", "system-cluster-critical", 1),
+        ("join=", "kind: PodDisruptionBudget", 2),
+        ("agent.replicas=1", "kind: PodDisruptionBudget", 1),
         ("agent.resources.limits.memory=3Gi", "3Gi", 1),
         ("node.tunnelImage=other:1", "image: other:1", 1),
         ("node.tunnelImage=other:1", "OnDelete", 0),
@@ -65,12 +67,16 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
         ("ipFamily=IPv6", "--advertise=[$(POD)]:7000", 1),
         ("join=x,leads.addresses={a:1}", "--lead=a:1", 1),
         ("multusNetwork=weft", "--cni-unchain=", 1),
+        ("namespaces=all", "--share=*", 1),
+        ("join=", "seLinuxOptions: { type: spc_t }", 2),
+        ("node.seccompProfile=Unconfined", "Unconfined", 1),
         (PROXY, "checksum/proxy", 2),
         // helm upgrade --reuse-values leaves new values out.
         (OLD_VALUES, "priorityClassName: \"system-", 4),
     ] {
         has(bed, values, wanted, count)?;
     }
+    refuses(render(bed, "namespaces.matchLabels.a=b"), "leads.share")?;
     refuses(
         render(bed, "imagePullSecrets={login}"),
         "/imagePullSecrets/0",

@@ -1,0 +1,112 @@
+//! The chart's Secrets and its ConfigMap, as files.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use anyhow::{Context, ensure};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{ConfigMap, Secret},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use kube::{Api, Client, api::PostParams};
+use netmanager_api::dial::HostPort;
+
+pub(super) const AUTHORITY: &str = "weft-authority";
+pub(super) const LEADS: &str = "weft-leads";
+pub(super) const AGENT: &str = "weft-agent";
+pub(super) const ADMIN: &str = "weft-admin";
+
+/// Files by their names.
+pub(super) type Contents = BTreeMap<String, Vec<u8>>;
+
+pub(super) fn read(dir: &Path, prefix: &str) -> anyhow::Result<Contents> {
+    let mut files = Contents::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        files.insert(format!("{prefix}{name}"), fs::read(&path)?);
+    }
+    Ok(files)
+}
+
+pub(super) fn write(dir: &Path, files: &Contents) -> anyhow::Result<()> {
+    use netmanager_api::identity::files::write_new;
+    fs::create_dir_all(dir)?;
+    for (name, content) in files {
+        ensure!(!name.contains('/'), "{name:?} is no file's name");
+        write_new(&dir.join(name), content, 0o600)?;
+    }
+    Ok(())
+}
+
+/// The objects of a namespace.
+pub(super) struct Objects {
+    pub(super) secrets: Api<Secret>,
+    maps: Api<ConfigMap>,
+}
+
+impl Objects {
+    pub(super) fn new(client: &Client, namespace: &str) -> Self {
+        Self {
+            secrets: Api::namespaced(client.clone(), namespace),
+            maps: Api::namespaced(client.clone(), namespace),
+        }
+    }
+
+    pub(super) async fn read(&self, name: &str) -> anyhow::Result<Option<Contents>> {
+        let secret = self.secrets.get_opt(name).await;
+        let secret = secret.with_context(|| format!("failed to read Secret {name}"))?;
+        Ok(secret.map(|secret| {
+            let data = secret.data.unwrap_or_default().into_iter();
+            data.map(|(name, ByteString(content))| (name, content))
+                .collect()
+        }))
+    }
+
+    pub(super) async fn make(&self, name: &str, files: Contents) -> anyhow::Result<()> {
+        let data = files.into_iter();
+        let secret = Secret {
+            metadata: metadata(name),
+            data: Some(
+                data.map(|(name, content)| (name, ByteString(content)))
+                    .collect(),
+            ),
+            ..Secret::default()
+        };
+        let made = self.secrets.create(&PostParams::default(), &secret).await;
+        made.with_context(|| format!("failed to make Secret {name}"))?;
+        println!("made Secret {name}");
+        Ok(())
+    }
+
+    /// Publishes the authorities that verify the agent, and the addresses of leads outside this cluster.
+    pub(super) async fn publish(
+        &self,
+        authorities: &str,
+        leads: &[HostPort],
+    ) -> anyhow::Result<()> {
+        if self.maps.get_opt(AUTHORITY).await?.is_some() {
+            return Ok(());
+        }
+        let leads: Vec<_> = leads.iter().map(ToString::to_string).collect();
+        let data = [
+            ("ca.crt", authorities.to_owned()),
+            ("leads", leads.join(",")),
+        ];
+        let map = ConfigMap {
+            metadata: metadata(AUTHORITY),
+            data: Some(data.map(|(name, text)| (name.to_owned(), text)).into()),
+            ..ConfigMap::default()
+        };
+        let made = self.maps.create(&PostParams::default(), &map).await;
+        made.context("failed to make ConfigMap weft-authority")?;
+        Ok(())
+    }
+}
+
+fn metadata(name: &str) -> ObjectMeta {
+    ObjectMeta {
+        name: Some(name.to_owned()),
+        ..ObjectMeta::default()
+    }
+}
