@@ -268,6 +268,12 @@ impl Attachments {
         self.last_number = self.last_number.max(number);
     }
 
+    /// True if `number` is, or may have been, an endpoint's.
+    #[must_use]
+    pub fn has_given(&self, number: u32) -> bool {
+        number <= self.last_number
+    }
+
     /// After a loss of state, skips every number that this node can have used. Numbering restarts at the seconds since
     /// 2026, which is safe if the node attached fewer than one endpoint per second.
     pub fn begin_anew(&mut self, now_ms: u64) {

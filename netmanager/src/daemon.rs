@@ -40,6 +40,7 @@ use crate::{
 
 mod attach;
 mod conditions;
+mod departed;
 mod explain;
 mod node;
 mod path_mtu;

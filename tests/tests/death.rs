@@ -11,9 +11,12 @@ use std::{
     time::Duration,
 };
 
-use netmanager_api::table::{
-    BackendState::{Draining, Ready},
-    Table,
+use netmanager_api::{
+    cni::{Reply, Request},
+    table::{
+        BackendState::{Draining, Ready},
+        Table,
+    },
 };
 use weft_tests::{
     Stopwatch,
@@ -77,6 +80,35 @@ fn a_client_that_waits_is_reset_by_a_daemon_that_was_away_when_its_backend_died(
         .unwrap();
     let error = stream.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_released_pod_gets_no_flow_although_the_table_still_lists_it() {
+    let mut node = Node::start("left", &[]);
+    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
+    old.serve("old");
+    new.serve("new");
+    node.follow(&table(2, vec![old.backend(0, Ready)]));
+    let (mut stream, _) = call(&client.netns, VIP4).unwrap();
+    let both = vec![old.backend(0, Ready), new.backend(1, Ready)];
+    node.follow(&table(3, both));
+    let key = old.key.clone();
+    assert_eq!(node.ask(&Request::Release { key }), Reply::Done);
+    let only_the_other_answers = || {
+        for to in vips().repeat(16) {
+            assert_eq!(call(&client.netns, to).unwrap().1, "new");
+        }
+    };
+    only_the_other_answers();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(15)))
+        .unwrap();
+    let error = stream.read(&mut [0]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+    node.kill();
+    node.run_ready();
+    only_the_other_answers();
 }
 
 #[test]
