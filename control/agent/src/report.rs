@@ -225,6 +225,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         reason: reason.to_owned(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     }
 }
 

@@ -86,6 +86,7 @@ mod tests {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

@@ -93,7 +93,7 @@ pub(crate) fn known_state(report: &Report, statuses: &Statuses, nodes: &Nodes) -
         let lacks_it = |node: &Node| node.has_listed && node.endpoint(&it.id).is_none();
         match statuses.get(&it.id).and_then(|it| nodes.get(&it.node)) {
             Some(node) => node.has_listed,
-            None => nodes.values().all(lacks_it),
+            None => !it.terminating.is_empty() || nodes.values().all(lacks_it),
         }
     };
     let mut state = LocalState::of(report);

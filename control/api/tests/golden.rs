@@ -150,6 +150,7 @@ fn a_report_has_a_golden_file() {
         reason: String::new(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     };
     let refused = InstanceReport {
         id: id(5),
@@ -159,6 +160,7 @@ fn a_report_has_a_golden_file() {
         reason: "no node has that".to_owned(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     };
     let changes = Changes {
         nodes: BTreeMap::new(),

@@ -38,7 +38,7 @@ use crate::{
     placement::Decision,
     publish::Publishers,
     quota::Quota,
-    report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase},
+    report::{ClusterFacts, EndpointFact, InstanceId, NodeReport, Phase, TerminatingPod},
     secret::Secrets,
     security::Security,
     table::Revision,
@@ -354,6 +354,9 @@ pub struct Binding {
     pub digest: Atom,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<Box<PullTime>>,
+    /// As last reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terminating: Vec<TerminatingPod>,
 }
 
 impl Binding {

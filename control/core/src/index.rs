@@ -553,6 +553,11 @@ impl BindingSummary {
             if kb.takes_room(binding) {
                 *load = load.plus(Load::of(&binding.template.requests));
             }
+            // Their nodes keep the service's peers and links.
+            for pod in &binding.terminating {
+                let place = (binding.cluster.clone(), pod.node.as_str().into());
+                bound.places.entry(place).or_default();
+            }
             bound.is_draining |= matches!(binding.state, BindingState::Draining { .. });
             if let Some(endpoint) = &binding.endpoint
                 && binding.state != BindingState::Stopping

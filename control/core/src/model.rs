@@ -196,6 +196,7 @@ impl Cluster {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

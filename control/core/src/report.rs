@@ -8,6 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use netmanager_table::{Backend, BackendState};
 pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
@@ -182,6 +183,37 @@ pub struct InstanceReport {
     pub exit_code: Option<i32>,
     #[serde(default, skip_serializing_if = "ImageStatus::is_default")]
     pub image: ImageStatus,
+    /// Its earlier pods that still finish their requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terminating: Vec<TerminatingPod>,
+}
+
+/// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TerminatingPod {
+    pub node: String,
+    pub endpoint: EndpointFact,
+}
+
+impl TerminatingPod {
+    /// The most that count for one instance.
+    pub const MAX_PER_INSTANCE: usize = 8;
+    /// The epoch of such a pod in a table. No binding has it, so its flows never count as those of a migration's source.
+    pub(crate) const EPOCH: u64 = 0;
+
+    /// The pod as a backend of slot `instance`, on the node with number `node`.
+    pub(crate) fn backend(&self, instance: u32, node: u32) -> Backend {
+        Backend {
+            instance,
+            epoch: Self::EPOCH,
+            node,
+            addr6: self.endpoint.addr6,
+            addr4: self.endpoint.addr4,
+            state: BackendState::Draining,
+            unready: false,
+            ports: None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -21,6 +21,7 @@ fn instance(phase: Phase) -> InstanceReport {
         reason: String::new(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     }
 }
 

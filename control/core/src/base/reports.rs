@@ -66,6 +66,7 @@ impl KnowledgeBase {
                 reason: binding.reason.to_string(),
                 exit_code: None,
                 image: self.reported_image(&slot, binding),
+                terminating: binding.terminating.clone(),
             })
         };
         let report = Report {
@@ -259,6 +260,7 @@ impl KnowledgeBase {
         let is_unready = |_: &Slot, _, it: &Binding| {
             it.phase == Phase::NotReady
                 || it.state == BindingState::Stopping
+                || !it.terminating.is_empty()
                 || (lists_starting && it.phase == Phase::Starting)
         };
         for (slot, _) in self.bindings_in(cluster, is_unready) {
@@ -382,6 +384,10 @@ impl KnowledgeBase {
         };
         let now = self.log_time_ms;
         let migrating = self.migrating(&slot).is_some();
+        let terminating = match self.supports(Feature::TerminatingPods) {
+            true => &report.terminating[..],
+            false => &[],
+        };
         let binding = self
             .slots
             .get_mut(&slot)
@@ -399,7 +405,8 @@ impl KnowledgeBase {
             return;
         }
         let changed = (binding.phase, &*binding.node, &binding.endpoint)
-            != (report.phase, &*report.node, &report.endpoint);
+            != (report.phase, &*report.node, &report.endpoint)
+            || binding.terminating != terminating;
         let is_refused = report.phase == Phase::Refused;
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
@@ -411,6 +418,7 @@ impl KnowledgeBase {
             }
             binding.node = (&*report.node).into();
             binding.endpoint.clone_from(&report.endpoint);
+            binding.terminating = terminating.to_vec();
             binding.reason = (&*report.reason).into();
         }
         self.report_image(&slot, report);
@@ -527,6 +535,7 @@ impl KnowledgeBase {
         binding.enter(Phase::Starting, now);
         binding.node = Atom::default();
         binding.endpoint = None;
+        binding.terminating.clear();
         self.touch_service(&slot.service, Touch::Backends);
         self.mark(ObjectKey::Binding(slot.clone(), epoch));
     }

@@ -583,6 +583,7 @@ impl KnowledgeBase {
             endpoint: None,
             digest: Atom::default(),
             pull: None,
+            terminating: Vec::new(),
         };
         self.put_binding(slot, epoch, binding);
         // No table shows it before it has an endpoint.

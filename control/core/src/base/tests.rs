@@ -560,6 +560,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         reason: String::new(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     };
     let report = Report {
         nodes: BTreeMap::new(),

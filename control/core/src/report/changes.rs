@@ -115,6 +115,7 @@ mod tests {
                     reason: String::new(),
                     exit_code: None,
                     image: Default::default(),
+                    terminating: Vec::new(),
                 })
                 .collect(),
         })

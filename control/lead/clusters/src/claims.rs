@@ -17,7 +17,7 @@ use control_core::{
     host::HostFacts,
     image::ImageStatus,
     name::Name,
-    report::Report,
+    report::{Report, TerminatingPod},
 };
 
 mod host;
@@ -161,6 +161,20 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         if host::confine_image(&mut instance.image) {
             left_out.push(format!("{} has a malformed digest", instance.id.service));
         }
+        let most = match base.supports(Feature::TerminatingPods) {
+            true => TerminatingPod::MAX_PER_INSTANCE,
+            false => 0,
+        };
+        instance.terminating.truncate(most);
+        let service = &instance.id.service;
+        instance.terminating.retain(|pod| {
+            let addr4 = pod.endpoint.addr4;
+            let claim = claims.addr6(&pod.node, pod.endpoint.addr6).err();
+            let claim = claim.or_else(|| claims.addr4(&pod.node, addr4?).err());
+            let is_kept = claim.is_none();
+            left_out.extend(claim.map(|claim| format!("a pod of {service} ends at {claim}")));
+            is_kept
+        });
         let Some(endpoint) = &mut instance.endpoint else {
             continue;
         };
@@ -209,6 +223,7 @@ mod tests {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         }
     }
 
@@ -252,6 +267,32 @@ mod tests {
         let before = own.clone();
         assert_eq!(confine(&base, &edge(), &mut own), Vec::<String>::new());
         assert_eq!(own, before);
+    }
+
+    #[test]
+    fn terminating_pods_are_few_at_their_own_nodes_and_not_logged_before_their_level() {
+        let mut base = base();
+        report(&mut base, &["n1", "n2"], 100);
+        let number = base.clusters[&edge()].nodes["n1"].number;
+        let on = |node: &str| TerminatingPod {
+            node: node.to_owned(),
+            endpoint: EndpointFact {
+                addr6: format!("fd00:1:2:0:0:{number:x}:0:2").parse().unwrap(),
+                addr4: None,
+            },
+        };
+        for (level, pods, kept) in [
+            (12, vec![on("n1"), on("n2")], 1),
+            (12, vec![on("n1"); 100], TerminatingPod::MAX_PER_INSTANCE),
+            (11, vec![on("n1")], 0),
+        ] {
+            base.level = level;
+            let mut said = Report::default();
+            said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
+            said.instances[0].terminating = pods;
+            confine(&base, &edge(), &mut said);
+            assert_eq!(said.instances[0].terminating, vec![on("n1"); kept]);
+        }
     }
 
     #[test]

@@ -360,6 +360,7 @@ spec:
                 reason: String::new(),
                 exit_code: None,
                 image: Default::default(),
+                terminating: Vec::new(),
             }
         };
         let report = Report {
@@ -586,6 +587,7 @@ spec:
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         };
         let command = Command::Report {
             cluster: edge(),

@@ -37,6 +37,7 @@ fn command() -> impl Strategy<Value = Command> {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

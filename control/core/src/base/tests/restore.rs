@@ -123,6 +123,7 @@ impl RestoredMesh {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         };
         Self {
             to: to.clone(),

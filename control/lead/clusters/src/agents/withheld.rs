@@ -94,6 +94,7 @@ fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
         reason: reason.clone(),
         exit_code: None,
         image: Default::default(),
+        terminating: Vec::new(),
     }));
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report

@@ -107,6 +107,7 @@ impl Mesh {
                     reason: String::new(),
                     exit_code: None,
                     image: Default::default(),
+                    terminating: Vec::new(),
                 })
             };
             let report = Box::new(Report {

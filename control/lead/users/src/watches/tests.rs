@@ -211,6 +211,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
             reason: String::new(),
             exit_code: None,
             image: Default::default(),
+            terminating: Vec::new(),
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);
