@@ -46,6 +46,9 @@ pub(crate) struct ServiceArgs {
     /// The VIP policy used to call other services.
     #[arg(long, default_value = "balanced")]
     pub(crate) policy: String,
+    /// The time that each answer takes, milliseconds.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) delay_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

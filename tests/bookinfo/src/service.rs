@@ -10,6 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
@@ -107,6 +108,9 @@ async fn answer(
     State(service): State<Arc<Service>>,
     ConnectInfo(LocalAddress(address)): ConnectInfo<LocalAddress>,
 ) -> (StatusCode, [(HeaderName, &'static str); 1], Json<Answer>) {
+    if service.args.delay_ms > 0 {
+        tokio::time::sleep(Duration::from_millis(service.args.delay_ms)).await;
+    }
     let results = match service.calls {
         Calls::Nobody => vec![],
         Calls::Ratings => vec![service.call("ratings", "ratings").await],

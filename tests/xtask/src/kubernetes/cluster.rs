@@ -82,6 +82,11 @@ impl Cluster {
         self.script("forward.sh", &[protocol, &port, &node_port])
     }
 
+    /// Ends a node and starts it again with only its disk; does not wait for its kubelet.
+    pub(super) fn reboot(&self, node: &str) -> Result<()> {
+        self.script("reboot.sh", &[node])
+    }
+
     /// Sets the router's public link `up` or `down`.
     pub(super) fn set_uplink(&self, state: &str) -> Result<()> {
         let mut command = Command::new("ip");

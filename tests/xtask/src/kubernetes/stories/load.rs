@@ -1,4 +1,4 @@
-//! Requests at a fixed rate from the pod `client` in berlin, each on a connection of its own.
+//! Requests at a fixed rate from a pod, each on a connection of its own.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     demo::mesh::vip,
     kubernetes::{
-        cluster::wait,
+        cluster::{Cluster, wait},
         testbed::{PATIENCE, Testbed},
     },
 };
@@ -28,51 +28,98 @@ pub(super) fn address(bed: &Testbed, service: &str) -> Result<String> {
     ))
 }
 
-/// Runs `story` while each service gets so many requests a second, and claims that none failed.
+/// Fails unless one request from a pod to a service of the sample application is answered.
+pub(super) fn once(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
+    let said = cluster.exec(pod, &format!("bookinfo client --count 1 --within 10 {url}"))?;
+    let summary: Value = serde_json::from_str(&said)?;
+    ensure!(summary["failed"] == 0, "{url}: {}", summary["failures"]);
+    Ok(())
+}
+
+/// `bookinfo load` in a pod, in the background: it outlives the API server and containerd.
+pub(super) struct Load<'a> {
+    cluster: &'a Cluster,
+    pod: &'a str,
+    file: String,
+    pid: String,
+}
+
+impl<'a> Load<'a> {
+    /// `name` is unique in the pod, and `options` end with the URL.
+    pub(super) fn start(
+        cluster: &'a Cluster,
+        pod: &'a str,
+        name: &str,
+        options: &str,
+    ) -> Result<Self> {
+        let file = format!("/tmp/load-{name}");
+        let script = format!("bookinfo load --seconds 900 {options} >{file} 2>&1 & echo $!");
+        let pid = cluster.exec(pod, &script)?.trim().to_owned();
+        Ok(Self {
+            cluster,
+            pod,
+            file,
+            pid,
+        })
+    }
+
+    /// Sends no further request.
+    pub(super) fn stop(&self) -> Result<()> {
+        let script = format!("kill {}", self.pid);
+        self.cluster.exec(self.pod, &script).map(drop)
+    }
+
+    /// Waits for the requests that were under way at the stop, and returns the counts of all.
+    pub(super) fn sum(&self) -> Result<Value> {
+        let script = format!("grep '\"sum\"' {}", self.file);
+        let (line, _) = wait(PATIENCE, || self.cluster.exec(self.pod, &script))?;
+        let mut line: Value = serde_json::from_str(&line).context("the load's sum")?;
+        Ok(line["sum"].take())
+    }
+}
+
+/// Describes a load's sum; an error if a request failed or none was answered.
+pub(super) fn none_failed(sum: &Value) -> Result<String> {
+    ensure!(
+        sum["failed"] == 0 && sum["ok"] != 0,
+        "{} of them: {}, first {}",
+        sum["failed"],
+        sum["failures"],
+        sum["first_failures"][0]
+    );
+    Ok(format!(
+        "{} answered, the slowest in {} ms",
+        sum["ok"], sum["slowest_ms"]
+    ))
+}
+
+/// Runs `story` while each service gets so many requests a second from the pod `client` in berlin, and claims that none
+/// failed.
 pub(super) fn under(
     bed: &Testbed,
     loads: &[(&str, u32)],
     story: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    let mut pids = Vec::new();
+    let mut running = Vec::new();
     for (number, (service, rate)) in loads.iter().enumerate() {
         let form = if *service == BOOKS {
             "bookinfo"
         } else {
             "text"
         };
-        // In the background: it outlives the API server and containerd.
-        let script = format!(
-            "bookinfo load --answers {form} --rate {rate} --within 10 --seconds 900 'http://{}' >/tmp/load{number} 2>&1 & echo $!",
+        let options = format!(
+            "--answers {form} --rate {rate} --within 10 'http://{}'",
             address(bed, service)?
         );
-        pids.push(bed.berlin.exec("client", &script)?.trim().to_owned());
+        let name = number.to_string();
+        running.push(Load::start(&bed.berlin, "client", &name, &options)?);
     }
     story()?;
-    bed.berlin
-        .exec("client", &format!("kill {}", pids.join(" ")))?;
-    for (number, (service, rate)) in loads.iter().enumerate() {
+    running.iter().try_for_each(Load::stop)?;
+    for ((service, rate), load) in loads.iter().zip(&running) {
         bed.check(
             &format!("no request to {service} failed, at {rate} a second"),
-            || {
-                let (line, _) = wait(PATIENCE, || {
-                    bed.berlin
-                        .exec("client", &format!("grep '\"sum\"' /tmp/load{number}"))
-                })?;
-                let sum =
-                    serde_json::from_str::<Value>(&line).context("the load's sum")?["sum"].take();
-                ensure!(
-                    sum["failed"] == 0 && sum["ok"] != 0,
-                    "{} of them: {}, first {}",
-                    sum["failed"],
-                    sum["failures"],
-                    sum["first_failures"][0]
-                );
-                Ok(format!(
-                    "{} answered, the slowest in {} ms",
-                    sum["ok"], sum["slowest_ms"]
-                ))
-            },
+            || none_failed(&load.sum()?),
         );
     }
     Ok(())

@@ -19,6 +19,19 @@ pub(super) fn idle(name: &str, node: &str) -> Value {
                 "resources": { "requests": { "cpu": "10m" } } }] } })
 }
 
+/// The same with `net1`, whatever the namespace says.
+pub(super) fn attached(name: &str, node: &str) -> Value {
+    let mut pod = idle(name, node);
+    pod["metadata"]["annotations"] = json!({ "weft.dev/attach": "true" });
+    pod
+}
+
+/// True if the first container is ready, and the pod is not being deleted.
+pub(super) fn is_ready(pod: &Value) -> bool {
+    pod["status"]["containerStatuses"][0]["ready"] == true
+        && pod["metadata"]["deletionTimestamp"].is_null()
+}
+
 /// Starts pods and waits until they are ready.
 pub(super) fn start(cluster: &Cluster, pods: &[Value]) -> Result<()> {
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string();
@@ -35,10 +48,7 @@ pub(in crate::kubernetes) fn ready(
     count: usize,
 ) -> Result<BTreeSet<String>> {
     let pods = cluster.list(&format!("pods -l {labels}"))?;
-    let ready = pods.iter().filter(|it| {
-        it["status"]["containerStatuses"][0]["ready"] == true
-            && it["metadata"]["deletionTimestamp"].is_null()
-    });
+    let ready = pods.iter().filter(|it| is_ready(it));
     let names: BTreeSet<_> = ready
         .map(|it| text(&it["metadata"], "name").to_owned())
         .collect();
