@@ -122,7 +122,7 @@ impl TermFiles {
 pub(crate) struct Acquired {
     /// A time before the request that took it.
     sent: Instant,
-    /// The node of the previous holder, if that one fell silent.
+    /// The node of the previous holder, if it fell silent together with that one.
     pub(crate) silent_node: Option<String>,
 }
 
@@ -230,7 +230,7 @@ impl Election {
             }
             self.status.send_modify(|it| it.takeover = Some(sent));
             self.write(lease).await?;
-            let silent_node = previous.and_then(|pod| peers.other_node_of(&pod));
+            let silent_node = previous.and_then(|pod| peers.silent_node_of(&pod));
             return Ok(Ok(Acquired { sent, silent_node }));
         }
         if step == Step::Probe {

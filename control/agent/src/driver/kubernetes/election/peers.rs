@@ -49,8 +49,10 @@ impl Peers<'_> {
         staying.filter_map(address).collect()
     }
 
-    /// The node of a pod, unless this pod runs there too.
-    pub(super) fn other_node_of(&self, name: &str) -> Option<String> {
+    /// The node of a silent holder, unless it is known to live: this pod runs there, or its kubelet has reported the
+    /// holder as unready. Kubernetes itself does so for a dead node only long after a takeover.
+    pub(super) fn silent_node_of(&self, name: &str) -> Option<String> {
+        self.find(name).filter(|pod| is_ready(pod))?;
         let node_of = |name: &str| self.find(name)?.spec.as_ref()?.node_name.clone();
         node_of(name).filter(|node| Some(node) != node_of(self.own).as_ref())
     }

@@ -173,8 +173,20 @@ fn the_holder_asks_only_pods_that_can_take_over() {
     let peers = Peers { own: "a", pods };
     assert_eq!(peers.standbys(), [SocketAddr::from(([10, 0, 0, 2], 7102))]);
     assert_eq!(peers.older_agent(), None);
-    assert_eq!(peers.other_node_of("b").as_deref(), Some("n2"));
-    assert_eq!(peers.other_node_of("d"), None);
+}
+
+#[test]
+fn the_node_of_a_crashed_holder_is_still_waited_for() {
+    let pods = vec![
+        pod("a", 1, |_| {}),
+        pod("unplugged", 2, |_| {}),
+        pod("crashed", 3, make_unready),
+        pod("beside", 1, |_| {}),
+    ];
+    let peers = Peers { own: "a", pods };
+    assert_eq!(peers.silent_node_of("unplugged").as_deref(), Some("n2"));
+    assert_eq!(peers.silent_node_of("crashed"), None);
+    assert_eq!(peers.silent_node_of("beside"), None);
 }
 
 #[test]
