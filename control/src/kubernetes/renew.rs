@@ -3,7 +3,7 @@
 //! No lead may sign those of leads and users. Each Secret changes in one write; the kubelets bring it to the pods, whose
 //! programs reload it without a restart.
 
-use std::{path::Path, time::SystemTime};
+use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -12,7 +12,7 @@ use kube::{
     Client,
     api::{Patch, PatchParams},
 };
-use netmanager_api::identity::{CertificateInfo, files::Files};
+use netmanager_api::identity::{CertificateInfo, Role, files::Files};
 use serde_json::json;
 use weft_lead::authority::rotation;
 
@@ -28,6 +28,9 @@ pub(crate) struct Renew {
     /// The namespace of the Secrets.
     #[arg(long, value_name = "NAMESPACE")]
     namespace: String,
+    /// This cluster's name.
+    #[arg(long, value_name = "NAME")]
+    cluster: String,
     /// Also renew certificates that are not yet in the last third of their lifetime.
     #[arg(long)]
     force: bool,
@@ -42,8 +45,13 @@ impl Renew {
             false => u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?,
         };
         let mut failures = Vec::new();
-        for name in [LEADS, AGENT, ADMIN] {
-            if let Err(error) = renew_secret(&objects, name, authority.as_ref(), now_ms).await {
+        let agent = Role::Agent {
+            cluster: self.cluster.clone(),
+        };
+        // The agent may write its own Secret, so a certificate there proves no identity.
+        for (name, role) in [(LEADS, None), (AGENT, Some(&agent)), (ADMIN, None)] {
+            let renewal = renew_secret(&objects, name, role, authority.as_ref(), now_ms);
+            if let Err(error) = renewal.await {
                 failures.push(format!("Secret {name} is not renewed: {error:#}"));
             }
         }
@@ -55,12 +63,13 @@ impl Renew {
 async fn renew_secret(
     objects: &Objects,
     name: &str,
+    role: Option<&Role>,
     authority: Option<&Contents>,
     now_ms: u64,
 ) -> anyhow::Result<()> {
     // The init Job has not made it yet, or the admin keeps that certificate elsewhere.
     let secret = objects.read(name).await?.unwrap_or_default();
-    let changes = renewed(&secret, authority, now_ms)?;
+    let changes = renewed(&secret, role, authority, now_ms)?;
     if changes.is_empty() {
         println!("nothing is due in Secret {name}");
         return Ok(());
@@ -75,9 +84,10 @@ async fn renew_secret(
     Ok(())
 }
 
-/// The new files of a Secret. It has one holder, or several whose files begin with `NAME.`.
+/// The new files of a Secret. It has one holder, or several whose files begin with `NAME.`. With `role`, no other is signed.
 fn renewed(
     secret: &Contents,
+    role: Option<&Role>,
     authority: Option<&Contents>,
     now_ms: u64,
 ) -> anyhow::Result<Contents> {
@@ -93,9 +103,15 @@ fn renewed(
         let dir = tempfile::tempdir()?;
         let (holder, ca) = (dir.path().join("holder"), dir.path().join("ca"));
         write(&holder, &own)?;
-        if !is_due(&holder, now_ms)? {
+        let shown = CertificateInfo::of_file(&holder.join(CERTIFICATE))?;
+        if !is_due(&shown, now_ms) {
             continue;
         }
+        ensure!(
+            role.is_none_or(|it| *it == shown.identity.role),
+            "{prefix}{CERTIFICATE} names {}, which is not this cluster's agent: delete the Secret, and run helm upgrade",
+            shown.identity
+        );
         let authority = authority.with_context(|| {
             format!(
                 "{prefix}{CERTIFICATE} is due, and there is no Secret {AUTHORITY} with the mesh's key: \
@@ -123,15 +139,14 @@ fn renewed(
 }
 
 /// True in the last third of a certificate's lifetime, and after it. The agent renews one that a lead signed.
-fn is_due(holder: &Path, now_ms: u64) -> anyhow::Result<bool> {
-    let shown = CertificateInfo::of_file(&holder.join(CERTIFICATE))?;
+fn is_due(shown: &CertificateInfo, now_ms: u64) -> bool {
     let lifetime_ms = shown.expires_ms.saturating_sub(shown.issued_ms);
-    Ok(!shown.is_signed_by_a_lead() && now_ms >= shown.expires_ms - lifetime_ms / 3)
+    !shown.is_signed_by_a_lead() && now_ms >= shown.expires_ms - lifetime_ms / 3
 }
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::{Access, Credentials, Role};
+    use netmanager_api::identity::{Access, Credentials};
     use weft_lead::authority::{self, MeshOptions};
 
     use super::*;
@@ -173,9 +188,13 @@ mod tests {
     #[test]
     fn every_lead_gets_a_new_certificate_and_issuer_in_the_last_third_or_after_expiry() {
         let [ca, leads, _] = secrets();
-        assert!(renewed(&leads, Some(&ca), in_days(240)).unwrap().is_empty());
+        assert!(
+            renewed(&leads, None, Some(&ca), in_days(240))
+                .unwrap()
+                .is_empty()
+        );
         for day in [245, 400] {
-            let changes = renewed(&leads, Some(&ca), in_days(day)).unwrap();
+            let changes = renewed(&leads, None, Some(&ca), in_days(day)).unwrap();
             assert_eq!(changes.len(), 2 * RENEWED.len(), "{:?}", changes.keys());
             for (file, content) in &changes {
                 assert_ne!(&leads[file], content, "{file}");
@@ -187,24 +206,39 @@ mod tests {
     fn the_admin_stays_the_admin() {
         let [ca, _, mut admin] = secrets();
         let before = identity(&admin);
-        let changes = renewed(&admin, Some(&ca), in_days(300)).unwrap();
+        let changes = renewed(&admin, None, Some(&ca), in_days(300)).unwrap();
         assert!(changes.keys().eq([CERTIFICATE, KEY]));
         admin.extend(changes);
         assert_eq!(identity(&admin), before);
     }
 
     #[test]
+    fn the_agents_secret_gets_no_certificate_of_another_role() {
+        let [ca, leads, admin] = secrets();
+        let agent = Role::Agent {
+            cluster: "berlin".to_owned(),
+        };
+        for planted in [leads, admin] {
+            let error = renewed(&planted, Some(&agent), Some(&ca), in_days(300)).unwrap_err();
+            let error = error.to_string();
+            assert!(error.contains("not this cluster's agent"), "{error}");
+        }
+    }
+
+    #[test]
     fn the_key_is_missed_only_when_a_certificate_is_due() {
         let [_, leads, _] = secrets();
-        assert!(renewed(&leads, None, in_days(1)).unwrap().is_empty());
-        let error = renewed(&leads, None, in_days(300)).unwrap_err().to_string();
+        assert!(renewed(&leads, None, None, in_days(1)).unwrap().is_empty());
+        let error = renewed(&leads, None, None, in_days(300))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("no Secret weft-authority"), "{error}");
     }
 
     #[test]
     fn a_key_that_the_holders_do_not_trust_signs_nothing() {
         let ([_, leads, _], [other, ..]) = (secrets(), secrets());
-        let error = renewed(&leads, Some(&other), in_days(300)).unwrap_err();
+        let error = renewed(&leads, None, Some(&other), in_days(300)).unwrap_err();
         assert!(error.to_string().contains("does not trust"), "{error}");
     }
 }

@@ -41,7 +41,7 @@ spec:
             - name: renew
               image: {{ .Values.image }}
               imagePullPolicy: {{ .Values.imagePullPolicy }}
-              command: [weft, kubernetes, renew, "--namespace={{ $namespace }}"]
+              command: [weft, kubernetes, renew, "--namespace={{ $namespace }}", "--cluster={{ .Values.cluster }}"]
               resources: {{ .Values.jobResources | default dict | toJson }}
               securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
 {{- end }}
