@@ -100,6 +100,10 @@ pub(super) fn upgrade(bed: &Testbed) -> Result<()> {
         let changed = bed.berlin.helm(&format!("{line} --set leads.count=5"));
         refuses(changed, "leads.count is 5")
     });
+    bed.check("Helm warns that renewal lacks the mesh's key", || {
+        let notes = bed.berlin.helm("get notes weft -n weft-system")?;
+        says(&notes, "weft-authority is not in the cluster").map(|()| "")
+    });
     bed.check("the upgrade made no second key for the mesh", || {
         bed.berlin.kubectl(
             "-n weft-system wait --for=condition=Complete job -l app.kubernetes.io/name=weft-init",
