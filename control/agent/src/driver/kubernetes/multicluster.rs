@@ -207,9 +207,15 @@ impl Multicluster {
             };
             conditions::publish(export, &facts, writes);
         }
-        if self.is_served() && self.slices.is_complete {
+        if self.imports.objects.is_complete && self.slices.is_complete {
+            // With one CRD the leads send no imports, and a VIP that stayed could come to name another service.
+            let none = BTreeMap::new();
+            let wanted = match self.is_served() {
+                true => answers.imports.as_ref(),
+                false => self.exports.is_absent.then_some(&none),
+            };
             let known = (&self.imports.objects.known, &self.slices.known);
-            imports::publish(known, residents, answers.imports.as_ref(), writes);
+            imports::publish(known, residents, wanted, writes);
         }
     }
 }

@@ -258,6 +258,17 @@ fn an_import_converges_outlives_the_leads_and_goes_with_its_last_export() {
 }
 
 #[test]
+fn imports_go_with_the_crd_of_exports() {
+    let mut cluster = Cluster::new();
+    cluster.answer("shop", import());
+    assert_eq!(cluster.apply().len(), 1);
+    let kind = Kind::ServiceExport;
+    cluster.multicluster.take(Change { kind, event: None });
+    let ops: Vec<_> = cluster.round().1.into_iter().map(|it| it.op).collect();
+    assert_eq!(ops, [Op::Delete]);
+}
+
+#[test]
 fn another_controllers_import_and_its_export_are_left_alone() {
     let mut cluster = Cluster::new();
     cluster.export(&json!({ "ports": [{ "port": 80 }] }));
