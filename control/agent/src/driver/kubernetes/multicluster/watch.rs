@@ -38,6 +38,7 @@ pub(super) fn changes(client: &Client, slice_label: &'static str) -> BoxStream<'
             labels,
             events: None,
             is_absent: false,
+            was_listed: false,
         };
         stream::unfold(watch, |mut watch| async move {
             let change = watch.next().await?;
@@ -59,6 +60,7 @@ struct OptionalWatch {
     events: Option<BoxStream<'static, Result<Event<DynamicObject>, watcher::Error>>>,
     /// The absence is reported, and no list has come since.
     is_absent: bool,
+    was_listed: bool,
 }
 
 impl OptionalWatch {
@@ -76,12 +78,14 @@ impl OptionalWatch {
                 Ok(Event::Init) if self.is_absent => continue,
                 Ok(event) => {
                     self.is_absent = false;
+                    self.was_listed |= matches!(event, Event::InitDone);
                     let event = Some(Box::new(event));
                     return Some(Change { kind, event });
                 }
                 Err(error) => error,
             };
-            if !is_absence(&error) {
+            let is_absence = is_missing(&error) || (is_forbidden(&error) && !self.was_listed);
+            if !is_absence {
                 tracing::warn!(?kind, %error, "a watch of the API server broke: what is known stays");
                 continue;
             }
@@ -94,11 +98,17 @@ impl OptionalWatch {
     }
 }
 
-/// A forbidden list counts, so that a role without these kinds does not hold up the annotated Services. kube logs it.
-fn is_absence(error: &watcher::Error) -> bool {
+/// A forbidden first list counts as absence, so that a role without these kinds does not hold up the annotated Services. A
+/// later one does not: an API server that starts may refuse anything, and all exports would lose their VIPs.
+fn is_forbidden(error: &watcher::Error) -> bool {
+    matches!(error, watcher::Error::InitialListFailed(Error::Api(status)) if status.code == 403)
+}
+
+fn is_missing(error: &watcher::Error) -> bool {
     match error {
-        watcher::Error::InitialListFailed(Error::Api(status)) => matches!(status.code, 403 | 404),
-        watcher::Error::WatchStartFailed(error) => is_not_found(error),
+        watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error) => {
+            is_not_found(error)
+        }
         watcher::Error::WatchError(status) => status.code == 404,
         _ => false,
     }
