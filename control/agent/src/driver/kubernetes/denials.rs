@@ -4,20 +4,21 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     request::{is_rbac_denial, rbac_remedy},
-    writes::{Object, Op, Write},
+    writes::{Kind, Object, Op, Write},
 };
 
 /// Helm may start the agent before it has made all RoleBindings.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The existing objects that the agent may not write.
+/// The existing objects that the agent may not write, and the imports, for which it writes no existing object.
 #[derive(Debug, Default)]
 pub(super) struct Denials(BTreeSet<Object>);
 
 impl Denials {
     pub(super) fn note(&mut self, outcomes: &[(Object, Result<(), String>)]) {
         for (object, outcome) in outcomes {
-            if !object.uid.is_empty() && outcome.as_ref().is_err_and(|it| is_rbac_denial(it)) {
+            let takes_event = !object.uid.is_empty() || object.kind == Kind::ServiceImport;
+            if takes_event && outcome.as_ref().is_err_and(|it| is_rbac_denial(it)) {
                 self.0.insert(object.clone());
             }
         }
@@ -38,7 +39,23 @@ impl Denials {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::writes::Kind, *};
+    use super::*;
+
+    #[test]
+    fn an_import_that_cannot_be_made_has_a_warning() {
+        let import = Object {
+            kind: Kind::ServiceImport,
+            namespace: "shop".to_owned(),
+            name: "web".to_owned(),
+            uid: String::new(),
+        };
+        let wanted = vec![import.write(Op::Apply(serde_json::Value::Null))];
+        let denied = r#"User "a" cannot patch resource "serviceimports" in API group "x""#;
+        let mut denials = Denials::default();
+        denials.note(&[(import, Err(denied.to_owned()))]);
+        let writes = denials.with_warnings(wanted);
+        assert!(matches!(writes[1].op, Op::Warn("Forbidden", _)));
+    }
 
     #[test]
     fn an_object_has_a_warning_for_as_long_as_its_denied_write_is_wanted() {
