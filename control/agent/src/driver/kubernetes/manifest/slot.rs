@@ -70,6 +70,16 @@ impl Slot {
         let Some(first) = runtime.local_volumes().next() else {
             return Ok(None);
         };
+        // A slot stays with its claim even if that never gets a volume, and leads of 0.1 would move it here without its
+        // data. So a goal file that was written for hosts stays on them.
+        let is_described = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
+        if !runtime.local_volumes().any(is_described) {
+            return Err(format!(
+                "volumes.{}.size: there is none, and a Kubernetes cluster makes claims only on request: add one, as in \
+                 size: 1Gi, or keep the service out by its constraints",
+                first.name
+            ));
+        }
         // The leads would start its successor beside it.
         if !runtime.has_exclusive_volume() {
             return Err(format!(

@@ -54,6 +54,7 @@ pub(in super::super) fn with_claim() -> Run {
     let mut run = run();
     let volume = json!({ "name": "data", "mount_path": "/data" });
     run.runtime.volumes = vec![serde_json::from_value(volume).unwrap()];
+    run.runtime.volumes[0].size = Some(Bytes::new(1 << 30));
     run
 }
 

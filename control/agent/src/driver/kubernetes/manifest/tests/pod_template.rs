@@ -65,6 +65,16 @@ fn a_templates_affinity_adds_to_the_goals() {
 }
 
 #[test]
+fn a_volume_without_size_or_class_is_left_to_hosts() {
+    let mut run = with_claim();
+    run.runtime.volumes[0].size = None;
+    let refusal = of(&run).unwrap_err();
+    assert!(refusal.starts_with("volumes.data.size:"), "{refusal}");
+    run.runtime.volumes[0].storage_class = Some("fast".to_owned());
+    assert_eq!(of(&run).unwrap().slot().unwrap().claims[0].storage(), "1Gi");
+}
+
+#[test]
 fn each_slot_mounts_its_own_claim_and_spreads_from_the_others() {
     let [first, second] = ["0", "1"].map(|instance| {
         let mut run = with_claim();

@@ -44,7 +44,7 @@ fn memory() -> impl Strategy<Value = String> {
 fn extras() -> impl Strategy<Value = Value> {
     let volume = (name(), memory(), 0..3_u8).prop_map(|(name, size, kind)| match kind {
         0 => json!({ "name": name, "emptyDir": {} }),
-        1 => json!({ "name": name }),
+        1 => json!({ "name": name, "size": size }),
         _ => json!({ "name": name, "size": size, "storageClassName": "fast" }),
     });
     let template = json!({ "metadata": { "labels": { "team": "a" } }, "spec": {
