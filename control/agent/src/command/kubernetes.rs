@@ -31,7 +31,8 @@ pub(super) async fn run(
         state: args.state.clone(),
         lease: kubernetes.run_dir.join(lease::FILE),
     };
-    let election = Election::open(bind(settings.listen).await?, files).await?;
+    let listener = bind(settings.listen).await?;
+    let election = Election::open(listener, settings.listen.ip(), files).await?;
     let work = async {
         let waiting = stand_by(&election, &args, &config.cluster);
         let Some(acquired) = shutdown.run_until_cancelled(waiting).await.transpose()? else {

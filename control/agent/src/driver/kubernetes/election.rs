@@ -19,6 +19,7 @@ mod timers;
 use std::{
     convert::Infallible,
     fs, io,
+    net::IpAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -129,6 +130,7 @@ pub(crate) struct Acquired {
 /// One pod's part in the election.
 pub(crate) struct Election {
     name: String,
+    listen: IpAddr,
     leases: Api<Lease>,
     slices: Api<EndpointSlice>,
     pods: Store<Pod>,
@@ -139,9 +141,10 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    /// Starts the watches, and answers the kubelet and the other agents on `listener`.
+    /// Starts the watches, and answers the kubelet and the other agents on `listener`, which is bound to `listen`.
     pub(crate) async fn open(
         listener: TcpListener,
+        listen: IpAddr,
         files: TermFiles,
     ) -> Result<Self, ElectionError> {
         let name = nix::unistd::gethostname().map_err(ElectionError::Hostname)?;
@@ -157,6 +160,7 @@ impl Election {
         tasks.spawn(watch_releases(leases.clone(), released.clone()));
         Ok(Self {
             name: name.to_string_lossy().into_owned(),
+            listen,
             leases,
             slices: Api::default_namespaced(client),
             pods,
@@ -215,7 +219,7 @@ impl Election {
         let takeover = candidate.takeover();
         self.status.send_modify(|it| it.takeover = takeover);
         let peers = self.peers();
-        if peers.slice().is_none() {
+        if peers.slice(self.listen).is_none() {
             return Ok(Err(format!("pod {} is starting or ending", self.name)));
         }
         if let Some(older) = peers.older_agent() {
@@ -308,7 +312,7 @@ impl Election {
     pub(crate) async fn publish(&self, mut is_serving: watch::Receiver<bool>) -> Infallible {
         let mut is_failing = false;
         loop {
-            let slice = self.peers().slice();
+            let slice = self.peers().slice(self.listen);
             let mut pause = REPUBLISH_INTERVAL;
             if let Some(slice) = slice {
                 let written = async { Ok(put(&self.slices, peers::SLICE, &slice).await?) };

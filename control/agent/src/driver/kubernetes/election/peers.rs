@@ -58,10 +58,14 @@ impl Peers<'_> {
     }
 
     /// The EndpointSlice that leads to this pod, and is deleted with it; `None` while the pod has no address or terminates.
-    pub(super) fn slice(&self) -> Option<Value> {
+    /// The chart gives `listen` the Service's family, which a dual-stack pod's first address need not have.
+    pub(super) fn slice(&self, listen: IpAddr) -> Option<Value> {
         let pod = self.find(self.own);
         let pod = pod.filter(|it| it.metadata.deletion_timestamp.is_none())?;
-        let (address, uid) = (ip(pod)?, pod.metadata.uid.as_ref()?);
+        let listed = pod.status.as_ref()?.pod_ips.iter().flatten();
+        let mut addresses = listed.filter_map(|it| it.ip.parse::<IpAddr>().ok());
+        let address = addresses.find(|it| it.is_ipv4() == listen.is_ipv4());
+        let (address, uid) = (address.or(ip(pod))?, pod.metadata.uid.as_ref()?);
         let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
         let ports = SERVICE_PORTS.iter().filter_map(|name| {
             Some(json!({ "name": name, "port": port(pod, name)?, "protocol": "TCP" }))

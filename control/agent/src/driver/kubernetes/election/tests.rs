@@ -207,7 +207,7 @@ fn the_service_leads_to_the_holder_alone_and_never_to_a_terminating_pod() {
     let pods = vec![pod("a", 1, make_unready), pod("b", 2, terminate)];
     let slice = |own| {
         let pods = pods.clone();
-        Peers { own, pods }.slice()
+        Peers { own, pods }.slice(IpAddr::from([0_u8; 4]))
     };
     assert_eq!(slice("b"), None);
     let slice = slice("a").unwrap();
@@ -216,6 +216,19 @@ fn the_service_leads_to_the_holder_alone_and_never_to_a_terminating_pod() {
     assert_eq!(slice["endpoints"], json!([endpoint]));
     assert_eq!(slice["ports"][1]["port"], 7101);
     assert_eq!(slice["metadata"]["ownerReferences"][0]["uid"], "uid-a");
+}
+
+#[test]
+fn a_dual_stack_holder_publishes_the_address_of_the_services_family() {
+    let pods = vec![pod("a", 1, |it| {
+        it["status"]["podIPs"] = json!([{ "ip": "10.0.0.1" }, { "ip": "fd00::1" }]);
+    })];
+    let peers = Peers { own: "a", pods };
+    for (listen, family, address) in [("0.0.0.0", "IPv4", "10.0.0.1"), ("::", "IPv6", "fd00::1")] {
+        let slice = peers.slice(listen.parse().unwrap()).unwrap();
+        assert_eq!(slice["addressType"], family);
+        assert_eq!(slice["endpoints"][0]["addresses"], json!([address]));
+    }
 }
 
 #[tokio::test]
