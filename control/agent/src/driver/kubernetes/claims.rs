@@ -40,10 +40,10 @@ pub(super) struct CachedClaim {
     pub(super) is_terminating: bool,
 }
 
-/// An event about a claim. Of one claim's, the greatest is the latest warning.
+/// An event about a claim or a StatefulSet. Of one object's, the greatest is the latest warning.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClaimEvent {
-    claim_uid: String,
+    object_uid: String,
     is_warning: bool,
     time: Option<Time>,
     message: String,
@@ -92,12 +92,18 @@ fn capacity(claim: &PersistentVolumeClaim) -> Option<Bytes> {
 pub(super) fn event(event: &Event) -> (String, ClaimEvent) {
     let message = event.message.as_deref().unwrap_or_default();
     let cached = ClaimEvent {
-        claim_uid: event.involved_object.uid.clone().unwrap_or_default(),
+        object_uid: event.involved_object.uid.clone().unwrap_or_default(),
         is_warning: event.type_.as_deref() == Some("Warning"),
         time: event.last_timestamp.clone(),
         message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned(),
     };
     (event.metadata.uid.clone().unwrap_or_default(), cached)
+}
+
+/// The message of an object's latest warning, or else of its latest event.
+pub(super) fn latest_message<'a>(events: &'a Mirror<ClaimEvent>, uid: &str) -> Option<&'a str> {
+    let own = events.known.values().filter(|it| it.object_uid == uid);
+    own.max().map(|it| it.message.as_str())
 }
 
 impl CachedClaim {
@@ -115,8 +121,7 @@ impl CachedClaim {
         if self.capacity.is_some() {
             return None;
         }
-        let own = events.known.values().filter(|it| it.claim_uid == self.uid);
-        let why = own.max().map(|it| format!(": {}", it.message));
+        let why = latest_message(events, &self.uid).map(|it| format!(": {it}"));
         Some(format!(
             "claim {} is pending{}",
             self.name,

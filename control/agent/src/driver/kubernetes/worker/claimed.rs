@@ -19,7 +19,7 @@ use super::{
         actions::Failure,
         backoff::Backoff,
         claims::{self, CachedClaim, ClaimEvent},
-        fleet::{Order, Plan, Pod, PodInstanceStatus},
+        fleet::{InstanceKey, Order, Plan, Pod, PodInstanceStatus},
         manifest::{MANAGED_BY, MANAGER, set_name},
         observed::{Mirror, follow, follow_by},
         request::AT_ONCE,
@@ -35,6 +35,7 @@ pub(in super::super) enum ClaimedChange {
     Set(Box<Event<StatefulSet>>),
     Claim(Box<Event<PersistentVolumeClaim>>),
     ClaimEvent(Box<Event<ObjectEvent>>),
+    Refusal(Box<Event<ObjectEvent>>),
 }
 
 pub(super) fn changes(
@@ -43,7 +44,13 @@ pub(super) fn changes(
     let own = format!("{MANAGED_BY}={MANAGER}");
     // A claim's status does not say why it is pending.
     let events = watcher::Config::default().fields("involvedObject.kind=PersistentVolumeClaim");
+    // Nor does a StatefulSet's say why it has no pod.
+    let refusals =
+        watcher::Config::default().fields("reason=FailedCreate,involvedObject.kind=StatefulSet");
     let all = [
+        follow_by(Api::all(client.clone()), refusals, |it| {
+            ClaimedChange::Refusal(Box::new(it))
+        }),
         follow(Api::all(client.clone()), &own, |it| {
             ClaimedChange::Set(Box::new(it))
         }),
@@ -62,6 +69,8 @@ pub(super) struct ClaimedCache {
     sets: Mirror<Option<CachedSet>>,
     claims: Mirror<Option<CachedClaim>>,
     events: Mirror<ClaimEvent>,
+    /// The API server's refusals of StatefulSets' pods.
+    refusals: Mirror<ClaimEvent>,
 }
 
 impl ClaimedCache {
@@ -70,6 +79,7 @@ impl ClaimedCache {
             ClaimedChange::Set(event) => self.sets.take(*event, slots::cached),
             ClaimedChange::Claim(event) => self.claims.take(*event, claims::cached),
             ClaimedChange::ClaimEvent(event) => self.events.take(*event, claims::event),
+            ClaimedChange::Refusal(event) => self.refusals.take(*event, claims::event),
         }
     }
 
@@ -77,11 +87,23 @@ impl ClaimedCache {
         self.sets.is_complete && self.claims.is_complete
     }
 
-    /// Puts a pending claim before the reason of an instance that has no node yet.
+    /// The API server's last reason for refusing an instance's pod: a quota, Pod Security or a webhook.
+    fn refusal(&self, service: &ServiceName, instance: InstanceKey) -> Option<&str> {
+        let key = format!("{}/{}", service.namespace, set_name(service, instance.0));
+        let set = self.sets.known.get(&key)?.as_ref();
+        let set = set.filter(|it| it.service == *service && it.instance == instance)?;
+        claims::latest_message(&self.refusals, &set.state.uid)
+    }
+
+    /// Quotes the refusal of an instance's pod, and puts a pending claim before the reason of one that has no node yet.
     fn explain(&self, service: &ServiceName, order: &Order, standing: &mut PodInstanceStatus) {
         let Order::Run(manifest) = order else { return };
-        let mut wanted = manifest.slot().into_iter().flat_map(|it| &it.claims);
-        let pending = wanted.find_map(|claim| {
+        let Some(slot) = manifest.slot() else { return };
+        let refusal = self.refusal(service, (slot.instance, slot.epoch));
+        if let Some(refusal) = refusal.filter(|_| standing.pod.is_none()) {
+            refusal.clone_into(&mut standing.reason);
+        }
+        let pending = slot.claims.iter().find_map(|claim| {
             let key = format!("{}/{}", service.namespace, claim.name);
             self.claims.known.get(&key)?.as_ref()?.pending(&self.events)
         });
@@ -281,6 +303,46 @@ impl Worker {
                     return;
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::{
+        super::super::manifest::{Attach, Manifest, Profile, tests::with_claim},
+        *,
+    };
+
+    #[test]
+    fn an_instance_without_a_pod_quotes_the_refusal_of_its_own_set() {
+        let service: ServiceName = "shop/web/front".parse().unwrap();
+        let manifest =
+            Manifest::of(&service, &with_claim(), &Attach::Chained, Profile::Standard).unwrap();
+        let mut set = manifest.stateful_set(&service, manifest.slot().unwrap(), 1);
+        set["metadata"]["uid"] = json!("own");
+        let mut cache = ClaimedCache::default();
+        let set = Event::Apply(from_value(set).unwrap());
+        cache.take(ClaimedChange::Set(Box::new(set)));
+        let order = Order::Run(manifest);
+        for (about, pod, wanted) in [
+            ("other", None, ""),
+            ("own", None, "exceeded quota"),
+            ("own", Some("pod".to_owned()), ""),
+        ] {
+            let event = json!({ "metadata": { "uid": about }, "involvedObject": { "uid": about }, "message": "exceeded quota" });
+            let event = Event::Apply(from_value(event).unwrap());
+            cache.take(ClaimedChange::Refusal(Box::new(event)));
+            let mut standing = PodInstanceStatus {
+                state: State::Starting,
+                node: String::new(),
+                reason: String::new(),
+                pod,
+            };
+            cache.explain(&service, &order, &mut standing);
+            assert_eq!(standing.reason, wanted, "{about}");
         }
     }
 }
