@@ -62,8 +62,8 @@ impl Peers<'_> {
     pub(super) fn slice(&self, listen: IpAddr) -> Option<Value> {
         let pod = self.find(self.own);
         let pod = pod.filter(|it| it.metadata.deletion_timestamp.is_none())?;
-        let listed = pod.status.as_ref()?.pod_ips.iter().flatten();
-        let mut addresses = listed.filter_map(|it| it.ip.parse::<IpAddr>().ok());
+        let pod_ips = pod.status.as_ref()?.pod_ips.iter().flatten();
+        let mut addresses = pod_ips.filter_map(|it| it.ip.parse::<IpAddr>().ok());
         let address = addresses.find(|it| it.is_ipv4() == listen.is_ipv4());
         let (address, uid) = (address.or(ip(pod))?, pod.metadata.uid.as_ref()?);
         let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
