@@ -2,26 +2,48 @@
 //!
 //! No lead may sign those of leads and users. Each Secret changes in one write; the kubelets bring it to the pods, whose
 //! programs reload it without a restart.
+//!
+//! A new certificate escapes the revocation of the old one, so the job asks the leads for their list first.
 
-use std::time::SystemTime;
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use control_api::http::{List, Revocation};
 use k8s_openapi::ByteString;
 use kube::{
     Client,
     api::{Patch, PatchParams},
 };
-use netmanager_api::identity::{CertificateInfo, Role, files::Files};
+use netmanager_api::{
+    dial::HostPort,
+    identity::{Access, CertificateInfo, Revoked, Role, files::Files},
+};
+use rustls::{
+    RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, UnixTime, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
 use serde_json::json;
-use weft_lead::authority::rotation;
+use weft_lead::authority::{issue, rotation};
 
 use super::objects::{ADMIN, AGENT, AUTHORITY, Contents, LEADS, Objects, read, write};
+use crate::client::{ApiRequest, Leads};
 
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 /// A holder's own files; only leads have an issuer. `ca.crt` stays as it is.
 const RENEWED: [&str; 4] = [CERTIFICATE, KEY, "issuer.crt", "issuer.key"];
+/// The port of the Service `weft-leads`.
+const LEAD_PORT: u16 = 7000;
+/// The pause between requests to leads that are about to load new certificates, and the number of those requests.
+const PAUSE: Duration = Duration::from_secs(10);
+const TRIES: usize = 18;
 
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
@@ -48,31 +70,90 @@ impl Renew {
         let agent = Role::Agent {
             cluster: self.cluster.clone(),
         };
+        let mut revoked = self.revocations(authority.as_ref()).await;
         // The agent may write its own Secret, so a certificate there proves no identity.
         for (name, role) in [(LEADS, None), (AGENT, Some(&agent)), (ADMIN, None)] {
-            let renewal = renew_secret(&objects, name, role, authority.as_ref(), now_ms);
-            if let Err(error) = renewal.await {
-                failures.push(format!("Secret {name} is not renewed: {error:#}"));
+            let renewal = renew_secret(
+                &objects,
+                name,
+                role,
+                authority.as_ref(),
+                revoked.as_ref(),
+                now_ms,
+            )
+            .await;
+            match renewal {
+                // Leads whose certificates had expired answer once their kubelets have brought the new ones.
+                Ok(true) if name == LEADS => {
+                    for _ in 0..TRIES {
+                        let Err(error) = &revoked else { break };
+                        println!("waiting for the leads' revocations: {error:#}");
+                        tokio::time::sleep(PAUSE).await;
+                        revoked = self.revocations(authority.as_ref()).await;
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => failures.push(format!("Secret {name} is not renewed: {error:#}")),
             }
         }
         ensure!(failures.is_empty(), "{}", failures.join("\n"));
         Ok(())
     }
+
+    /// Asks the leads with a certificate made for this request, because the admin's may be revoked, expired or absent.
+    async fn revocations(&self, authority: Option<&Contents>) -> anyhow::Result<Revoked> {
+        let dir = tempfile::tempdir()?;
+        let (ca, own) = (dir.path().join("ca"), dir.path().join("own"));
+        write(&ca, authority.context("the mesh's key is missing")?)?;
+        let role = Role::User {
+            name: "weft-renew".to_owned(),
+            access: Access::Admin,
+        };
+        issue(&ca, role, &own)?;
+        // The kubelet's variable works without the cluster's DNS.
+        let host = std::env::var("WEFT_LEADS_SERVICE_HOST").unwrap_or_default();
+        let address = match host.parse::<IpAddr>() {
+            Ok(host) => SocketAddr::new(host, LEAD_PORT).to_string(),
+            Err(_) => format!("weft-leads.{}.svc:{LEAD_PORT}", self.namespace),
+        };
+        // Each attempt may reach another lead behind the Service.
+        let leads = Leads::by_certificate(vec![address.parse::<HostPort>()?; 3], own);
+        let list: List<Revocation> = leads
+            .ask_within(&ApiRequest::get("/v1/revocations"))
+            .await?;
+        Ok(revoked_of(list.items))
+    }
 }
 
+fn revoked_of(list: Vec<Revocation>) -> Revoked {
+    let mut revoked = Revoked::default();
+    for it in list {
+        if let Some(until_ms) = it.issued_until_ms {
+            revoked.holders.insert(it.holder.clone(), until_ms);
+        }
+        if let Some(fingerprint) = it.certificate {
+            revoked.certificates.insert(fingerprint, it.holder);
+        }
+    }
+    revoked
+}
+
+/// Returns true if the Secret has changed.
 async fn renew_secret(
     objects: &Objects,
     name: &str,
     role: Option<&Role>,
     authority: Option<&Contents>,
+    revoked: Result<&Revoked, &anyhow::Error>,
     now_ms: u64,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     // The init Job has not made it yet, or the admin keeps that certificate elsewhere.
     let secret = objects.read(name).await?.unwrap_or_default();
-    let changes = renewed(&secret, role, authority, now_ms)?;
+    let Renewal { changes, refusals } = renewed(&secret, role, authority, revoked, now_ms)?;
     if changes.is_empty() {
+        ensure!(refusals.is_empty(), "{}", refusals.join("; "));
         println!("nothing is due in Secret {name}");
-        return Ok(());
+        return Ok(false);
     }
     let data = changes
         .into_iter()
@@ -80,8 +161,19 @@ async fn renew_secret(
     let patch = Patch::Merge(json!({ "data": serde_json::Map::from_iter(data) }));
     let params = PatchParams::default();
     objects.secrets.patch(name, &params, &patch).await?;
+    ensure!(
+        refusals.is_empty(),
+        "{}; its other certificates are renewed",
+        refusals.join("; ")
+    );
     println!("renewed Secret {name}");
-    Ok(())
+    Ok(true)
+}
+
+struct Renewal {
+    changes: Contents,
+    /// The reasons for which due certificates stay. A revoked lead must not hold up the others.
+    refusals: Vec<String>,
 }
 
 /// The new files of a Secret. It has one holder, or several whose files begin with `NAME.`. With `role`, no other is signed.
@@ -89,9 +181,10 @@ fn renewed(
     secret: &Contents,
     role: Option<&Role>,
     authority: Option<&Contents>,
+    revoked: Result<&Revoked, &anyhow::Error>,
     now_ms: u64,
-) -> anyhow::Result<Contents> {
-    let mut changes = Contents::new();
+) -> anyhow::Result<Renewal> {
+    let (mut changes, mut refusals) = (Contents::new(), Vec::new());
     for prefix in secret.keys().filter_map(|it| it.strip_suffix(CERTIFICATE)) {
         let own = RENEWED.iter().filter_map(|file| {
             let content = secret.get(&format!("{prefix}{file}"))?;
@@ -132,10 +225,54 @@ fn renewed(
                 "its ca.crt does not trust the key in Secret {AUTHORITY}: put the current key there"
             )
         })?;
+        let allowed = check_signer(&own[CERTIFICATE], &shown, authority)
+            .and_then(|()| check_revocation(&shown, revoked));
+        if let Err(why) = allowed {
+            refusals.push(format!("{prefix}{CERTIFICATE} {why:#}"));
+            continue;
+        }
         let named = |(file, content): (String, Vec<u8>)| (format!("{prefix}{file}"), content);
         changes.extend(fresh.into_iter().map(named));
     }
-    Ok(changes)
+    Ok(Renewal { changes, refusals })
+}
+
+/// Verifies a certificate at the time of its issue, so that an expired one passes.
+fn check_signer(pem: &[u8], shown: &CertificateInfo, authority: &Contents) -> anyhow::Result<()> {
+    let verify = || -> anyhow::Result<()> {
+        let trusted = authority.get("ca.crt").context("that has no ca.crt")?;
+        let mut roots = RootCertStore::empty();
+        for root in CertificateDer::pem_slice_iter(trusted) {
+            roots.add(root?)?;
+        }
+        let provider = Arc::new(ring::default_provider());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+        let issued = UnixTime::since_unix_epoch(Duration::from_millis(shown.issued_ms));
+        verifier.verify_client_cert(&CertificateDer::from_pem_slice(pem)?, &[], issued)?;
+        Ok(())
+    };
+    verify().with_context(|| {
+        format!("was not signed by a CA in Secret {AUTHORITY}: replace it (weft cert)")
+    })
+}
+
+/// Without the list only leads pass: they cannot answer once their certificates have expired.
+fn check_revocation(
+    shown: &CertificateInfo,
+    revoked: Result<&Revoked, &anyhow::Error>,
+) -> anyhow::Result<()> {
+    match revoked {
+        Ok(revoked) => ensure!(
+            !revoked.holds(shown),
+            "is revoked: replace it (weft cert), or remove it"
+        ),
+        Err(error) => ensure!(
+            matches!(shown.identity.role, Role::Lead { .. }),
+            "may be revoked: run this job again when the leads answer: {error:#}"
+        ),
+    }
+    Ok(())
 }
 
 /// True in the last third of a certificate's lifetime, and after it. The agent renews one that a lead signed.
@@ -146,7 +283,7 @@ fn is_due(shown: &CertificateInfo, now_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::{Access, Credentials};
+    use netmanager_api::identity::Credentials;
     use weft_lead::authority::{self, MeshOptions};
 
     use super::*;
@@ -175,6 +312,22 @@ mod tests {
         [ca, leads, read(&path("admin"), "").unwrap()]
     }
 
+    /// The new files where nothing is revoked.
+    fn unrevoked(
+        secret: &Contents,
+        role: Option<&Role>,
+        ca: Option<&Contents>,
+        now_ms: u64,
+    ) -> anyhow::Result<Contents> {
+        let renewal = renewed(secret, role, ca, Ok(&Revoked::default()), now_ms)?;
+        assert!(renewal.refusals.is_empty(), "{:?}", renewal.refusals);
+        Ok(renewal.changes)
+    }
+
+    fn certificate(pem: &[u8]) -> CertificateInfo {
+        CertificateInfo::of_certificate(&CertificateDer::from_pem_slice(pem).unwrap()).unwrap()
+    }
+
     fn in_days(days: u64) -> u64 {
         (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + days * 86_400) * 1_000
     }
@@ -189,12 +342,12 @@ mod tests {
     fn every_lead_gets_a_new_certificate_and_issuer_in_the_last_third_or_after_expiry() {
         let [ca, leads, _] = secrets();
         assert!(
-            renewed(&leads, None, Some(&ca), in_days(240))
+            unrevoked(&leads, None, Some(&ca), in_days(240))
                 .unwrap()
                 .is_empty()
         );
         for day in [245, 400] {
-            let changes = renewed(&leads, None, Some(&ca), in_days(day)).unwrap();
+            let changes = unrevoked(&leads, None, Some(&ca), in_days(day)).unwrap();
             assert_eq!(changes.len(), 2 * RENEWED.len(), "{:?}", changes.keys());
             for (file, content) in &changes {
                 assert_ne!(&leads[file], content, "{file}");
@@ -206,7 +359,7 @@ mod tests {
     fn the_admin_stays_the_admin() {
         let [ca, _, mut admin] = secrets();
         let before = identity(&admin);
-        let changes = renewed(&admin, None, Some(&ca), in_days(300)).unwrap();
+        let changes = unrevoked(&admin, None, Some(&ca), in_days(300)).unwrap();
         assert!(changes.keys().eq([CERTIFICATE, KEY]));
         admin.extend(changes);
         assert_eq!(identity(&admin), before);
@@ -219,7 +372,7 @@ mod tests {
             cluster: "berlin".to_owned(),
         };
         for planted in [leads, admin] {
-            let error = renewed(&planted, Some(&agent), Some(&ca), in_days(300)).unwrap_err();
+            let error = unrevoked(&planted, Some(&agent), Some(&ca), in_days(300)).unwrap_err();
             let error = error.to_string();
             assert!(error.contains("not this cluster's agent"), "{error}");
         }
@@ -228,8 +381,12 @@ mod tests {
     #[test]
     fn the_key_is_missed_only_when_a_certificate_is_due() {
         let [_, leads, _] = secrets();
-        assert!(renewed(&leads, None, None, in_days(1)).unwrap().is_empty());
-        let error = renewed(&leads, None, None, in_days(300))
+        assert!(
+            unrevoked(&leads, None, None, in_days(1))
+                .unwrap()
+                .is_empty()
+        );
+        let error = unrevoked(&leads, None, None, in_days(300))
             .unwrap_err()
             .to_string();
         assert!(error.contains("no Secret weft-authority"), "{error}");
@@ -238,7 +395,58 @@ mod tests {
     #[test]
     fn a_key_that_the_holders_do_not_trust_signs_nothing() {
         let ([_, leads, _], [other, ..]) = (secrets(), secrets());
-        let error = renewed(&leads, None, Some(&other), in_days(300)).unwrap_err();
+        let error = unrevoked(&leads, None, Some(&other), in_days(300)).unwrap_err();
         assert!(error.to_string().contains("does not trust"), "{error}");
+    }
+
+    #[test]
+    fn a_revoked_certificate_is_not_renewed_and_the_others_of_its_secret_are() {
+        let [ca, leads, admin] = secrets();
+        let (user, lead) = (
+            certificate(&admin[CERTIFICATE]),
+            certificate(&leads["a.tls.crt"]),
+        );
+        let revoked = revoked_of(vec![
+            Revocation {
+                holder: user.identity.holder(),
+                issued_until_ms: Some(user.issued_ms),
+                certificate: None,
+            },
+            Revocation {
+                holder: lead.identity.holder(),
+                issued_until_ms: None,
+                certificate: Some(lead.fingerprint),
+            },
+        ]);
+        for (secret, files) in [(admin, 0), (leads, RENEWED.len())] {
+            let renewal = renewed(&secret, None, Some(&ca), Ok(&revoked), u64::MAX).unwrap();
+            assert_eq!(renewal.changes.len(), files);
+            assert!(renewal.changes.keys().all(|it| it.starts_with("b.")));
+            assert_eq!(renewal.refusals.len(), 1);
+            assert!(renewal.refusals[0].contains("is revoked"));
+        }
+    }
+
+    #[test]
+    fn only_leads_are_renewed_while_the_revocations_are_unknown() {
+        let [ca, leads, admin] = secrets();
+        let silent = anyhow::anyhow!("no lead answers");
+        let renew = |secret: &Contents| {
+            renewed(secret, None, Some(&ca), Err(&silent), in_days(400)).unwrap()
+        };
+        assert_eq!(renew(&leads).changes.len(), 2 * RENEWED.len());
+        let renewal = renew(&admin);
+        assert!(renewal.changes.is_empty());
+        assert!(renewal.refusals[0].contains("no lead answers"));
+    }
+
+    #[test]
+    fn a_certificate_that_the_mesh_did_not_sign_is_not_renewed() {
+        let ([ca, ..], [_, _, mut foreign]) = (secrets(), secrets());
+        foreign.insert("ca.crt".to_owned(), ca["ca.crt"].clone());
+        let renewal =
+            renewed(&foreign, None, Some(&ca), Ok(&Revoked::default()), u64::MAX).unwrap();
+        assert!(renewal.changes.is_empty());
+        assert!(renewal.refusals[0].contains("was not signed"));
     }
 }
