@@ -396,6 +396,10 @@ async fn listen(
             }
             FromAgent::Exports(exports) => {
                 declared::check_count(exports.services.len())?;
+                // Ending the stream would cost the cluster its lease.
+                if exports.clients.len() > declared::MAX_CLIENTS {
+                    tracing::warn!(%cluster, limit = declared::MAX_CLIENTS, "too many namespaces have attached pods: further ones cannot call the mesh");
+                }
                 heard
                     .declared
                     .send_modify(|it| it.exports = Some(Arc::new(exports)));

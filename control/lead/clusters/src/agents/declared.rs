@@ -10,7 +10,11 @@ use control_api::{
     stream::ToAgent,
 };
 use control_core::{
-    base::KnowledgeBase, command::Command, declared::Declaration, feature::Feature, name::Name,
+    base::KnowledgeBase,
+    command::Command,
+    declared::Declaration,
+    feature::Feature,
+    name::{Name, ServiceName},
 };
 use tokio::{
     sync::watch,
@@ -25,6 +29,7 @@ use super::{Sender, send};
 
 mod exports;
 mod goals;
+mod named_pods;
 
 /// The least time between two rounds that the agent did not cause.
 const PACE: Duration = Duration::from_millis(250);
@@ -34,6 +39,8 @@ const RETRY: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 /// The most declarations in one proposal.
 const BATCH: usize = 64;
+/// The most namespaces with attached pods in one cluster: as many as Kubernetes supports.
+pub(super) const MAX_CLIENTS: usize = 10_000;
 
 /// The agent's latest declarations; `None` before the first.
 #[derive(Clone, Debug, Default)]
@@ -123,7 +130,16 @@ pub(super) async fn keep(
                 due: Vec::new(),
             };
             let imports = (inbox.exports.as_ref()).and_then(|it| exports::imports(&round, it));
-            let addresses = inbox.exports.map(|it| exports::compare(&mut round, &it));
+            let addresses = inbox.exports.map(|it| {
+                let mut addresses = exports::compare(&mut round, &it);
+                if let Some(imports) = &imports {
+                    let is_dropped = |service: &ServiceName| {
+                        !imports.contains_key(service) && base.import(service, cluster).is_some()
+                    };
+                    exports::refuse_dropped(&mut addresses, &it, is_dropped);
+                }
+                addresses
+            });
             let states = parsed.compare(&mut round, now_ms);
             (
                 [

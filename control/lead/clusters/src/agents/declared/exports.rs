@@ -13,7 +13,7 @@ use control_core::{
     name::{Atom, ServiceName},
 };
 
-use super::Round;
+use super::{MAX_CLIENTS, Round, named_pods::NameBudget};
 use crate::claims;
 
 /// Notes the declarations that are due; returns the answer for each export that has one yet.
@@ -22,9 +22,15 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     let own = base.clusters.get(cluster);
     let has_ipv4 = own.is_some_and(|it| it.without_ipv4.is_none());
     let mut addresses = Addresses::new();
+    let bits = base
+        .mesh
+        .as_ref()
+        .and_then(|it| Some(it.space4()?.number_bits()));
+    let pool = bits.map_or(usize::MAX, |it| 1_usize << it);
+    let mut budget = NameBudget::new(&base.declared, cluster, pool);
     for (service, export) in &exports.services {
         let has_ipv4 = has_ipv4 && !base.declared.has_ipv6_alone(service);
-        let answer = declare(round, service, export, &exports.unlisted).map(|()| {
+        let answer = declare(round, service, export, &exports.unlisted, &mut budget).map(|()| {
             let vips = base.vips(service).into_iter();
             vips.map(|vip| Vip {
                 addr4: vip.addr4.filter(|_| has_ipv4),
@@ -44,6 +50,8 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     }
     let namespaces = base.declared.clients.keys().chain(exports.clients.keys());
     let namespaces: BTreeSet<_> = namespaces.collect();
+    let all = base.declared.clients.values();
+    let mut count = all.filter(|it| it.contains_key(cluster)).count();
     for namespace in namespaces {
         let said = exports
             .clients
@@ -64,11 +72,35 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
             );
         }
         nodes.retain(|node| own.is_some_and(|it| it.nodes.contains_key(node)));
-        if !known.into_iter().flatten().eq(&nodes) {
+        if !known.into_iter().flatten().eq(&nodes) && admit_client(&mut count, known.is_some()) {
             let _ = round.propose(Declaration::Clients(namespace.clone(), nodes));
         }
     }
     addresses
+}
+
+/// Counts a cluster's new namespace with attached pods; false at the limit. Known ones may always change.
+fn admit_client(count: &mut usize, is_known: bool) -> bool {
+    *count += usize::from(!is_known);
+    is_known || *count <= MAX_CLIENTS
+}
+
+/// Answers the ServiceExports whose imports did not fit into the message.
+pub(super) fn refuse_dropped(
+    addresses: &mut Addresses,
+    exports: &Exports,
+    is_dropped: impl Fn(&ServiceName) -> bool,
+) {
+    for (service, answer) in addresses {
+        let said = exports.services.get(service);
+        if answer.is_ok() && said.is_some_and(|it| it.multicluster.is_some()) && is_dropped(service)
+        {
+            *answer = Err(format!(
+                "it is exported, but this cluster gets no ServiceImport for it, because older imports fill the limit of {} MiB: export fewer Services, headless pods, labels or annotations",
+                (MESSAGE_LIMIT / 2) >> 20
+            ));
+        }
+    }
 }
 
 /// The cluster's imports, if it wants them and all leads know of ServiceExports.
@@ -99,6 +131,7 @@ fn declare(
     service: &ServiceName,
     said: &Export,
     unlisted: &BTreeSet<Atom>,
+    budget: &mut NameBudget,
 ) -> Result<(), String> {
     round.admit(&service.namespace)?;
     let (base, cluster) = (round.base, round.cluster);
@@ -128,8 +161,9 @@ fn declare(
         }
         claims::is_own(base, cluster, pod)
     });
+    let named = budget.limit(&base.declared, (service, cluster), &mut export);
     if known == Some(&export) {
-        return Ok(());
+        return named;
     }
     let proposed = round.propose(Declaration::Export(service.clone(), Some(export.clone())));
     if let Some(known) = known.filter(|_| proposed.is_err()) {
@@ -153,5 +187,38 @@ fn declare(
             round.propose(Declaration::Export(service.clone(), Some(export)))?;
         }
     }
-    proposed
+    proposed.and(named)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_namespaces_have_clients_beyond_the_limit() {
+        let mut count = MAX_CLIENTS - 1;
+        let admitted = [true, false, false, true].map(|it| admit_client(&mut count, it));
+        assert_eq!(admitted, [true, true, false, true]);
+    }
+
+    #[test]
+    fn a_service_export_whose_import_is_dropped_learns_of_the_limit() {
+        let web: ServiceName = "shop/kubernetes/web".parse().unwrap();
+        for (has_service_export, is_dropped) in [(true, true), (true, false), (false, true)] {
+            let export = Export {
+                multicluster: has_service_export.then(Box::default),
+                ..Export::default()
+            };
+            let exports = Exports {
+                services: [(web.clone(), export)].into(),
+                ..Exports::default()
+            };
+            let mut addresses = Addresses::from([(web.clone(), Ok(Vec::new()))]);
+            refuse_dropped(&mut addresses, &exports, |_| is_dropped);
+            let is_told = addresses[&web]
+                .as_ref()
+                .is_err_and(|it| it.contains("8 MiB"));
+            assert_eq!(is_told, has_service_export && is_dropped);
+        }
+    }
 }
