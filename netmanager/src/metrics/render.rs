@@ -139,12 +139,17 @@ fn vips(text: &mut Text, names: &Names, reading: &Reading) {
 }
 
 fn backends(text: &mut Text, names: &Names, reading: &Reading) {
-    let known = || {
-        reading
-            .backends
-            .iter()
-            .filter_map(|(index, count)| Some((names.backends.get(index)?, count)))
-    };
+    // Terminating pods of one slot on one node have the same labels, and a series may appear only once.
+    let mut sums: BTreeMap<[String; 4], Count> = BTreeMap::new();
+    for (index, count) in &reading.backends {
+        let Some(backend) = names.backends.get(index) else {
+            continue;
+        };
+        let sum = sums.entry(backend_labels(backend)).or_default();
+        sum.packets = [0, 1].map(|it| sum.packets[it].wrapping_add(count.packets[it]));
+        sum.bytes = [0, 1].map(|it| sum.bytes[it].wrapping_add(count.bytes[it]));
+        sum.flows = sum.flows.wrapping_add(count.flows);
+    }
     type Values = fn(&Count) -> [u64; 2];
     let both: [(&Family, Values); 2] = [
         (&families::BACKEND_PACKETS, |count| count.packets),
@@ -153,9 +158,9 @@ fn backends(text: &mut Text, names: &Names, reading: &Reading) {
     for (family, values) in both {
         text.family(
             family,
-            known().flat_map(|(backend, count)| {
+            sums.iter().flat_map(|(labels, count)| {
                 DIRECTIONS.map(|(direction, name)| {
-                    let [service, instance, epoch, at] = backend_labels(backend);
+                    let [service, instance, epoch, at] = labels.clone();
                     let value = values(count)[usize::from(direction)];
                     ([service, instance, epoch, at, name.to_owned()], value)
                 })
@@ -164,7 +169,8 @@ fn backends(text: &mut Text, names: &Names, reading: &Reading) {
     }
     text.family(
         &families::BACKEND_FLOWS,
-        known().map(|(backend, count)| (backend_labels(backend), count.flows)),
+        sums.iter()
+            .map(|(labels, count)| (labels.clone(), count.flows)),
     );
 }
 

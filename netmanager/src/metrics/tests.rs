@@ -100,6 +100,19 @@ fn gauges() -> Gauges {
 }
 
 #[test]
+fn backends_with_the_same_labels_make_one_series() {
+    let mut names = names();
+    let twin = names.backends[&7].clone();
+    names.backends.insert(8, twin);
+    let text = render(&names, &gauges(), &reading(), NOW);
+    let flows = text
+        .lines()
+        .filter(|it| it.starts_with("weft_backend_flows"));
+    let values: Vec<_> = flows.filter_map(|it| it.rsplit(' ').next()).collect();
+    assert_eq!(values, ["4"], "{text}");
+}
+
+#[test]
 fn what_is_exported_reads_back_and_says_what_was_counted() {
     let text = render(&names(), &gauges(), &reading(), NOW);
     let families = parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
