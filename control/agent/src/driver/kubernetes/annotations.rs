@@ -37,6 +37,8 @@ pub(super) struct NamespaceFacts {
     pub(super) attaches: Option<bool>,
     /// See [`attach_time`].
     pub(super) annotated_at: Option<i64>,
+    /// `attaches` comes from the agent's setting, not from an annotation.
+    pub(super) is_by_default: bool,
     pub(super) mistake: Option<String>,
 }
 
@@ -51,6 +53,7 @@ pub(super) fn namespace(namespace: &Namespace) -> (String, NamespaceFacts) {
             labels: Arc::new(namespace.metadata.labels.clone().unwrap_or_default()),
             attaches,
             annotated_at: attach_time(&namespace.metadata),
+            is_by_default: false,
             mistake,
         },
     )

@@ -169,7 +169,15 @@ impl PodInventory {
             started_at,
             ..
         } = pod.lifecycle;
-        started_at.is_some_and(|at| at >= asked_at.unwrap_or(0))
+        // The default is for new pods only, and restarted containers do not make a pod new.
+        let namespace = self.namespaces.get(&pod.object.namespace);
+        let is_by_default = pod.asks.is_none() && namespace.is_some_and(|it| it.is_by_default);
+        let began_at = if is_by_default {
+            admitted_at
+        } else {
+            started_at
+        };
+        began_at.is_some_and(|at| at >= asked_at.unwrap_or(0))
             && admitted_at.is_some_and(|at| at <= able_at)
     }
 

@@ -65,6 +65,7 @@ impl NamespaceRules {
                 let since = before.get(name).copied().unwrap_or(now_s);
                 self.attached_since.insert(name.clone(), since);
                 (it.attaches, it.annotated_at) = (Some(true), Some(since));
+                it.is_by_default = true;
             }
         }
         NamespaceView {
@@ -178,6 +179,7 @@ mod tests {
             let view = rules.apply(known, now);
             assert_eq!(view.open.contains("shop"), since.is_some(), "{now}");
             assert_eq!(view.facts["shop"].annotated_at, since, "{now}");
+            assert_eq!(view.facts["shop"].is_by_default, since.is_some(), "{now}");
         }
     }
 }

@@ -112,6 +112,19 @@ fn an_annotation_evicts_only_pods_that_raced_with_it() {
 }
 
 #[test]
+fn the_default_spares_an_older_pod_whose_containers_restarted() {
+    let shop: Namespace = from_value(json!({ "metadata": { "name": "shop" } })).unwrap();
+    let (name, mut facts) = annotations::namespace(&shop);
+    (facts.annotated_at, facts.is_by_default) = (Some(ANNOTATED), true);
+    let mut inventory = PodInventory::default();
+    inventory.namespaces.insert(name, facts);
+    for (admitted, is_due) in [(ANNOTATED - 500, false), (ANNOTATED + 1, true)] {
+        let facts = PodFacts::of(&from_value(pod("a", admitted, READY)).unwrap());
+        assert_eq!(inventory.was_too_early(&facts, 0), is_due, "{admitted}");
+    }
+}
+
+#[test]
 fn a_pod_without_a_successor_stays() {
     for (pointer, value) in [
         ("/metadata/ownerReferences", json!([])),
