@@ -18,6 +18,7 @@ pub mod files;
 mod reload;
 mod request;
 mod revoked;
+mod twin;
 mod verify;
 
 use std::{collections::BTreeSet, fmt, fs, io, path::Path, str::FromStr, sync::Arc};

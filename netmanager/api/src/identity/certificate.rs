@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Identity, IdentityError, RevokedList, fingerprint};
+use super::{Identity, IdentityError, RevokedList, fingerprint, twin};
 
 /// Certificates begin this long before they are issued, because clocks differ.
 pub const BACKDATED: Duration = Duration::from_secs(300);
@@ -40,6 +40,8 @@ pub struct CertificateInfo {
     pub identity: Identity,
     /// The SHA-256 of its DER form, in hexadecimal digits.
     pub fingerprint: String,
+    /// The fingerprint of its [`twin`], if it has one.
+    pub(super) twin: Option<String>,
     /// Issue time, [`BACKDATED`] after the start of validity; milliseconds since the Unix epoch.
     pub issued_ms: u64,
     /// Milliseconds since the Unix epoch.
@@ -65,6 +67,7 @@ impl CertificateInfo {
         Ok(Self {
             identity,
             fingerprint: fingerprint(certificate),
+            twin: twin::of(certificate).map(|it| fingerprint(&it)),
             issued_ms: ms(validity.not_before.timestamp().saturating_add(backdated)),
             expires_ms: ms(validity.not_after.timestamp()),
             chain: Vec::new(),
@@ -136,12 +139,19 @@ impl CertificateInfo {
     #[must_use]
     pub fn marks(&self) -> Vec<RevocationKey> {
         let all = std::iter::once(self).chain(&self.signers);
-        let mark = |shown: &Self| RevocationKey {
-            holder: shown.identity.holder(),
-            fingerprint: shown.fingerprint.clone(),
-            issued_ms: shown.issued_ms,
-        };
-        all.map(mark).collect()
+        let marks = all.flat_map(|shown| {
+            shown.fingerprints().map(|fingerprint| RevocationKey {
+                holder: shown.identity.holder(),
+                fingerprint: fingerprint.clone(),
+                issued_ms: shown.issued_ms,
+            })
+        });
+        marks.collect()
+    }
+
+    /// The fingerprints of all its valid forms.
+    pub(super) fn fingerprints(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.fingerprint).chain(&self.twin)
     }
 
     /// Whether the presented chain has a lead as intermediate.

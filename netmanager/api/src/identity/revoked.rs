@@ -37,7 +37,11 @@ impl Revoked {
             return false;
         }
         let mut all = std::iter::once(shown).chain(&shown.signers);
-        all.any(|it| self.names(&it.identity.holder(), &it.fingerprint, it.issued_ms))
+        all.any(|it| {
+            let holder = it.identity.holder();
+            it.fingerprints()
+                .any(|fingerprint| self.names(&holder, fingerprint, it.issued_ms))
+        })
     }
 
     /// The same, by its [`CertificateInfo::marks`].
@@ -165,6 +169,7 @@ mod tests {
         CertificateInfo {
             identity: identity.parse().unwrap(),
             fingerprint: format!("{issued_ms:064x}"),
+            twin: None,
             issued_ms,
             expires_ms: u64::MAX,
             chain: Vec::new(),
