@@ -14,6 +14,15 @@ spec:
   podSelector: { matchLabels: { weft.dev/egress: none } }
   policyTypes: [Egress]
 ---
+# Source: weft/templates/agent.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: weft-agent, namespace: weft-system }
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
+---
 # Source: weft/templates/leads.yaml
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -42,6 +51,11 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: { name: weft-netmanager, namespace: weft-system }
 ---
+# Source: weft/templates/renew.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-renew, namespace: weft-system }
+---
 # Source: weft/templates/agent.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -57,6 +71,7 @@ data:
       kubernetes:
         namespaces: ["default"]
         credentials_secret: weft-agent
+        election: { listen: "0.0.0.0:7102" }
         enrolment: { listen: "0.0.0.0:7101", service_account: weft-system/weft-netmanager }
 ---
 # Source: weft/templates/crd.yaml
@@ -429,6 +444,12 @@ spec:
                     pinned:
                       description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
                       type: boolean
+                    podTemplate:
+                      description: >-
+                        A part of a pod template, merged into Weft's. The service then runs only on
+                        Kubernetes, where an admin allows it.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     policies:
                       description: >-
                         The policies for which it has addresses; `balanced` and `closest` when it is
@@ -720,6 +741,16 @@ spec:
                           shared:
                             description: "With `hostPath`: whether every host sees the same directory there. `false` keeps each slot where it first ran."
                             type: boolean
+                          size:
+                            description: >-
+                              The space that a slot's claim requests on Kubernetes; `1Gi` when it is left
+                              out. Hosts set no limit.
+                            x-kubernetes-int-or-string: true
+                          storageClassName:
+                            description: >-
+                              The storage class of a slot's claim on Kubernetes; the cluster's default when
+                              it is left out.
+                            x-kubernetes-int-or-string: true
                         required:
                         - name
                         - mountPath
@@ -813,29 +844,42 @@ rules:
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
+  # The same for the Multi-Cluster Services API, whose CRDs are optional: a closed namespace loses Weft's imports.
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list, watch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, watch, delete] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
-  - { apiGroups: [apps], resources: [deployments], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
+  - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 ---
 # Source: weft/templates/agent.yaml
-# What Weft writes, in the namespaces alone that are open to it.
+# The rights to write: bound in each listed namespace, or cluster-wide for all and for a selector.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-services }
 rules:
-  - { apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete] }
+  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, create, patch, delete] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
-  - { apiGroups: [""], resources: [pods], verbs: [patch, delete] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [create, patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports/status], verbs: [patch] }
   # For kube-dns, which reads no slices.
   - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
   - { apiGroups: [""], resources: [pods/log], verbs: [get] }
+  # weft exec. A WebSocket begins as a GET, and newer API servers ask for create too.
+  - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
+  # An autoscaler on one of Weft's Deployments loses its target.
+  - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [patch] }
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 # Source: weft/templates/leave.yaml
@@ -854,6 +898,12 @@ rules:
   - { apiGroups: [""], resources: [services], verbs: [list, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, delete] }
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, delete] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [delete] }
+  # Only a cluster-wide binding grants this.
+  - { apiGroups: [""], resources: [namespaces], verbs: [list] }
 ---
 # Source: weft/templates/agent.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -878,6 +928,11 @@ rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
+  # The election, and the endpoint of the winner.
+  - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
+  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [weft-agent, weft-agent-standby], verbs: [get, list, watch, update, patch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [weft-agent-active], verbs: [patch, delete] }
 ---
 # Source: weft/templates/init.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -894,6 +949,14 @@ rules:
   - { apiGroups: [apps], resources: [daemonsets], resourceNames: [weft-netmanager], verbs: [get, patch] }
   - { apiGroups: [apps], resources: [deployments], resourceNames: [weft-agent], verbs: [get, delete] }
   - { apiGroups: [""], resources: [pods], verbs: [list] }
+---
+# Source: weft/templates/renew.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: weft-renew, namespace: weft-system }
+rules:
+  - { apiGroups: [""], resources: [secrets], resourceNames: [weft-authority], verbs: [get] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [weft-leads, weft-agent, weft-admin], verbs: [get, patch] }
 ---
 # Source: weft/templates/agent.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -931,12 +994,21 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-wi
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: weft-system }]
 
 ---
+# Source: weft/templates/renew.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-renew, namespace: weft-system }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-renew }
+subjects: [{ kind: ServiceAccount, name: weft-renew, namespace: weft-system }]
+---
 # Source: weft/templates/agent.yaml
 apiVersion: v1
 kind: Service
 metadata: { name: weft-agent, namespace: weft-system }
 spec:
-  selector: { app.kubernetes.io/name: weft-agent }
+  # No pod matches: the active agent writes the EndpointSlice weft-agent-active. Without a selector, Kubernetes would keep the
+  # endpoints of an older chart.
+  selector: { app.kubernetes.io/name: weft-agent, weft.dev/endpoints: by-election }
   ports: [{ name: nodes, port: 7100 }, { name: enrolment, port: 7101 }]
 ---
 # Source: weft/templates/leads.yaml
@@ -1012,6 +1084,8 @@ spec:
           resources: {"requests":{"cpu":"50m","memory":"128Mi"}}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
+            # SELinux denies the default type the host's files, bpffs among them. Nodes without SELinux ignore this.
+            seLinuxOptions: { type: spc_t }
             # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so. DAC_OVERRIDE: Kubespray gives the CNI
             # folders to another user.
             capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW, DAC_OVERRIDE] }
@@ -1025,6 +1099,8 @@ spec:
             - { name: bpf, mountPath: /host/bpf }
             - { name: tun, mountPath: /dev/net/tun }
             - { name: sysctl, mountPath: /host/sys/net }
+            # The listening sockets of pods, for the event NotListening.
+            - { name: proc, mountPath: /host/proc, readOnly: true }
             - { name: cni-bin, mountPath: /host/cni/bin }
             - { name: cni-conf, mountPath: /host/cni/net.d }
       volumes:
@@ -1036,6 +1112,7 @@ spec:
         - { name: bpf, hostPath: { path: /sys/fs/bpf, type: Directory } }
         - { name: tun, hostPath: { path: /dev/net/tun, type: CharDevice } }
         - { name: sysctl, hostPath: { path: /proc/sys/net, type: Directory } }
+        - { name: proc, hostPath: { path: /proc, type: Directory } }
         - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: DirectoryOrCreate } }
         - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
 
@@ -1077,6 +1154,8 @@ spec:
           resources: {"requests":{"cpu":"200m","memory":"32Mi"}}
           securityContext:
             seccompProfile: { type: RuntimeDefault }
+            # SELinux denies the default type the host's files, bpffs among them. Nodes without SELinux ignore this.
+            seLinuxOptions: { type: spc_t }
             # NET_RAW: the path manager tries direct paths from the tunnel's own port.
             capabilities: { drop: [ALL], add: [NET_ADMIN, NET_RAW] }
           volumeMounts:
@@ -1097,19 +1176,27 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: { name: weft-agent, namespace: weft-system }
 spec:
-  # There is one for a cluster.
-  replicas: 1
-  strategy: { type: Recreate }
+  # One holds the Lease weft-agent; the others stand by.
+  replicas: 2
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: 1 } }
   selector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "2c8c7e2474" }
+      annotations: { checksum/configuration: "ee2dafa706" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
       tolerations: [{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":10},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":10}]
       priorityClassName: "system-cluster-critical"
+      # Cordoned, dead and tainted nodes do not count, so a single node takes all pods.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
+          matchLabelKeys: [pod-template-hash]
       terminationGracePeriodSeconds: 5
       containers:
         - name: agent
@@ -1126,7 +1213,8 @@ spec:
           ports:
             - { name: nodes, containerPort: 7100 }
             - { name: enrolment, containerPort: 7101 }
-          readinessProbe: { tcpSocket: { port: nodes }, periodSeconds: 2 }
+            - { name: election, containerPort: 7102 }
+          readinessProbe: { httpGet: { port: election }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {"requests":{"cpu":"50m","memory":"48Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
@@ -1186,8 +1274,8 @@ spec:
             - lead
             - --name=$(NAME)
             - --data=/var/lib/weft
-            - --credentials=/etc/weft/lead
-            - --mesh=/etc/weft/lead/mesh.json
+            - --credentials=/etc/weft/leads/$(NAME)
+            - --mesh=/etc/weft/leads/$(NAME)/mesh.json
             - --listen=0.0.0.0:7000
             # Its name may still lead to its last pod.
             - --advertise=$(POD):7000
@@ -1203,7 +1291,8 @@ spec:
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:
             - { name: data, mountPath: /var/lib/weft }
-            - { name: credentials, mountPath: /etc/weft/lead, subPathExpr: $(NAME), readOnly: true }
+            # No subPath: the kubelet would not bring renewed files there.
+            - { name: credentials, mountPath: /etc/weft/leads, readOnly: true }
             - { name: admin, mountPath: /etc/weft/admin, readOnly: true }
       volumes:
         - name: credentials
@@ -1268,3 +1357,32 @@ spec:
             - --namespace=weft-system
           resources: {}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+
+---
+# Source: weft/templates/renew.yaml
+apiVersion: batch/v1
+kind: CronJob
+metadata: { name: weft-renew, namespace: weft-system }
+spec:
+  schedule: "17 3 * * *"
+  concurrencyPolicy: Forbid
+  successfulJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      backoffLimit: 1
+      # A run that cannot start must not hold up the next.
+      activeDeadlineSeconds: 3600
+      template:
+        metadata: { labels: { app.kubernetes.io/name: weft-renew } }
+        spec:
+          # The pod of a failed run stays, with its log.
+          restartPolicy: Never
+          serviceAccountName: weft-renew
+          nodeSelector: {"kubernetes.io/os":"linux"}
+          containers:
+            - name: renew
+              image: localhost/weft:1
+              imagePullPolicy: IfNotPresent
+              command: [weft, kubernetes, renew, "--namespace=weft-system"]
+              resources: {}
+              securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

@@ -367,6 +367,12 @@ spec:
                     pinned:
                       description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
                       type: boolean
+                    podTemplate:
+                      description: >-
+                        A part of a pod template, merged into Weft's. The service then runs only on
+                        Kubernetes, where an admin allows it.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     policies:
                       description: >-
                         The policies for which it has addresses; `balanced` and `closest` when it is
@@ -658,6 +664,16 @@ spec:
                           shared:
                             description: "With `hostPath`: whether every host sees the same directory there. `false` keeps each slot where it first ran."
                             type: boolean
+                          size:
+                            description: >-
+                              The space that a slot's claim requests on Kubernetes; `1Gi` when it is left
+                              out. Hosts set no limit.
+                            x-kubernetes-int-or-string: true
+                          storageClassName:
+                            description: >-
+                              The storage class of a slot's claim on Kubernetes; the cluster's default when
+                              it is left out.
+                            x-kubernetes-int-or-string: true
                         required:
                         - name
                         - mountPath
