@@ -308,7 +308,7 @@ mod tests {
             name: "admin".to_owned(),
             access: Access::Admin,
         };
-        authority::issue(&path("ca"), role, &path("admin")).unwrap();
+        issue(&path("ca"), role, &path("admin")).unwrap();
         [ca, leads, read(&path("admin"), "").unwrap()]
     }
 

@@ -84,6 +84,10 @@ pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     let before = chart::node_states(bed)?;
     install(bed)?;
     join(bed)?;
+    if scope == Scope::Faults {
+        multicluster::show(bed)?;
+        claims::show(bed)?;
+    }
     annotated::export(bed)?;
     paths::across_nats(bed)?;
     goals::apply(bed)?;
