@@ -1383,6 +1383,6 @@ spec:
             - name: renew
               image: localhost/weft:1
               imagePullPolicy: IfNotPresent
-              command: [weft, kubernetes, renew, "--namespace=weft-system"]
+              command: [weft, kubernetes, renew, "--namespace=weft-system", "--cluster=first"]
               resources: {}
               securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
