@@ -1,7 +1,7 @@
 //! `weft kubernetes`: the Helm chart's jobs, which make `helm install` sufficient.
 //!
 //! ```text
-//!  init  --> Secret weft-authority   the mesh's key: keep it, or move it out of the cluster
+//!  init  --> Secret weft-authority   the mesh's key: `renew` needs it
 //!            Secret weft-leads       NAME.tls.crt, NAME.tls.key, NAME.issuer.crt, NAME.issuer.key; ca.crt, mesh.json
 //!            Secret weft-admin       a user's certificate
 //!  both  --> Secret weft-agent       the agent's certificate

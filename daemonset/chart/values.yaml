@@ -50,7 +50,7 @@ leads:
   # install sets it.
   prefix4: 10.16.0.0/12
   # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
-  # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for every cluster.
+  # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for every cluster; a selector needs it.
   # share: [shop, billing@berlin]
   # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.
   expose: NodePort

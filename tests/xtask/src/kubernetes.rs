@@ -30,7 +30,7 @@ pub(crate) enum Kubernetes {
     Demo,
     /// The demo, and faults.
     Test,
-    /// Runs the longer stories, each on the freshly installed mesh.
+    /// Runs the longer stories, one after the other on a fresh installation.
     Stories {
         /// Only these.
         names: Vec<String>,
