@@ -117,18 +117,23 @@ fn nats_that_keep_ports_and_cloud_vms_connect_directly_and_recover() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn neighbours_behind_a_nat_use_their_lan_and_reach_a_second_nat() {
     let neighbours = ["left", "right"];
-    // The NAT keeps the tunnels' port for only one neighbour. The public peer sees the port of the other.
-    let mesh = start(
-        "lan",
-        &[(Nat, &neighbours), (Nat, &["far"]), (Public, &["public"])],
-        &[
-            (neighbours, DIRECT),
-            (["left", "public"], DIRECT),
-            (["right", "public"], DIRECT),
-            (["left", "far"], DIRECT),
-            (["right", "far"], DIRECT),
-        ],
-    );
+    let direct = [neighbours, ["left", "public"], ["right", "public"]];
+    let far = neighbours.map(|name| [name, "far"]);
+    let sites = [
+        (Nat, &neighbours[..]),
+        (Nat, &["far"]),
+        (Public, &["public"]),
+    ];
+    let mesh = Mesh::prepare("lan", &sites, &[&direct[..], &far].concat(), 1).run();
+    let cases = direct.map(|pair| (pair, DIRECT));
+    converge(&mesh, "start", mesh.started, &cases);
+    // For each destination, the NAT keeps the tunnels' port for only one neighbour. The other mostly gets the port that
+    // the public peer saw, but at times a new one, and then stays relayed.
+    wait_for("a neighbour reaches the second NAT", DEADLINE, || {
+        let is_direct = far.iter().any(|pair| mesh.has_path(*pair, DIRECT));
+        is_direct.then_some(())
+    });
+    mesh.wait_flowing(&far, mesh.started);
     let [left, right] = neighbours.map(|name| mesh.member(name));
     for (own, peer) in [(left, right), (right, left)] {
         let endpoint = own.endpoint_of(peer).unwrap();

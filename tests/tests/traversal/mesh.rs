@@ -336,7 +336,7 @@ impl Mesh {
     }
 
     /// Tells whether both nodes show a direct path, or one relayed for `cause`.
-    fn has_path(&self, pair: Pair, cause: Option<PathCause>) -> bool {
+    pub(crate) fn has_path(&self, pair: Pair, cause: Option<PathCause>) -> bool {
         let [a, b] = pair.map(|name| self.member(name));
         a.has_path(b, cause) == Some(true) && b.has_path(a, cause) == Some(true)
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{
     DEADLINE, LEASE, Lab,
     calls::Servers,
-    paths::{Pair, Paths, all_pairs, site},
+    paths::{POLL_INTERVAL, Pair, Paths, all_pairs, site},
 };
 use crate::demo::{
     self,
@@ -24,6 +24,8 @@ use crate::demo::{
 const START_LIMIT: Duration = Duration::from_secs(10);
 /// The promised time from a fault to traffic.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(5);
+/// The sites that reach the two nodes of `home` only by punching through both routers.
+const CONTESTED: [&str; 2] = ["shop", "four"];
 /// Clock ticks per second in `/proc`: `USER_HZ` (times(2)).
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -116,7 +118,22 @@ fn starts(mesh: &Mesh) -> Result<BTreeMap<String, Instant>> {
 }
 
 fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
-    let (paths, took) = Paths::wait(mesh, pairs, wanted)?;
+    // The router keeps the tunnels' port for one of its two neighbours. The other may get a port that nobody has seen.
+    let firm = |pair: &Pair<'_>| {
+        let sites = pair.map(site);
+        !sites.contains(&"home") || !sites.iter().any(|it| CONTESTED.contains(it))
+    };
+    let firm: Vec<_> = pairs.iter().copied().filter(firm).collect();
+    let mut paths = Paths::read(mesh)?;
+    let took = wait_every(POLL_INTERVAL, "the paths settle", DEADLINE, || {
+        paths = Paths::read(mesh)?;
+        paths.are(&firm, wanted)?;
+        CONTESTED.iter().try_for_each(|site| {
+            let far = format!("{site}-1");
+            let is_direct = |near| paths.are(&[[near, far.as_str()]], wanted);
+            is_direct("home-1").or_else(|_| is_direct("home-2"))
+        })
+    })?;
     let [direct, relayed] = ["direct", "relayed"].map(|state| paths.count(pairs, state));
     let took = seconds(took);
     Ok(format!("{direct} direct, {relayed} relayed, after {took}"))

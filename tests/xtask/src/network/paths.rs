@@ -9,7 +9,7 @@ use super::DEADLINE;
 use crate::demo::mesh::{Mesh, text, wait_every};
 
 /// Polling interval; each question starts two processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Two nodes, by name.
 pub(super) type Pair<'a> = [&'a str; 2];
