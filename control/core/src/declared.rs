@@ -295,6 +295,8 @@ impl Declared {
             grants: grants
                 .map(|(to, services)| Grant { services, to })
                 .collect(),
+            priority: 0,
+            partition: None,
         }
     }
 }
@@ -318,6 +320,7 @@ fn without_slots() -> Service {
         update: crate::goal::UpdatePolicy::default(),
         spread: None,
         published: Vec::new(),
+        autoscale: None,
     }
 }
 

@@ -68,6 +68,14 @@ features! {
     12 PublishedPorts "`ports[].publish` and the namespaces that may use it",
     12 TerminatingPods "pods that Kubernetes deletes keep their connections",
     12 PodTemplates "`podTemplate`; a volume's `size` and `storageClassName`",
+    12 Autoscaling "`autoscale`",
+    12 Priorities "`priority`; instances move or stop to make room for others",
+    12 Partitions "`partition`",
+    12 Measurements "placement by measured traffic and CPU use; the gain of a move",
+    12 Sources "clusters state their uplink and the sources of their figures",
+    12 Uplinks "links book clusters' uplinks; a new `bandwidth` above 800Gbps is refused",
+    12 Availability "clusters' outages are remembered and count under `performance`",
+    12 MoveHistory "`weft history` lists moves",
 }
 
 impl KnowledgeBase {

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::check::image::is_digest;
 use self::{check::Check, document::Document};
 pub use self::{
+    autoscale::Autoscale,
     errors::{ErrorList, GoalError, GoalErrors},
     runtime::{Restart, Runtime},
     size::MAX_REPLICAS,
@@ -35,6 +36,7 @@ use crate::{
     report::Tier,
 };
 
+mod autoscale;
 mod check;
 pub mod crd;
 mod document;
@@ -61,6 +63,16 @@ pub struct Application {
     pub links: Vec<Link>,
     pub weights: Weights,
     pub grants: Vec<Grant>,
+    /// The application with the higher one runs when not all fit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub priority: i32,
+    /// Labels of the clusters among which it is planned first; never empty. Other clusters stay allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<BTreeMap<String, String>>,
+}
+
+fn is_zero(number: &i32) -> bool {
+    *number == 0
 }
 
 impl Application {
@@ -79,6 +91,9 @@ impl Application {
             }
             if service.writers == Writers::One && service.replicas > 1 {
                 return invalid(path, "is more than 1 with writers: one: set replicas: 1");
+            }
+            if let Some((field, problem)) = service.autoscale_problem() {
+                return invalid(format!("spec.services.{name}.{field}"), &problem);
             }
         }
         for (i, link) in self.links.iter().enumerate() {
@@ -110,7 +125,19 @@ impl Application {
                 )
             })
         });
-        spliced.chain(unsaid).collect()
+        let starts = self.services.iter().filter(|(_, service)| {
+            let autoscale = service.autoscale;
+            autoscale.is_some_and(|it| service.replicas > it.min)
+        });
+        let starts = starts.map(|(name, _)| {
+            format!(
+                "spec.services.{name}.replicas counts only when the service starts, then autoscale decides: use autoscale.min to keep that many"
+            )
+        });
+        let bandwidths = self.excessive_bandwidths();
+        let bandwidths = bandwidths.map(|(_, path, problem)| format!("{path}: {problem}"));
+        let warnings = spliced.chain(unsaid).chain(starts).chain(bandwidths);
+        warnings.collect()
     }
 
     /// One message for each service that may run a program of the host although it names an image.
@@ -137,7 +164,11 @@ impl Application {
             ]
         });
         let services = self.services.values().flat_map(Service::features);
-        let features = services.chain(links.flatten());
+        let own = [
+            (self.priority != 0).then_some(Feature::Priorities),
+            self.partition.is_some().then_some(Feature::Partitions),
+        ];
+        let features = services.chain(links.chain(own).flatten());
         features.map(Feature::level).max().unwrap_or(0)
     }
 }
@@ -150,6 +181,7 @@ pub struct Service {
     pub command: Vec<String>,
     /// The ports its VIPs answer.
     pub ports: Vec<Port>,
+    /// With `autoscale`: the starting count in a goal file, and the present count in the Knowledge Base.
     pub replicas: u32,
     pub requests: Requests,
     pub env: BTreeMap<String, String>,
@@ -177,6 +209,8 @@ pub struct Service {
     /// By protocol and port. They are no part of the template.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<PublishedPort>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
 }
 
 impl Service {
@@ -201,6 +235,7 @@ impl Service {
             (self.runtime.node_field().is_some(), Feature::Hosts),
             (!self.constraints.clusters.is_empty(), Feature::Hosts),
             (!self.published.is_empty(), Feature::PublishedPorts),
+            (self.autoscale.is_some(), Feature::Autoscaling),
         ];
         let used = used.into_iter().filter(|(is_used, _)| *is_used);
         used.map(|(_, feature)| feature)

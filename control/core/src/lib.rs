@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod assignment;
+pub mod autoscale;
 pub mod backup;
 pub mod base;
 pub mod command;
@@ -21,12 +22,15 @@ pub mod host;
 pub mod image;
 pub mod index;
 pub mod invitation;
+pub mod ledger;
 pub mod line;
+pub mod measured;
 pub mod migration;
 #[cfg(any(test, feature = "model"))]
 pub mod model;
 pub mod name;
 pub mod once;
+pub mod partition;
 pub mod paths;
 mod peers;
 pub mod placement;
@@ -36,9 +40,12 @@ pub mod quota;
 pub mod report;
 pub mod secret;
 pub mod security;
+pub mod source;
 pub mod table;
 pub mod text;
 pub mod update;
+pub mod usage;
 pub mod volume;
+pub mod whatif;
 #[cfg(test)]
 mod world;

@@ -6,7 +6,7 @@
 //!
 //! Usage counts the requests of all replicas in the goals, not running instances. So it does not depend on the order of
 //! changes, and a migration's second copy needs no quota. Applications that predate a new or lowered quota stay; they
-//! may shrink but not grow.
+//! may shrink but not grow. An autoscaled service counts with its `max`, so a quota never stops it from scaling.
 
 use std::fmt;
 
@@ -57,7 +57,7 @@ impl Amounts {
             ..Self::default()
         };
         for service in application.services.values() {
-            let (count, one) = (u64::from(service.replicas), service.requests);
+            let (count, one) = (u64::from(service.most_replicas()), service.requests);
             sum = sum.plus(Self {
                 applications: 0,
                 instances: count,

@@ -25,9 +25,11 @@ use crate::{
     report::Tier,
 };
 
+mod autoscale;
 mod calls;
 mod container;
 pub(super) mod image;
+mod placement;
 mod pod_template;
 mod policy;
 mod process;
@@ -134,7 +136,10 @@ impl Check {
             .enumerate()
             .filter_map(|(i, grant)| self.grant(&format!("spec.grants[{i}]"), grant, &declared))
             .collect();
+        let (priority, partition) = (self.priority(spec), self.partition(spec));
         Some(Application {
+            priority,
+            partition,
             name: app,
             services,
             links,
@@ -182,13 +187,15 @@ impl Check {
                 "has neither image nor command: give one of them",
             );
         }
+        let autoscale = document.autoscale.as_ref();
+        let autoscale = autoscale.and_then(|it| self.autoscale(&format!("{path}.autoscale"), it));
         let replicas = match &document.replicas {
             Some(number) => self.whole(
                 &format!("{path}.replicas"),
                 number,
                 0..=i64::from(MAX_REPLICAS),
             ),
-            None => Some(1),
+            None => Some(autoscale.map_or(1, |it| it.min)),
         };
         let writers = match &document.writers {
             Some(text) => self.word(
@@ -224,7 +231,7 @@ impl Check {
         let domains = [("cluster", Spread::Cluster), ("node", Spread::Node)];
         let spread = document.spread.as_ref();
         let spread = spread.and_then(|text| self.word(&format!("{path}.spread"), text, &domains));
-        Some(Service {
+        let service = Service {
             image,
             command,
             ports,
@@ -242,7 +249,10 @@ impl Check {
             update,
             spread,
             published,
-        })
+            autoscale,
+        };
+        self.autoscale_fits(path, document, &service);
+        Some(service)
     }
 
     fn ports(&mut self, path: &str, documents: &[PortDoc]) -> Vec<Port> {

@@ -9,13 +9,18 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 pub(super) use self::{
+    autoscale::AutoscaleDoc,
     lists::{SecretName, Words},
     runtime::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, VolumeDoc},
     variables::{Value, Variable, Variables},
 };
 
-use super::yaml::Numeral;
+use super::{
+    size::{MAX_PRIORITY, MIN_PRIORITY},
+    yaml::Numeral,
+};
 
+mod autoscale;
 mod lists;
 mod publish;
 mod runtime;
@@ -99,6 +104,14 @@ pub(super) struct SpecDoc {
     /// Permissions to call without a link.
     #[serde(default)]
     pub(super) grants: Vec<GrantDoc>,
+    /// The application with the higher one runs when not all fit; 0 when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<i32>", extend("minimum" = MIN_PRIORITY, "maximum" = MAX_PRIORITY))]
+    pub(super) priority: Option<Whole>,
+    /// Labels of the clusters among which it is planned first; derived from its constraints and callers when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
+    pub(super) partition: Option<Spanned<BTreeMap<String, String>>>,
 }
 
 /// One service.
@@ -141,10 +154,13 @@ pub(super) struct ServiceDoc {
     /// The ports that its addresses answer.
     #[serde(default)]
     pub(super) ports: Vec<PortDoc>,
-    /// The number of instances; 1 when it is left out.
+    /// The number of instances; 1 when it is left out. With `autoscale`, the number at the start.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = super::MAX_REPLICAS))]
     pub(super) replicas: Option<Whole>,
+    /// Scales the number of instances by their load.
+    #[serde(default)]
+    pub(super) autoscale: Option<AutoscaleDoc>,
     /// Resources that one instance needs.
     #[serde(default)]
     pub(super) requests: RequestsDoc,

@@ -5,7 +5,7 @@
 //! were accepted before a limit existed.
 
 use super::{
-    Application, GoalError,
+    Application, Bandwidth, GoalError, Link,
     document::{Document, ServiceDoc},
 };
 use crate::command::Refusal;
@@ -25,6 +25,12 @@ pub const MAX_LINKS: usize = 20_000;
 pub const MAX_SLOTS: usize = 10_000;
 /// The most slots that one service may have.
 pub const MAX_REPLICAS: u32 = 1000;
+/// The highest priority, as for a user's PriorityClass in Kubernetes.
+pub const MAX_PRIORITY: i32 = 1_000_000_000;
+pub const MIN_PRIORITY: i32 = -MAX_PRIORITY;
+/// A link's highest bandwidth: that of the fastest Ethernet. Releases accepted more, so the state machine checks it, and
+/// only for a link that does not have its bandwidth yet.
+pub const MAX_BANDWIDTH: Bandwidth = Bandwidth::bps(800_000_000_000);
 /// Labels that one service may demand. Each is a possible reason for each slot and cluster.
 pub const MAX_LABELS: usize = 64;
 /// Bytes of one service's labels, and of its regions, which those reasons quote.
@@ -48,7 +54,8 @@ impl Application {
     /// Refuses a scaled application that no goal file could describe.
     pub(crate) fn check_slots(&self) -> Result<(), Refusal> {
         self.check()?;
-        let slots: usize = self.services.values().map(|it| it.replicas as usize).sum();
+        let services = self.services.values();
+        let slots: usize = services.map(|it| it.most_replicas() as usize).sum();
         if slots <= MAX_SLOTS {
             return Ok(());
         }
@@ -58,6 +65,17 @@ impl Application {
                 "would give {} {slots} replicas in all, and the limit is {MAX_SLOTS}: scale another of its services down, or split it",
                 self.name
             ),
+        })
+    }
+
+    /// The links above [`MAX_BANDWIDTH`], each with the path of its field and the problem.
+    pub(crate) fn excessive_bandwidths(&self) -> impl Iterator<Item = (&Link, String, String)> {
+        self.links.iter().enumerate().filter_map(|(i, link)| {
+            let bandwidth = link.bandwidth.filter(|it| *it > MAX_BANDWIDTH)?;
+            let problem = format!(
+                "{bandwidth} is more than a network carries: write the link's real traffic, at most {MAX_BANDWIDTH}, or leave it out"
+            );
+            Some((link, format!("spec.links[{i}].bandwidth"), problem))
         })
     }
 }
@@ -75,9 +93,11 @@ pub(super) fn check(documents: &[Document]) -> Result<(), GoalError> {
     within("spec.services", "replicas", MAX_SLOTS, replicas)
 }
 
-/// A number that is out of range counts as none: it has an error of its own.
+/// The most that a service can have. A number that is out of range counts as none: it has an error of its own.
 fn slots(service: &ServiceDoc) -> usize {
-    let replicas = service.replicas.as_ref().map_or(1, |number| number.value);
+    let max = service.autoscale.as_ref().map(|it| &it.max);
+    let replicas = max.or(service.replicas.as_ref());
+    let replicas = replicas.map_or(1, |number| number.value);
     let replicas = usize::try_from(replicas).ok();
     let replicas = replicas.filter(|replicas| *replicas <= MAX_REPLICAS as usize);
     replicas.unwrap_or(0)

@@ -1,7 +1,9 @@
 use super::*;
 
+mod autoscale;
 mod containers;
 mod limits;
+mod placement;
 mod pod_template;
 mod process;
 mod runtime;

@@ -1,0 +1,36 @@
+//! Validates an application's priority and partition.
+
+use std::collections::BTreeMap;
+
+use super::Check;
+use crate::goal::{
+    document::SpecDoc,
+    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
+};
+
+impl Check {
+    pub(super) fn priority(&mut self, spec: &SpecDoc) -> i32 {
+        let range = i64::from(MIN_PRIORITY)..=i64::from(MAX_PRIORITY);
+        let number = spec.priority.as_ref();
+        let priority = number.and_then(|it| self.whole("spec.priority", it, range));
+        priority.unwrap_or(0)
+    }
+
+    pub(super) fn partition(&mut self, spec: &SpecDoc) -> Option<BTreeMap<String, String>> {
+        let written = spec.partition.as_ref()?;
+        let (labels, line) = (&written.value, written.referenced.line());
+        let bytes = labels.iter().map(|(key, value)| key.len() + value.len());
+        for (amount, unit, most) in [
+            (labels.len(), "entries", MAX_LABELS),
+            (bytes.sum(), "bytes", MAX_CONSTRAINT_BYTES),
+        ] {
+            if amount > most {
+                let message = format!(
+                    "has {amount} {unit}, and the limit is {most}: give its clusters one label in common, and name that"
+                );
+                self.error("spec.partition", line, message);
+            }
+        }
+        (!labels.is_empty()).then(|| labels.clone())
+    }
+}
