@@ -8,7 +8,7 @@
 //! It allocates from [`Numbers`]. Placement is the proposer's decision and is only rechecked here.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::{Ipv4Addr, Ipv6Addr},
     sync::Arc,
 };
@@ -18,11 +18,14 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    downtime::Downtime,
+    history::{MOVES_KEPT, MoveCause, MoveRecord},
     images::PullTime,
     jobs::Completion,
     moves::PlannedMove,
     nodes::{NodeDrain, Removal},
     numbers::Numbers,
+    preemption::Preemption,
 };
 use crate::{
     backup,
@@ -47,12 +50,16 @@ use crate::{
 };
 
 mod cluster;
+mod downtime;
+mod history;
 mod images;
 mod jobs;
 mod moves;
 mod nodes;
 mod numbers;
 mod paths;
+mod preemption;
+mod replicas;
 mod reports;
 mod restarts;
 mod restore;
@@ -142,6 +149,9 @@ pub struct KnowledgeBase {
     /// Those among them whose state is not [lasting](crate::paths::LASTING_MS) yet, with the log time of its start.
     #[serde(default, skip_serializing_if = "ClusterPairs::is_empty")]
     pub recent_paths: ClusterPairs<u64>,
+    /// The last [`MOVES_KEPT`] moves of each application, in the order in which they ended.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub history: BTreeMap<AppName, Arc<VecDeque<MoveRecord>>>,
     /// Secondary indexes, derived from the other fields.
     #[serde(skip)]
     pub lookup: Index,
@@ -201,6 +211,8 @@ pub struct Cluster {
     /// The nodes that get no new instances.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub drained_nodes: BTreeMap<Atom, NodeDrain>,
+    #[serde(default, skip_serializing_if = "Downtime::is_default")]
+    pub downtime: Downtime,
     pub nodes: BTreeMap<Atom, Node>,
 }
 
@@ -235,21 +247,32 @@ pub struct Node {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppState {
+    /// The specification in force, with the present replicas of autoscaled services.
     pub spec: Application,
-    /// Raised by every change of `spec`.
+    /// Raised by every change of [`AppState::written`].
     pub generation: u64,
-    /// Log time of the last change of `spec`.
+    /// Log time at which the generation began.
     pub changed_ms: u64,
     /// The updates that were undone since the owner last changed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<Box<FailedUpdates>>,
+    /// `spec` with the replicas of the goal file, while autoscaling has changed any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unscaled: Option<Arc<Application>>,
 }
 
 impl AppState {
+    /// The specification in force, without the autoscaler's changes. Applying it again keeps them.
+    #[must_use]
+    pub fn written(&self) -> &Application {
+        self.unscaled.as_deref().unwrap_or(&self.spec)
+    }
+
     /// The specification as its owner gave it, before failed updates were undone.
     #[must_use]
     pub fn requested(&self) -> &Application {
-        self.failed.as_ref().map_or(&self.spec, |it| &it.requested)
+        let failed = self.failed.as_ref();
+        failed.map_or(self.written(), |it| &it.requested)
     }
 }
 
@@ -280,6 +303,9 @@ pub struct Service {
     /// The instances of a job that have run to their end with the current template.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub completed: BTreeMap<u32, Completion>,
+    /// The instances that gave way to a higher priority and have not been bound since.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub preempted: BTreeMap<u32, Preemption>,
 }
 
 /// A cluster's refusal of a service, with its back-off.
@@ -560,6 +586,13 @@ impl KnowledgeBase {
             Command::Scale { service, replicas } => {
                 self.edit(&service.app(), |kb| kb.scale(service, *replicas))
             }
+            Command::Autoscale {
+                service,
+                generation,
+                from,
+                replicas,
+            } => self.autoscale(service, (*generation, *from), *replicas),
+            Command::Preempt { slot, epoch, by } => self.preempt(slot, *epoch, by),
             Command::SetSecret {
                 namespace,
                 name,
@@ -615,6 +648,7 @@ impl KnowledgeBase {
             updates: self.updates.clone(),
             paths: self.paths.clone(),
             recent_paths: self.recent_paths.clone(),
+            history: self.history.clone(),
             lookup: Index::default(),
         }
     }
@@ -628,6 +662,8 @@ impl KnowledgeBase {
             log_time_ms: self.log_time_ms,
             clusters: self.clusters.iter().map(bare).collect(),
             level: self.level,
+            paths: self.paths.clone(),
+            recent_paths: self.recent_paths.clone(),
             ..Self::default()
         };
         for app in applications {
@@ -641,6 +677,9 @@ impl KnowledgeBase {
                 }
             }
             excerpt.secrets.name_those(&self.secrets, &app.namespace);
+            if let Some(quota) = self.quotas.get(&app.namespace) {
+                excerpt.quotas.insert(app.namespace.clone(), *quota);
+            }
             let first = app.service(&Name::least());
             let services = self.services.range(first.clone()..);
             let services = services.take_while(|(name, _)| name.is_of(app));

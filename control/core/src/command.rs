@@ -281,6 +281,24 @@ pub enum Command {
         service: ServiceName,
         version: Option<u64>,
     },
+    /// The autoscaler gives a service another number of replicas. The goal as written and its generation stay.
+    Autoscale {
+        service: ServiceName,
+        /// The generation of the application that was seen.
+        generation: u64,
+        /// The number of replicas that was seen.
+        from: u32,
+        /// Within the service's `min` and `max`.
+        replicas: u32,
+    },
+    /// An instance drains and stops to make room for one of higher priority. Its slot becomes pending.
+    Preempt {
+        slot: Slot,
+        /// The slot's live binding.
+        epoch: u64,
+        /// The slot that needs the room.
+        by: Slot,
+    },
 }
 
 impl Command {
@@ -341,6 +359,8 @@ impl Command {
             | Self::DeleteVolume { .. }
             | Self::EndUpdate { .. }
             | Self::RollBack { .. }
+            | Self::Autoscale { .. }
+            | Self::Preempt { .. }
             | Self::PlanMoves(_)
             | Self::DropMoves { .. } => true,
         }
@@ -533,6 +553,9 @@ pub enum Reason {
     NotReady,
     /// A user asked for it.
     User,
+    /// Another application's instance fits only in its place. It needs
+    /// [`Feature::Priorities`](crate::feature::Feature::Priorities).
+    MakeRoom,
 }
 
 pub type Outcome = Result<Applied, Refusal>;

@@ -114,15 +114,21 @@ impl KnowledgeBase {
         session: u64,
         facts: &ClusterFacts,
     ) -> Outcome {
-        let without_ipv4 = self.collision(name, facts)?;
-        let known = self.clusters.get(name);
-        if let Some(known) = known
+        let facts = self.accepted_facts(name, facts)?;
+        let without_ipv4 = self.collision(name, &facts)?;
+        if let Some(known) = self.clusters.get_mut(name)
             && known.session == session
             && known.state == ClusterState::Ready
-            && known.facts == *facts
+            && known.facts.decides_like(&facts)
         {
-            return Ok(Applied::Unchanged);
+            if known.facts == facts {
+                return Ok(Applied::Unchanged);
+            }
+            known.facts = facts;
+            self.mark(ObjectKey::Cluster(name.clone()));
+            return Ok(Applied::Changed);
         }
+        let known = self.clusters.get(name);
         let drained_since_ms = known.and_then(|known| known.drained_since_ms);
         let leaving_since_ms = known.and_then(|known| known.leaving_since_ms);
         let certificate_ends_ms = known.and_then(|known| known.certificate_ends_ms);
@@ -149,7 +155,7 @@ impl KnowledgeBase {
             self.lookup.touch_node(name, node);
         }
         let cluster = Cluster {
-            facts: facts.clone(),
+            facts,
             session,
             state: ClusterState::Ready,
             without_ipv4,
@@ -161,6 +167,7 @@ impl KnowledgeBase {
             first_epoch,
             owed_grace_ms,
             drained_nodes,
+            downtime: self.downtime_on_return(name),
             nodes,
         };
         let before = self.clusters.insert(name.clone(), cluster);
@@ -177,6 +184,20 @@ impl KnowledgeBase {
         self.touch_tables();
         self.lookup.touch_standing(self.index);
         Ok(Applied::Changed)
+    }
+
+    /// The facts to store for a cluster. After an agent's restart, the last readings hold until it has new ones.
+    fn accepted_facts(&self, name: &Name, facts: &ClusterFacts) -> Result<ClusterFacts, Refusal> {
+        let mut facts = facts.clone();
+        if !self.supports(Feature::Sources) {
+            facts.take_details();
+        } else if let Some(problem) = facts.details_problem() {
+            let path = format!("cluster {name}");
+            return Err(Refusal::Invalid { path, problem });
+        } else if let Some(known) = self.clusters.get(name) {
+            facts.inherit_readings(&known.facts);
+        }
+        Ok(facts)
     }
 
     /// Checks the cluster's prefixes against the mesh's. An IPv4 overlap returns the reason to turn IPv4 off; an IPv6
@@ -260,6 +281,7 @@ impl KnowledgeBase {
             }
             self.mark_paths(name, &before);
         }
+        self.excuse_mass_outage();
         self.update_paths(name);
         self.touch_landmark(name);
         self.touch_exports(name);

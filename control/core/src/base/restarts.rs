@@ -1,4 +1,4 @@
-//! Restarting and scaling a service without a goal file.
+//! Restarting a service without a goal file.
 //!
 //! The restart count is part of the template but not of the specification. Instances with an older count are replaced
 //! one by one as in an update, and reapplying the same goal file changes nothing.
@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::{KnowledgeBase, Service};
 use crate::{
     command::{Applied, Outcome, Refusal},
-    feature::Feature,
     index::ObjectKey,
     migration::State,
     name::ServiceName,
@@ -48,19 +47,5 @@ impl KnowledgeBase {
         }
         self.mark(ObjectKey::Application(name.app()));
         Ok(Applied::Changed)
-    }
-
-    /// Gives a service another number of replicas, as if its goal file said so.
-    pub(super) fn scale(&mut self, name: &ServiceName, replicas: u32) -> Outcome {
-        let unknown = || Refusal::UnknownService(name.clone());
-        let known = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let mut spec = known.spec.clone();
-        let service = spec.services.get_mut(&name.service).ok_or_else(unknown)?;
-        let is_more = replicas > service.replicas;
-        service.replicas = replicas;
-        if is_more && self.supports(Feature::ScaleLimit) {
-            spec.check_slots()?;
-        }
-        self.apply_application(&spec)
     }
 }

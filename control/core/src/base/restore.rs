@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use super::{Binding, BindingState, Cluster, ClusterState, KnowledgeBase, LAST, REST_MS};
+use super::{Binding, BindingState, Cluster, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS};
 use crate::{
     command::{Applied, Outcome, Refusal},
     declared::Declared,
@@ -88,10 +88,28 @@ impl KnowledgeBase {
         if !self.supports(Feature::Paths) {
             new.clear_paths();
         }
+        new.clear_unsupported_records();
         new.record_running_volumes();
         new.reincarnate();
         *self = new;
         Ok(Applied::Changed)
+    }
+
+    /// Drops the records of a backup that a lead of an older version would not read.
+    fn clear_unsupported_records(&mut self) {
+        if !self.supports(Feature::MoveHistory) {
+            self.history.clear();
+        }
+        let has_downtime = self.supports(Feature::Availability);
+        let has_sources = self.supports(Feature::Sources);
+        for cluster in self.clusters.values_mut() {
+            if !has_downtime {
+                cluster.downtime = Downtime::default();
+            }
+            if !has_sources {
+                cluster.facts.take_details();
+            }
+        }
     }
 
     fn may_restore(&self, backup: &Self) -> Result<(), Refusal> {
@@ -144,6 +162,12 @@ impl KnowledgeBase {
         self.slots = present.slots.clone();
         self.updates.clear();
         self.merge_volumes(present);
+        // The moves since the backup did happen.
+        for (app, moves) in &present.history {
+            if self.applications.contains_key(app) {
+                self.history.insert(app.clone(), moves.clone());
+            }
+        }
         let wanted = |kb: &Self, slot: &Slot| {
             let goal = kb.goal(&slot.service);
             goal.is_some_and(|goal| slot.instance < goal.replicas)
@@ -170,6 +194,7 @@ impl KnowledgeBase {
             let restarts = known.map_or(0, |service| service.restarts);
             let service = Arc::make_mut(service);
             service.refused_by = refused_by.unwrap_or_default();
+            service.preempted = known.map(|it| it.preempted.clone()).unwrap_or_default();
             // Restarts since the backup are not repeated.
             if restarts > service.restarts {
                 service.versions.image = None;

@@ -32,23 +32,45 @@ impl KnowledgeBase {
         spec.check()?;
         self.check_quota(spec)?;
         self.check_published(spec)?;
-        self.numbered_all(spec).map(|_| ())
+        self.check_bandwidths(spec)?;
+        self.numbered_all(&self.scaled(spec)).map(|_| ())
+    }
+
+    /// Refuses an excessive bandwidth, unless the link has it already.
+    fn check_bandwidths(&self, spec: &Application) -> Result<(), Refusal> {
+        let known = self.applications.get(&spec.name);
+        let known = known.map_or(&[][..], |it| &it.spec.links[..]);
+        let is_known = |link: &goal::Link| {
+            let key = (&link.from, &link.to, link.bandwidth);
+            known.iter().any(|it| (&it.from, &it.to, it.bandwidth) == key)
+        };
+        let mut excessive = spec.excessive_bandwidths();
+        match excessive.find(|(link, ..)| !is_known(link)) {
+            Some((_, path, problem)) if self.supports(Feature::Uplinks) => {
+                Err(Refusal::Invalid { path, problem })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn apply_application(&mut self, spec: &Application) -> Outcome {
         spec.check()?;
         let known = self.applications.get(&spec.name);
-        if known.is_some_and(|known| known.spec == *spec) {
+        if known.is_some_and(|known| known.written() == spec) {
             self.forget_failures(&spec.name);
             return Ok(Applied::Unchanged);
         }
         self.check_quota(spec)?;
         self.check_published(spec)?;
+        self.check_bandwidths(spec)?;
         self.respecify(spec)
     }
 
-    /// Gives an application a new generation with a checked specification.
-    pub(super) fn respecify(&mut self, spec: &Application) -> Outcome {
+    /// Gives an application a new generation with a checked specification, as its owner would write it.
+    pub(super) fn respecify(&mut self, written: &Application) -> Outcome {
+        let scaled = self.scaled(written);
+        let unscaled = matches!(scaled, Cow::Owned(_)).then(|| Arc::new(written.clone()));
+        let spec: &Application = &scaled;
         let known = self.applications.get(&spec.name);
         let generation = known.map_or(1, |known| known.generation.saturating_add(1));
         let (numbers, services) = self.numbered_all(spec)?;
@@ -74,6 +96,7 @@ impl KnowledgeBase {
             generation,
             changed_ms: self.log_time_ms,
             failed: None,
+            unscaled,
         };
         self.forget_moves(&spec.name);
         if let Some(before) = self.applications.insert(spec.name.clone(), Arc::new(state)) {
@@ -92,6 +115,7 @@ impl KnowledgeBase {
             return Err(Refusal::UnknownApplication(name.clone()));
         };
         self.forget_moves(name);
+        self.history.remove(name);
         for service in services_of(&state) {
             self.end_service(&service);
         }
@@ -116,6 +140,24 @@ impl KnowledgeBase {
             services.insert(name, Arc::new(service));
         }
         Ok((numbers, services))
+    }
+
+    /// Gives an existing service the numbers and records for its replicas in `spec`, and changes nothing else of it.
+    pub(super) fn renumber(&mut self, name: &ServiceName, spec: &Application) -> Result<(), Refusal> {
+        let (Some(known), Some(goal)) = (self.services.get(name), spec.services.get(&name.service))
+        else {
+            return Err(Refusal::UnknownService(name.clone()));
+        };
+        let mut numbers = Cow::Borrowed(&self.numbers);
+        let template = (*known.template).clone();
+        let path = format!("spec.services.{}", name.service);
+        let mut service = self.numbered(&mut numbers, &path, (name, spec), (goal, template))?;
+        service.refused_by.clone_from(&known.refused_by);
+        if let Cow::Owned(numbers) = numbers {
+            self.numbers = numbers;
+        }
+        self.services.insert(name.clone(), Arc::new(service));
+        Ok(())
     }
 
     /// A service with its numbers: the ones it has, the ones asked for, or the next.
@@ -200,6 +242,10 @@ impl KnowledgeBase {
             versions: known.map_or_else(|| self.first_version(), |it| it.versions.clone()),
             completed: known.map_or_else(BTreeMap::new, |known| {
                 let kept = known.completed.range(..goal.replicas);
+                kept.map(|(slot, it)| (*slot, it.clone())).collect()
+            }),
+            preempted: known.map_or_else(BTreeMap::new, |known| {
+                let kept = known.preempted.range(..goal.replicas);
                 kept.map(|(slot, it)| (*slot, it.clone())).collect()
             }),
             by_hand: known
@@ -323,7 +369,7 @@ impl KnowledgeBase {
     }
 
     /// Slots that the specification no longer has: they drain, then they stop.
-    fn scale_down(&mut self, spec: &Application) {
+    pub(super) fn scale_down(&mut self, spec: &Application) {
         let beyond: Vec<_> = spec
             .services
             .iter()

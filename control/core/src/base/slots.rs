@@ -54,6 +54,7 @@ impl KnowledgeBase {
             });
         }
         self.eligible(slot, &bind.cluster, Reservation::New)?;
+        self.record_rebinding(bind);
         if let Some(epoch) = current {
             self.bar_if_not_ready(slot, epoch);
             self.stop_binding(slot, epoch);
@@ -227,6 +228,7 @@ impl KnowledgeBase {
         if state == State::Done {
             self.note_hand(slot, &migration);
         }
+        self.record_migration(slot, &migration);
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
         if is_versions_fault {
@@ -247,6 +249,7 @@ impl KnowledgeBase {
         migration.state_since_ms = self.log_time_ms;
         failure.clone_into(&mut migration.failure);
         self.act(slot, &migration, Action::RollBack);
+        self.record_migration(slot, &migration);
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
     }
@@ -592,6 +595,7 @@ impl KnowledgeBase {
 
     pub(super) fn put_binding(&mut self, slot: &Slot, epoch: u64, binding: Binding) {
         self.record_volumes(slot, &binding.cluster, &binding.template);
+        self.end_preemption(slot);
         let cluster = binding.cluster.clone();
         let bindings = self.slots.entry(slot.clone());
         // A slot seldom has two bindings.

@@ -15,8 +15,12 @@ use crate::{
 };
 
 mod addresses;
+mod autoscale;
+mod downtime;
 mod histories;
+mod moves;
 mod once;
+mod preemption;
 mod reports;
 mod restarts;
 mod restore;
@@ -36,6 +40,7 @@ fn decision(cluster: &str) -> Decision {
         objective: 0,
         lower_bound: 0,
         grounds: None,
+        gain: None,
     }
 }
 

@@ -263,7 +263,7 @@ impl KnowledgeBase {
         }
         let mut record = state.failed.clone().unwrap_or_else(|| {
             Box::new(FailedUpdates {
-                requested: state.spec.clone(),
+                requested: state.written().clone(),
                 reasons: BTreeMap::new(),
             })
         });
@@ -312,7 +312,7 @@ impl KnowledgeBase {
             },
         })?;
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let spec = with_version(&state.spec, name, &version);
+        let spec = with_version(state.written(), name, &version);
         self.check_quota(&spec)?;
         self.check_published(&spec)?;
         self.go_back(name, &version)
@@ -321,7 +321,7 @@ impl KnowledgeBase {
     fn go_back(&mut self, name: &ServiceName, version: &Version) -> Outcome {
         let unknown = || Refusal::UnknownService(name.clone());
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let mut spec = with_version(&state.spec, name, version);
+        let mut spec = with_version(state.written(), name, version);
         self.drop_lost_ports(&mut spec, name);
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let before = service.clone();
@@ -337,7 +337,8 @@ impl KnowledgeBase {
     }
 }
 
-/// `spec` with a service's template and links as in `version`. Replicas, constraints and addresses stay as they are.
+/// `spec` with a service's template and links as in `version`. Replicas, constraints and addresses stay as they are,
+/// and so does `autoscale` if it can work with that template.
 fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Application {
     let mut spec = spec.clone();
     let template = (*version.template).clone();
@@ -365,6 +366,9 @@ fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Ap
         };
         if goal.writers == Writers::One {
             goal.replicas = goal.replicas.min(1);
+        }
+        if goal.autoscale_problem().is_some() {
+            goal.autoscale = None;
         }
     }
     spec

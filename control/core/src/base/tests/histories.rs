@@ -56,6 +56,9 @@ fn command() -> impl Strategy<Value = Command> {
         if stock {
             text = text.replace("[stock]", "[stock, --other]");
         }
+        if cost > 1 {
+            text = text.replace("[front]", "[front]\n      autoscale: { max: 3, cpu: 70% }");
+        }
         Command::Apply(Box::new(goal::parse(&text).unwrap().remove(0)))
     });
     prop_oneof![
@@ -115,6 +118,12 @@ fn command() -> impl Strategy<Value = Command> {
                 }))
             ),
             3 => apply,
+            2 => (0u64..5, 0u32..4, 0u32..5).prop_map(|(generation, from, replicas)| Command::Autoscale {
+                service: service("default/shop/front"),
+                generation,
+                from,
+                replicas,
+            }),
             1 => Just(Command::Delete { application: "default/shop".parse().unwrap() }),
             8 => (slots(), cluster(), session(), 0u64..5, prop::option::of(epoch())).prop_map(
                 |(slot, cluster, session, generation, replaces)| Command::Bind(Box::new(Bind {
