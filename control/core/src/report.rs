@@ -13,7 +13,11 @@ pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Changes;
-use crate::{host::HostFacts, image::ImageStatus};
+use crate::{
+    host::HostFacts,
+    image::ImageStatus,
+    source::{Figure, SourceStatus},
+};
 
 pub mod changes;
 
@@ -41,7 +45,7 @@ pub enum Tier {
     Edge,
 }
 
-/// A cluster's properties, as configured by its operator.
+/// A cluster's properties, as its operator declared them or its agent read them from a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFacts {
@@ -66,6 +70,12 @@ pub struct ClusterFacts {
     /// The cluster's own prefixes (pod, service, node), checked against the mesh's.
     #[serde(default)]
     pub prefixes: Vec<ipnet::IpNet>,
+    /// The bandwidth between this cluster and all others, which links book; bits per second. `None` is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uplink_bps: Option<u64>,
+    /// The figures that have a source. The fields above hold the values in force.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<Figure, SourceStatus>,
 }
 
 impl ClusterFacts {
@@ -82,6 +92,8 @@ impl ClusterFacts {
             cpu_power_mw: 0,
             carbon_g_kwh: 0,
             prefixes: Vec::new(),
+            uplink_bps: None,
+            sources: BTreeMap::new(),
         }
     }
 }
