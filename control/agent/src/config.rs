@@ -26,16 +26,26 @@ use control_core::{
     goal::{Bytes, Cpu, ErrorList, GoalErrors, Requests, runtime::Egress, yaml},
     name::NameError,
     report::ClusterFacts,
+    source::uplink_problem,
 };
 use netmanager_api::identity::is_label;
 use serde::{Deserialize, Deserializer, de};
 
-pub use self::selector::LabelSelector;
+pub use self::{
+    selector::LabelSelector,
+    sources::{
+        ElectricityMapsConfig, FileConfig, GreatBritainConfig, KeplerConfig, RaplConfig,
+        SourceConfig, SourcesConfig,
+    },
+    url::Url,
+};
 use crate::{node_allocator::NodeStrategy, policy::Policy};
 
 mod capacity;
 mod facts;
 mod selector;
+mod sources;
+mod url;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,6 +54,9 @@ pub struct Config {
     pub cluster: String,
     #[serde(with = "facts::WrittenFacts")]
     pub facts: ClusterFacts,
+    /// Live figures, which replace those of `facts`.
+    #[serde(default)]
+    pub sources: SourcesConfig,
     /// The operator's limits on instances in this cluster.
     #[serde(default)]
     pub accepts: Policy,
@@ -263,10 +276,14 @@ impl Config {
         }
     }
 
-    /// Checks the names; `text` has their lines.
+    /// Checks the names, the uplink and the sources; `text` has their lines.
     fn check(&self, text: &str) -> Result<(), GoalErrors> {
         collect_problems(text, |report| {
             report("cluster", label_problem(&self.cluster));
+            report("facts.uplink", self.facts.uplink_bps.and_then(uplink_problem));
+            for (field, problem) in self.sources.problems() {
+                report(&field, Some(problem));
+            }
             if let DriverConfig::Local(local) = &self.driver {
                 local.check(report);
             }
@@ -471,6 +488,18 @@ driver:
                 ["120,5", "comma"],
             ),
             (
+                "kwh: 120",
+                "kwh: 120, uplink: 1000Gbps",
+                "3: facts.uplink",
+                ["1000Gbps is more than 800Gbps", "leave it out"],
+            ),
+            (
+                "kwh: 120",
+                "kwh: 120, uplink: 100MB",
+                "3: facts.uplink",
+                ["100MB", "5Mbps"],
+            ),
+            (
                 ", carbon_g_kwh: 120",
                 "",
                 "3: facts",
@@ -507,12 +536,13 @@ driver:
     #[test]
     fn every_fact_takes_decimals() {
         let facts = "facts: { tier: Edge, region: AT, cpu_price_ueur_h: 4e+04, memory_price_ueur_h: 1.4, \
-                     egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5 }";
+                     egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5, uplink: 2.5Gbps }";
         let text = GOOD.replace(GOOD.lines().nth(2).unwrap(), facts);
         let want = ClusterFacts {
             memory_price_ueur_h: 1,
             egress_price_ueur_gib: 8,
             carbon_g_kwh: 213,
+            uplink_bps: Some(2_500_000_000),
             ..parse(GOOD).unwrap().facts
         };
         assert_eq!(parse(&text).unwrap().facts, want);
@@ -538,10 +568,11 @@ driver:
                     found,
                 );
             }
-            // The settings of images have a page of their own, and a selector is Kubernetes' type.
+            // Images and sources have pages of their own, and a selector is Kubernetes' type.
             Some(Value::Object(mapping))
                 if !path.ends_with("labels")
                     && !path.ends_with("images")
+                    && !path.ends_with("sources")
                     && !path.ends_with("selector") =>
             {
                 *mapping = Map::from_iter([("?".to_owned(), json!(0))]);

@@ -1,15 +1,33 @@
-//! Reloads the cluster's facts from the configuration file, because prices and carbon intensity vary over the day. All
-//! other settings need a restart.
+//! Keeps the cluster's facts current, because prices and carbon intensity vary over the day.
+//!
+//! ```text
+//!  the agent's file, reloaded here --- declared ---.
+//!  rapl.rs, kepler.rs --> power.rs --.             +--> figures.rs --> the leads' log
+//!  grid.rs, file.rs -----------------+- readings --'
+//! ```
+//!
+//! The file's other settings, `sources` among them, need a restart.
 
 use std::{path::PathBuf, time::Duration};
 
 use control_core::report::ClusterFacts;
 use tokio::{sync::watch, time::sleep};
 
+pub(crate) use self::sources::follow_sources;
 use crate::{
     config::{self, Config},
     lead::chain,
 };
+
+mod figures;
+mod file;
+mod grid;
+mod http;
+mod kepler;
+mod power;
+mod rapl;
+mod reading;
+mod sources;
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,7 +38,7 @@ pub(crate) struct FactsFile {
     pub(crate) path: PathBuf,
     /// The cluster that the file must name.
     pub(crate) cluster: String,
-    /// The last valid facts.
+    /// The last valid declared facts.
     pub(crate) facts: watch::Sender<ClusterFacts>,
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use control_core::{
-    goal::yaml::Numeral,
+    goal::{Bandwidth, yaml::Numeral},
     report::{ClusterFacts, Tier},
+    source::{Figure, SourceStatus},
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -28,6 +29,16 @@ pub(super) struct WrittenFacts {
     carbon_g_kwh: u64,
     #[serde(default)]
     prefixes: Vec<ipnet::IpNet>,
+    #[serde(default, rename = "uplink", deserialize_with = "uplink")]
+    uplink_bps: Option<u64>,
+    #[serde(skip)]
+    sources: BTreeMap<Figure, SourceStatus>,
+}
+
+fn uplink<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let uplink: Bandwidth = text.parse().map_err(de::Error::custom)?;
+    Ok(Some(uplink.as_bps()))
 }
 
 fn tier<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tier, D::Error> {
