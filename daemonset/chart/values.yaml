@@ -39,6 +39,17 @@ facts:
   cpu_price_ueur_h: 0
   cpu_power_mw: 0
   carbon_g_kwh: 0
+  # The bandwidth to the other clusters, which links book; at most 800Gbps. Without this value: no limit.
+  # uplink: 1Gbps
+
+# Live figures that replace those of facts (docs/telemetry.md), such as
+#   cpu_power_mw: { kepler: { url: "http://kepler.kepler.svc:28282/metrics", cpus: 16 } }
+#   carbon_g_kwh: { electricity_maps: { zone: DE, token_file: /etc/weft/sources/token } }
+sources: {}
+# A Secret and a ConfigMap of the chart's namespace, for tokens and figures. The agent finds their keys in /etc/weft/sources.
+sourceFiles:
+  secret: ""
+  configMap: ""
 
 leads:
   # One for a first look, three to outlive the loss of one. Only the first install sets it.
@@ -126,7 +137,7 @@ node:
   tunnelResources:
     requests: { cpu: 200m, memory: 32Mi }
 
-# An HTTP proxy for connections to leads and relays outside of this cluster.
+# An HTTP proxy for connections to leads, relays and HTTPS sources outside of this cluster.
 proxy:
   # http://[USER:PASSWORD@]HOST:PORT
   httpsProxy: ""

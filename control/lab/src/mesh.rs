@@ -217,7 +217,7 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     nodes.retain(|node| node.kind == Kind::Node && !site.has_workers);
     let driver = driver(lab, manifest, &format!("agent/{}", site.name), &nodes)?;
     // JSON is YAML.
-    let content = json!({
+    let mut content = json!({
         "cluster": site.name,
         "facts": {
             "tier": facts.tier,
@@ -232,6 +232,12 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
         },
         "driver": driver,
     });
+    if let Some(uplink) = facts.uplink {
+        content["facts"]["uplink"] = json!(uplink.to_string());
+    }
+    if let Some(sources) = &facts.sources {
+        content["sources"] = json!(sources);
+    }
     fs::write(&config, format!("{content:#}\n")).map_err(LabError::file(&config))?;
     let mut command = words(&["weft", "agent", "--config", &text(&config)]);
     command.extend(words(&["--credentials", &credentials(lab, &machine.name)]));

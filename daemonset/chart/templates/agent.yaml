@@ -135,6 +135,9 @@ data:
   agent.yaml: |
     cluster: {{ .Values.cluster }}
     facts: {{ .Values.facts | toJson }}
+    {{- with .Values.sources }}
+    sources: {{ toJson . }}
+    {{- end }}
     driver:
       kubernetes:
         {{- if include "weft.isClusterWide" . }}
@@ -187,6 +190,9 @@ spec:
           env:
             - { name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }
             {{- with include "weft.proxyEnv" . }}{{ nindent 12 . }}{{ end }}
+          {{- else if and .Values.sources (.Values.proxy).httpsProxy }}
+          env:
+            {{- include "weft.proxyEnv" . | nindent 12 }}
           {{- end }}
           command:
             - weft
@@ -218,7 +224,22 @@ spec:
             - { name: credentials, mountPath: /etc/weft/credentials, readOnly: true }
             - { name: state, mountPath: /var/lib/weft }
             - { name: run, mountPath: /run/weft }
+            {{- if or (.Values.sourceFiles).secret (.Values.sourceFiles).configMap }}
+            - { name: sources, mountPath: /etc/weft/sources, readOnly: true }
+            {{- end }}
       volumes:
+        {{- if or (.Values.sourceFiles).secret (.Values.sourceFiles).configMap }}
+        # Optional, because the agent must run without its sources.
+        - name: sources
+          projected:
+            sources:
+              {{- with .Values.sourceFiles.secret }}
+              - secret: { name: {{ quote . }}, optional: true }
+              {{- end }}
+              {{- with .Values.sourceFiles.configMap }}
+              - configMap: { name: {{ quote . }}, optional: true }
+              {{- end }}
+        {{- end }}
         - { name: configuration, configMap: { name: weft-agent } }
         - { name: credentials, secret: { secretName: weft-agent, defaultMode: 0400 } }
         # What runs is in the API server; the leads tell the rest again.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::report::Tier;
+use control_core::{goal::Bandwidth, report::Tier};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,11 @@ pub(crate) struct Facts {
     pub(crate) labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) prefixes: Vec<IpNet>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) uplink: Option<Bandwidth>,
+    /// The `sources` of the agent's file, which the agent checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sources: Option<serde_json::Map<String, serde_json::Value>>,
     /// vCPUs of each node, unless the site sets its own.
     pub(crate) cpu: u32,
     /// Memory of each node, GiB, unless the site sets its own.
@@ -44,6 +49,8 @@ impl Facts {
             carbon_g_kwh: 320,
             labels: BTreeMap::new(),
             prefixes: Vec::new(),
+            uplink: None,
+            sources: None,
             cpu: 16,
             memory_gib: 64,
         };

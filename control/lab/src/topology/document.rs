@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use control_core::{
-    goal::{Bytes, Cpu, Latency, yaml::Numeral},
+    goal::{Bandwidth, Bytes, Cpu, Latency, yaml::Numeral},
     name::Name,
     report::Tier,
+    source::uplink_problem,
 };
 use ipnet::IpNet;
 use serde::{
@@ -37,6 +38,7 @@ pub(super) struct Cluster {
     pub(super) cpu: Option<Parsed<Cpu>>,
     pub(super) memory: Option<Parsed<Bytes>>,
     facts: Option<WrittenFacts>,
+    sources: Option<serde_json::Map<String, serde_json::Value>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -58,6 +60,7 @@ struct WrittenFacts {
     cpu_power_mw: Option<Rounded>,
     carbon_g_kwh: Option<Rounded>,
     prefixes: Option<Vec<IpNet>>,
+    uplink: Option<Parsed<Uplink>>,
 }
 
 impl Cluster {
@@ -79,6 +82,8 @@ impl Cluster {
             egress_price_ueur_gib: or(written.egress_price_ueur_gib, typical.egress_price_ueur_gib),
             cpu_power_mw: or(written.cpu_power_mw, typical.cpu_power_mw),
             carbon_g_kwh: or(written.carbon_g_kwh, typical.carbon_g_kwh),
+            uplink: written.uplink.map(|Parsed(Uplink(it))| it),
+            sources: self.sources.clone(),
             ..typical
         }
     }
@@ -110,6 +115,19 @@ impl TryFrom<Numeral> for Rounded {
                 "{text:?} is not a number from 0 to 1e15: write it as in 212 or 212.5, without a unit"
             )),
         }
+    }
+}
+
+/// A bandwidth that the agent takes as an uplink.
+#[derive(Clone, Copy, Debug)]
+struct Uplink(Bandwidth);
+
+impl FromStr for Uplink {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let uplink = text.parse::<Bandwidth>().map_err(|it| it.to_string())?;
+        uplink_problem(uplink.as_bps()).map_or(Ok(Self(uplink)), Err)
     }
 }
 

@@ -34,6 +34,16 @@ fn each_site_gets_the_leads_addresses_of_its_families() {
 }
 
 #[test]
+fn a_site_keeps_its_uplink_and_sources_for_its_agent() {
+    let text = "clusters: [{name: x, facts: {uplink: 50Mbps}, sources: {carbon_g_kwh: {file: {path: /f}}}}]";
+    let spec = parse(text).unwrap();
+    let facts = &spec.site("x").unwrap().facts;
+    assert_eq!(facts.uplink.unwrap().as_bps(), 50_000_000);
+    let sources = facts.sources.as_ref().unwrap();
+    assert_eq!(sources["carbon_g_kwh"]["file"]["path"], "/f");
+}
+
+#[test]
 fn the_documented_example_overrides_the_defaults_of_its_tier() {
     let page = include_str!("../../../../docs/lab.md");
     let (_, example) = page.split_once("```yaml\n").unwrap();
@@ -137,6 +147,12 @@ fn a_mistake_is_refused_with_its_line_its_field_and_the_way_out() {
             "",
             "clusters[0].facts",
             "212.5",
+        ),
+        (
+            "{name: x, facts: {uplink: 1000Gbps}}",
+            "",
+            "clusters[0].facts",
+            "more than 800Gbps",
         ),
         ("{name: x, lead: false}", "", "clusters", "lead: true"),
         (
