@@ -1,4 +1,4 @@
-//! Lost clusters, nodes that are not ready, paused failover, missing container runtimes and closed published ports.
+//! Lost clusters, nodes that are not ready, paused failover, failing sources, missing container runtimes and closed published ports.
 
 use std::collections::BTreeMap;
 
@@ -60,12 +60,30 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             );
         }
     }
+    check_sources(mesh, found);
     check_runtimes(mesh, found);
     check_published_ports(mesh, found);
     if found.is_empty() {
         let clusters = counted(mesh.clusters.len(), "cluster");
         let nodes = counted(mesh.nodes.len(), "node");
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
+    }
+}
+
+/// A lost cluster's figures are out of date, and it is a finding of its own.
+fn check_sources(mesh: &Inventory<'_>, found: &mut Findings) {
+    for cluster in mesh.clusters.iter().filter(|it| !is_lost(it)) {
+        for figure in &cluster.figures {
+            if let Some(problem) = &figure.problem {
+                found.warning(
+                    format!(
+                        "cluster {} uses its declared {} of {} instead of source {}: {problem}",
+                        cluster.name, figure.name, figure.value, figure.source
+                    ),
+                    "repair the source, or remove it from `sources` in the agent's file and restart the agent",
+                );
+            }
+        }
     }
 }
 

@@ -94,6 +94,7 @@ impl Mesh {
             revision: None,
             stale: self.status.stale,
             age_ms: None,
+            warnings: Vec::new(),
         })
     }
 
@@ -394,4 +395,17 @@ fn an_awaited_runtime_and_a_closed_port_are_named() {
         (|m| { m.nodes[2].arch = Some("arm64".to_owned()); m.last = add_waiting_slot; }, &["clusters warning: these nodes have no container runtime: edge/n1; waiting for one: a/b/c#0"]),
         (|m| m.last = add_closed_port, &["clusters warning: port 443/TCP of a/b/c is not open in edge: node n1: taken"]),
     ]);
+}
+
+#[test]
+fn a_source_that_is_not_followed_is_named() {
+    assert_cases(&[(
+        |mesh| {
+            mesh.clusters[1].figures = parse(json!([
+                { "name": "cpu_power_mw", "value": 6000, "source": "rapl", "read_ms": NOW },
+                { "name": "carbon_g_kwh", "value": 300, "source": "file", "read_ms": 1, "problem": "stale: old" },
+            ]));
+        },
+        &["clusters warning: cluster edge uses its declared carbon_g_kwh of 300 instead of source file: stale: old"],
+    )]);
 }
