@@ -43,6 +43,7 @@ use ebpf_common::{
 use crate::{
     maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
+    traffic,
     translate::Tuple,
 };
 
@@ -219,6 +220,7 @@ pub(crate) fn undo(config: &Config, packet: &mut Packet, client: u32, sender: u3
         packet.to = undone(&packet.key, entry.flow());
         packet.belongs_to(entry.flow());
         entry.touch();
+        answered(packet, entry.flow(), sender);
         return Some(());
     }
     let entry = Table::Connections.get(&packet.key)?;
@@ -234,6 +236,14 @@ pub(crate) fn undo(config: &Config, packet: &mut Packet, client: u32, sender: u3
         end::finish_reverse(packet, entry, sender);
     }
     Some(())
+}
+
+/// Notes a reply in a datagram flow's forward entry.
+#[inline(never)]
+fn answered(packet: &Packet, reverse: &Flow, sender: u32) {
+    if let Some(forward) = Table::Datagrams.get(&forward_key(&packet.key, reverse, sender)) {
+        traffic::note_reply(forward);
+    }
 }
 
 /// The tuple on the way to the client, for a reverse entry.

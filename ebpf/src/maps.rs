@@ -17,8 +17,8 @@ use aya_ebpf::{
 use ebpf_common::{
     layout::{
         ACCOUNT_KINDS, Account, Addr, Backend, CallerKey, Config, DIRECT_PLACES, Endpoint,
-        FLOW_REVERSE, Flow, FlowKey, Fragment, FragmentKey, PROGRAM_SLOTS, PROTO_TCP, Peer,
-        Settled, TargetKey, Vip, VipKey, direct_link,
+        FLOW_REVERSE, FLOW_TURN, Flow, FlowKey, Fragment, FragmentKey, PROGRAM_SLOTS, PROTO_TCP,
+        Peer, Settled, TargetKey, Vip, VipKey, direct_link,
     },
     reason::Reason,
 };
@@ -315,6 +315,28 @@ impl Entry {
         }
         // SAFETY: within the value that `new` was given.
         unsafe { self.flow.as_ptr().byte_add(WORD).cast() }
+    }
+
+    /// The state by which calls are counted ([`FLOW_TURN`]).
+    #[inline(always)]
+    pub(crate) fn turn(&self) -> u16 {
+        // SAFETY: as for `flags`; an aligned half of that word.
+        unsafe { self.turn_half().read_volatile() }
+    }
+
+    /// Writes only its own half of the flags, so it needs no atomic operation and loses no bit of another CPU.
+    #[inline(always)]
+    pub(crate) fn set_turn(&self, turn: u16) {
+        // SAFETY: as for `turn`.
+        unsafe { self.turn_half().write_volatile(turn) }
+    }
+
+    #[inline(always)]
+    fn turn_half(&self) -> *mut u16 {
+        const HALF: usize = offset_of!(Flow, flags) + 2;
+        const { assert!(FLOW_TURN == 0xffff << 16 && cfg!(target_endian = "little")) }
+        // SAFETY: within the value that `new` was given.
+        unsafe { self.flow.as_ptr().byte_add(HALF).cast() }
     }
 
     /// The expected ACK number, or the initial sequence number ([`Flow::isn_be`]).

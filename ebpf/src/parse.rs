@@ -104,6 +104,8 @@ pub(crate) struct Packet {
     /// The VIP's counter and the backend's index to account to; 0 until known.
     pub(crate) counter: u32,
     pub(crate) backend: u32,
+    /// 1 if its data begins a call, else 0.
+    pub(crate) calls: u32,
     /// The number of the endpoint that sent it; 0 is the tunnel.
     pub(crate) sender: u32,
     /// For an opening SYN: 1 if the connection is in `FLOWS_DIRECT`, else 0.
@@ -166,6 +168,12 @@ impl Packet {
         self.tcp_flags & (TCP_FIN | TCP_RST) != 0
     }
 
+    /// Whether a TCP segment has a payload.
+    #[inline(always)]
+    pub(crate) fn has_payload(&self) -> bool {
+        payload(self) as u32 != self.l4_len
+    }
+
     /// The number that acknowledges a TCP segment with a FIN.
     #[inline(always)]
     pub(crate) fn fin_acknowledged_be(&self) -> u32 {
@@ -214,6 +222,7 @@ impl Packet {
             &mut self.known,
             &mut self.counter,
             &mut self.backend,
+            &mut self.calls,
         ]);
     }
 

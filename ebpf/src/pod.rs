@@ -15,7 +15,7 @@ use crate::{
     log, maps,
     parse::{Family, Kind, Packet, Part},
     skb::Skb,
-    translate, vip,
+    traffic, translate, vip,
 };
 
 /// Handles one frame; returns the TC action that forwards it.
@@ -76,6 +76,7 @@ fn forward(
             deliver::fit(skb, config, packet, way, &to)?;
             translate::translate(skb, ETHERNET_LEN, packet)?;
             count::passed(skb, ETHERNET_LEN, packet);
+            traffic::count(skb, ETHERNET_LEN, packet);
             send(skb, config, packet, way)
         }
         Name::Endpoint { .. } => to_endpoint(skb, config, endpoint, packet),
@@ -107,6 +108,7 @@ fn to_endpoint(
     {
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
+        traffic::count(skb, ETHERNET_LEN, packet);
         return back(skb, config, packet, way);
     }
     admit(endpoint, packet, way)?;
@@ -127,9 +129,14 @@ fn later_fragment(
     fragment::recall(packet, endpoint.number)?;
     let to = packet.to.dst;
     let way = deliver::way(config, packet.family, &to)?;
+    packet.key.endpoint = match way {
+        NextHop::Local(receiver) if packet.key.direction == FLOW_REVERSE => receiver.number,
+        _ => endpoint.number,
+    };
     deliver::fit(skb, config, packet, way, &to)?;
     translate::readdress(skb, ETHERNET_LEN, packet)?;
     count::passed(skb, ETHERNET_LEN, packet);
+    traffic::count(skb, ETHERNET_LEN, packet);
     send(skb, config, packet, way)
 }
 

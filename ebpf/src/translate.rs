@@ -61,10 +61,15 @@ pub(crate) fn translate(skb: &mut Skb, l2: usize, packet: &Packet) -> Result<(),
 /// Gives a later fragment the addresses that its first one got.
 #[inline(always)]
 pub(crate) fn readdress(skb: &mut Skb, l2: usize, packet: &Packet) -> Result<(), Reason> {
-    let tuple = &packet.to;
-    let addresses = csum::difference_of(&packet.key.src.words, &tuple.src.words)
-        + csum::difference_of(&packet.key.dst.words, &tuple.dst.words);
-    write_addresses(skb, l2, packet.family, tuple, addresses)
+    let addresses = addresses_difference(packet);
+    write_addresses(skb, l2, packet.family, &packet.to, addresses)
+}
+
+/// Not inlined: its sixteen words would spill into the frame that every call chain begins with.
+#[inline(never)]
+fn addresses_difference(packet: &Packet) -> u64 {
+    csum::difference_of(&packet.key.src.words, &packet.to.src.words)
+        + csum::difference_of(&packet.key.dst.words, &packet.to.dst.words)
 }
 
 /// Takes a hop off a packet that goes on as it is.

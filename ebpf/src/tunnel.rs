@@ -15,7 +15,7 @@ use crate::{
     log, maps,
     parse::{Family, Kind, Packet, Part},
     skb::Skb,
-    translate,
+    traffic, translate,
 };
 
 /// The sender number of fragments from the tunnel.
@@ -41,8 +41,10 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     }
     if packet.is_later() {
         fragment::recall(packet, TUNNEL)?;
+        packet.key.endpoint = endpoint.number;
         translate::readdress(skb, 0, packet)?;
         count::passed(skb, 0, packet);
+        traffic::count(skb, 0, packet);
         log::passed(packet, NextHop::Local(endpoint));
         return deliver::packet(skb, family, endpoint);
     }
@@ -58,6 +60,7 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     } else if flow::undo(config, packet, endpoint.number, 0).is_some() {
         translate::translate(skb, 0, packet)?;
         count::passed(skb, 0, packet);
+        traffic::count(skb, 0, packet);
     } else if endpoint.number == NODE_ENDPOINT && !is_for_host(packet) {
         return Err(Reason::TunnelDestination);
     } else {

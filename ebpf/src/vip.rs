@@ -16,6 +16,7 @@ use crate::{
     count, flow, hold, log,
     maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
+    traffic,
 };
 
 /// The number of source ports tried for a reverse entry before the flow is refused.
@@ -108,6 +109,7 @@ fn admit(endpoint: &Endpoint, kind: usize) -> Result<Tally, Reason> {
 fn segment(config: &Config, packet: &mut Packet, entry: Entry) -> Result<(), Reason> {
     let flow = entry.flow();
     packet.belongs_to(flow);
+    traffic::note_segment(packet, entry);
     if flow::live_backend(flow).is_none() {
         flow::forget_connection(config, &packet.key, entry);
         return Err(Reason::BackendGone);
@@ -136,6 +138,7 @@ fn datagram(
 ) -> Result<(), Reason> {
     let flow = entry.flow();
     packet.belongs_to(flow);
+    traffic::note_datagram(packet, entry);
     let backend = flow::live_backend(flow);
     if backend.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
         if follows(packet) {
@@ -208,6 +211,7 @@ fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> R
     }
     let vip = lookup(packet)?;
     packet.counter = vip.counter;
+    packet.calls = 1;
     let hash = hash_flow(config, packet);
     let choice = match policy {
         Policy::Sticky => hash_source(config, packet),

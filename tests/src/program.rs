@@ -27,7 +27,7 @@ use ebpf_common::{
     layout::{
         Account, Addr, Backend, CallerKey, Config, Count, DIRECT_FLOWS, DIRECT_PLACES,
         ENDPOINT_PLAIN_REDIRECT, Endpoint, Event, LogConfig, LogState, PROGRAM_POD, PROGRAM_TUNNEL,
-        Peer, RefusedKey, Settled, TargetKey, Vip, VipKey, direct_link,
+        Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey, direct_link,
     },
     reason::Reason,
 };
@@ -381,6 +381,24 @@ impl Node {
             .map(|(key, count)| (key.counter, key.reason, count))
             .collect();
         all.sort_unstable();
+        all
+    }
+
+    /// Every entry of `TRAFFIC`, summed over CPUs: the caller, the VIP's counter, the counts.
+    pub fn traffic(&mut self) -> Vec<(u32, u32, Traffic)> {
+        let traffic: PerCpuHashMap<&mut MapData, [u8; 8], [u8; 16]> =
+            self.map("TRAFFIC", PerCpuHashMap::try_from);
+        let mut all = Vec::new();
+        for entry in traffic.iter() {
+            let (key, each) = entry.expect("an element");
+            let (key, mut sum) = (TrafficKey::from_slice(&key), Traffic::default());
+            for one in each.iter().map(|bytes| Traffic::from_slice(bytes)) {
+                sum.calls += one.calls;
+                sum.bytes += one.bytes;
+            }
+            all.push((key.endpoint, key.counter, sum));
+        }
+        all.sort_unstable_by_key(|&(endpoint, counter, _)| (endpoint, counter));
         all
     }
 

@@ -20,6 +20,7 @@
 //!  VIP_COUNTS      per-CPU arr  Count   by a Vip's counter
 //!  BACKEND_COUNTS  per-CPU arr  Count   by backend index
 //!  REFUSED    per-CPU hash RefusedKey -> u64   packets refused by VIP and reason; full: REASONS counts alone
+//!  TRAFFIC    per-CPU hash TrafficKey -> Traffic   calls and bytes by caller and VIP; full: new pairs are not counted
 //!  LOG        ring buffer  Event                  the flow log
 //!  LOG_CONFIG array 1      LogConfig              how much of it
 //!  LOG_STATE  per-CPU arr  LogState               its bound, and what it lost
@@ -33,7 +34,7 @@
 //!
 //! Every struct is `repr(C)` without implicit padding and without `bool`; fields that hold network byte order
 //! end in `_be`, addresses are [`Addr`] and always in network byte order. A change to any of this raises
-//! [`LAYOUT_VERSION`], which is part of the pin path.
+//! [`LAYOUT_VERSION`], which is part of the pin path. A further map or flag that older programs can ignore does not.
 
 use crate::addr::BLOCK4_SIZE;
 
@@ -432,6 +433,17 @@ pub const FLOW_QUEUED: u32 = 1 << 7;
 /// Only the acknowledgement of the last FIN is to come, through this entry; the reverse entry's [`Flow::isn_be`] is its
 /// number.
 pub const FLOW_LAST_ACK: u32 = 1 << 8;
+/// Forward: the upper half of the flags is no set of bits, but the state by which calls are counted. TCP keeps the
+/// [`turn_tag`] of the client's last data there; UDP keeps 1 from a reply until the client's next datagram.
+pub const FLOW_TURN: u32 = 0xffff_0000;
+
+/// Condenses the acknowledgement number of a client's data; never 0. The number moves only if the backend has sent
+/// data, so another tag means a turn of direction. The modulus is prime, so that replies of a round length change it.
+#[must_use]
+#[inline(always)]
+pub const fn turn_tag(ack_be: u32) -> u16 {
+    (u32::from_be(ack_be) % 65_521) as u16 + 1
+}
 
 /// A flow's translation and state. Its first 48 bytes are the whole of layout version 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -445,7 +457,7 @@ pub struct Flow {
     pub port_be: u16,
     /// Forward: the source port on the wire to the backend. Reverse: the client's own source port.
     pub client_port_be: u16,
-    /// `FLOW_...` bits.
+    /// `FLOW_...` bits, and [`FLOW_TURN`].
     pub flags: u32,
     /// The backend's index.
     pub backend: u32,
@@ -557,6 +569,26 @@ pub struct Count {
     pub bytes: [u64; 2],
     /// Flows that were opened.
     pub flows: u64,
+}
+
+/// The key of `TRAFFIC`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(C)]
+pub struct TrafficKey {
+    /// The number of the calling endpoint.
+    pub endpoint: u32,
+    /// The VIP's element of `VIP_COUNTS`.
+    pub counter: u32,
+}
+
+/// One CPU's counters for a caller and a VIP, over TCP and UDP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[repr(C)]
+pub struct Traffic {
+    /// Turns of direction: the caller's first data on a flow, and its first after each reply.
+    pub calls: u64,
+    /// The IP packets that carry data, in both directions. Handshakes and bare acknowledgements do not count.
+    pub bytes: u64,
 }
 
 /// Event: a flow was opened. The values of [`Event::kind`]; 0 is none.
@@ -704,6 +736,8 @@ impl Account {
 const _: () = {
     assert!(size_of::<Count>() == 40);
     assert!(size_of::<RefusedKey>() == 8);
+    assert!(size_of::<TrafficKey>() == 8);
+    assert!(size_of::<Traffic>() == 16);
     assert!(size_of::<LogConfig>() == 8);
     assert!(size_of::<LogState>() == 40);
     assert!(size_of::<Event>() == 104);

@@ -5,7 +5,7 @@
 
 use ebpf_common::layout::{
     Account, Addr, Backend, CallerKey, Config, Connection, Count, Endpoint, Event, Flow, FlowKey,
-    LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Vip, VipKey,
+    LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey,
 };
 
 /// A value that stands in map memory.
@@ -82,6 +82,8 @@ structs! {
     Flow { last_seen_ns, addr, port_be, client_port_be, flags, backend, generation, isn_be, service, born_s, counter }
     Count { packets, bytes, flows }
     RefusedKey { counter, reason }
+    TrafficKey { endpoint, counter }
+    Traffic { calls, bytes }
     LogConfig { sample_every, per_second }
     LogState { since_ns, used, used_marked, written, limited, lost }
     Event { time_ns, src, dst, to_src, to_dst, sport_be, dport_be, to_sport_be, to_dport_be, counter, backend, sender, detail, kind, proto, marked, direction, pad }

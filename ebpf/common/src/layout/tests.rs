@@ -64,3 +64,14 @@ fn all_endpoints_of_a_node_share_a_peer_and_no_others_do() {
     assert_eq!(v4(63), Addr::from_v4(u32::from_be_bytes([10, 16, 3, 32])));
     assert_ne!(v4(31), v4(32));
 }
+
+#[test]
+fn a_reply_of_a_round_length_changes_the_turn_tag_and_none_makes_it_zero() {
+    let tag = |ack: u32| turn_tag(ack.to_be());
+    for ack in [0, 1, 65_520, 65_521, 0x8000_0000, u32::MAX] {
+        assert_ne!(tag(ack), 0);
+        for len in [1, 1_000, 1_448, 1 << 16, 1 << 20, 1_000_000] {
+            assert_ne!(tag(ack), tag(ack.wrapping_add(len)), "{ack} + {len}");
+        }
+    }
+}
