@@ -47,6 +47,7 @@ mod path_mtu;
 mod prefixes;
 mod report;
 mod sweep;
+mod traffic;
 mod traversal;
 mod tunnels;
 

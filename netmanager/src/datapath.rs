@@ -38,6 +38,7 @@ mod running;
 mod stem;
 mod tables;
 mod takeover;
+mod traffic;
 
 pub use accounts::FlowAccounts;
 pub use bpf::{BpfDatapath, HookMode, Options, Sizes};
@@ -50,6 +51,7 @@ pub use places::DirectFlows;
 pub use preflight::{Preflight, preflight};
 pub use reasons::Reasons;
 pub use takeover::hand_back;
+pub use traffic::TrafficCounts;
 
 /// Selects the program for a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -268,6 +268,8 @@ async fn say_changes(sender: &mpsc::Sender<FromNode>, sent: &mut Outbox, now: &O
                 endpoints: now.endpoints.clone(),
             });
         }
+        // Rates change every second, so they wait for the next heartbeat.
+        sent.measured.traffic.clone_from(&now.measured.traffic);
         if sent.measured != now.measured {
             messages.push(FromNode::Measured(now.measured.clone()));
         }
@@ -389,6 +391,10 @@ mod tests {
 
         say_changes(&sender, &mut sent, &now).await;
         assert_eq!(drain(&mut receiver), []);
+        now.measured.traffic = Some(netmanager_api::stream::NodeTraffic::default());
+        say_changes(&sender, &mut sent, &now).await;
+        assert_eq!(drain(&mut receiver), []);
+        assert_eq!(sent.measured, now.measured, "the heartbeat has the rates");
         now.measured.unreachable.push(4);
         say_changes(&sender, &mut sent, &now).await;
         assert_eq!(

@@ -34,5 +34,6 @@ pub mod store;
 mod sysctl;
 pub mod table_file;
 pub mod tickle;
+mod traffic;
 pub mod tunnel;
 pub mod wireguard;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Revoked;
 use crate::{
     conditions::{Conditions, Coordinate},
-    table::{PeerPath, Revision, Table},
+    table::{PeerPath, PolicyName, Revision, Table},
 };
 
 /// An instance of a service in one epoch.
@@ -108,6 +108,35 @@ pub struct Measured {
     /// TCP ports on which a pod listens at its other addresses only, by [`Endpoint::addr6`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub misbound_ports: BTreeMap<Ipv6Addr, BTreeSet<u16>>,
+    /// `None` from a NetManager that has just started, or that is too old to count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<NodeTraffic>,
+}
+
+/// The traffic of a node's callers over the last five seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeTraffic {
+    /// One entry for each caller and VIP in use; a service may have several VIPs of policy `instance`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub callers: Vec<CallerTraffic>,
+    /// True if the kernel's map is full, so that some are missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+}
+
+/// The traffic between one endpoint and one VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallerTraffic {
+    /// The caller's [`Endpoint::number`], or [`NODE_ENDPOINT`](crate::table::NODE_ENDPOINT).
+    pub endpoint: u32,
+    /// The service's number in the table.
+    pub service: u32,
+    pub policy: PolicyName,
+    /// Thousandths of a call per second. A call is the caller's first data on a flow, or its first after a reply.
+    pub milli_calls_s: u64,
+    /// Bytes per second, in both directions together.
+    pub bytes_s: u64,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -208,6 +237,16 @@ mod tests {
                 at_us: [-1, 0, 70_000],
                 height_us: 300,
                 error_permille: 120,
+            }),
+            traffic: Some(NodeTraffic {
+                callers: vec![CallerTraffic {
+                    endpoint: 2,
+                    service: 5,
+                    policy: "closest".to_owned().try_into().unwrap(),
+                    milli_calls_s: 1_500,
+                    bytes_s: 300,
+                }],
+                is_partial: true,
             }),
             ..Measured::default()
         };

@@ -10,7 +10,7 @@ use std::{
 use ipnet::IpNet;
 use netmanager_api::{
     conditions::Coordinate,
-    stream::{InstanceRef, Pods},
+    stream::{InstanceRef, NodeTraffic, Pods},
     table::{Revision, Table},
 };
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     attachments::{AttachError, Attachments},
-    datapath::{BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook},
+    datapath::{BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts},
     follow::{Outbox, chain},
     guard,
     install::Chainer,
@@ -38,6 +38,7 @@ use crate::{
     routes::Collision,
     store::{Store, StoreError},
     tickle::DeadBackends,
+    traffic::TrafficMeter,
     tunnel::mtu_over,
 };
 
@@ -108,6 +109,10 @@ pub(super) struct Node {
     pub(super) ended: watch::Receiver<u64>,
     /// Result of the last full sweep that began after the table arrived.
     pub(super) census: Option<Census>,
+    pub(super) traffic_counts: TrafficCounts,
+    pub(super) meter: TrafficMeter,
+    /// The rates at the last tick.
+    pub(super) traffic: Option<NodeTraffic>,
     pub(super) ticks: u64,
     /// Arrival of the last table, on the kernel's monotonic clock.
     pub(super) table_since: Option<Duration>,
@@ -190,6 +195,9 @@ impl Node {
             accounts,
             janitor: Janitor::new(parts.datapath.flow_tables()?.into(), Limits::default()),
             census: None,
+            traffic_counts: parts.datapath.traffic_counts()?,
+            meter: TrafficMeter::default(),
+            traffic: None,
             ticks: 0,
             table_since: None,
             names: None,
@@ -343,10 +351,11 @@ impl Node {
         self.reconcile().await;
     }
 
-    /// Periodic work: flow sweep, slot reclamation, retries, full resync.
+    /// Periodic work: flow sweep, traffic rates, slot reclamation, retries, full resync.
     pub(super) async fn tick(&mut self) {
         self.ticks += 1;
         self.sweep();
+        self.measure_traffic();
         self.age().await;
         let is_resync = self.ticks.is_multiple_of(RESYNC_TICKS);
         if is_resync {

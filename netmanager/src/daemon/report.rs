@@ -115,6 +115,7 @@ impl Node {
             tunnel_mtu: self.tunnel().map_or(0, |tunnel| tunnel.mtu),
             path_mtu: self.paths.narrow.borrow().clone(),
             misbound_ports: self.listeners.misbound_ports(),
+            traffic: self.traffic.clone(),
         };
         let hello = self.hello();
         let endpoints = self.attachments.endpoints();

@@ -31,7 +31,7 @@ use nix::net::if_::if_indextoname;
 
 use super::{
     Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook, LogCounters, Peers,
-    Reasons, bpffs,
+    Reasons, TrafficCounts, bpffs,
     live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
     stem::{self, PROGRAMS},
@@ -184,6 +184,14 @@ impl BpfDatapath {
     /// When they cannot be opened.
     pub fn counts(&self) -> Result<Counts, DatapathError> {
         Counts::open(&self.maps)
+    }
+
+    /// The counters by caller and VIP, for the agent.
+    ///
+    /// # Errors
+    /// When they cannot be opened.
+    pub fn traffic_counts(&self) -> Result<TrafficCounts, DatapathError> {
+        TrafficCounts::open(&self.maps)
     }
 
     /// The flow log's consumer. The ring has one read position, so open only one.

@@ -9,8 +9,8 @@ use aya::{
 };
 use ebpf_common::layout::{
     Account, Addr, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint, Flow,
-    FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Vip,
-    VipKey,
+    FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey,
+    Traffic, TrafficKey, Vip, VipKey,
 };
 
 use super::{
@@ -26,7 +26,7 @@ static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
 ));
 
 /// Every map, with the bytes of its key and value.
-pub(super) const MAPS: [(&str, usize, usize); 27] = [
+pub(super) const MAPS: [(&str, usize, usize); 28] = [
     ("CONFIG", 4, size_of::<Config>()),
     ("ENDPOINTS", 4, size_of::<Endpoint>()),
     ("LOCAL", size_of::<Addr>(), size_of::<Endpoint>()),
@@ -50,6 +50,7 @@ pub(super) const MAPS: [(&str, usize, usize); 27] = [
     ("VIP_COUNTS", 4, size_of::<Count>()),
     ("BACKEND_COUNTS", 4, size_of::<Count>()),
     ("REFUSED", size_of::<RefusedKey>(), 8),
+    ("TRAFFIC", size_of::<TrafficKey>(), size_of::<Traffic>()),
     ("LOG", 0, 0),
     ("LOG_CONFIG", 4, size_of::<LogConfig>()),
     ("LOG_STATE", 4, size_of::<LogState>()),

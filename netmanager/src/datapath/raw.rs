@@ -16,7 +16,7 @@ macro_rules! plain {
 }
 plain!(
     Account, Addr, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig, LogState,
-    Peer, RefusedKey, Settled, TargetKey, Vip, VipKey
+    Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey
 );
 
 /// The bytes of a layout type.

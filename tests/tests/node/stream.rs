@@ -1,10 +1,17 @@
 //! The real daemon against a fake agent with real TLS.
 
-use std::{io::ErrorKind, net::TcpListener};
+use std::{
+    io::ErrorKind,
+    net::TcpListener,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
 
+use ebpf_common::addr::Policy;
 use netmanager_api::{
     cni::Request,
-    stream::{DrainingFlows, FromNode, InstanceRef, Measured, ToNode},
+    stream::{CallerTraffic, DrainingFlows, FromNode, InstanceRef, Measured, NodeTraffic, ToNode},
     table::{
         BackendState::{Draining, Probing, Ready},
         Revision, Table,
@@ -103,6 +110,53 @@ impl NodeWithAgent {
             _ => None,
         });
     }
+
+    /// Returns the next rates that have so many entries.
+    fn traffic(&mut self, entries: usize) -> Vec<CallerTraffic> {
+        self.hear(|word| match word {
+            FromNode::Measured(Measured {
+                traffic: Some(NodeTraffic { callers, .. }),
+                ..
+            }) if callers.len() == entries => Some(callers),
+            _ => None,
+        })
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_calls_on_one_kept_connection_reach_the_agent_as_a_rate() {
+    const LEN: u64 = 500;
+    let mut lab = NodeWithAgent::start("rates");
+    lab.apply(table(1, Vec::new()));
+    let (client, server) = (lab.node.attach("c"), lab.node.attach("s"));
+    server.serve("server");
+    lab.apply(table(2, vec![server.backend(0, Ready)]));
+    let (mut stream, _) = call(&client.netns, VIP4).unwrap();
+
+    let is_heard = AtomicBool::new(false);
+    let rates = thread::scope(|scope| {
+        scope.spawn(|| {
+            // Bounded, so that the scope ends if nothing is heard.
+            for _ in (0..5_000).take_while(|_| !is_heard.load(Ordering::Relaxed)) {
+                echo(&mut stream, &[7; LEN as usize]).unwrap();
+                thread::sleep(Duration::from_millis(10));
+            }
+        });
+        // Ten a second are fifty calls in the window.
+        let mut rates = std::iter::repeat_with(|| lab.traffic(1)[0]);
+        let rates = rates.find(|it| it.milli_calls_s >= 10_000);
+        is_heard.store(true, Ordering::Relaxed);
+        rates.unwrap()
+    });
+    let caller = client.reserved.addr6.to_bits() as u32;
+    assert_eq!((rates.endpoint, rates.service), (caller, 5));
+    assert_eq!(rates.policy.0, Policy::Balanced);
+    assert!(rates.milli_calls_s <= 120_000, "{rates:?}");
+    // A call is two packets, each with 40 to 52 bytes of headers. Counting packets as calls would halve this.
+    let bytes_per_call = rates.bytes_s * 1_000 / rates.milli_calls_s;
+    assert!(bytes_per_call.abs_diff(2 * (LEN + 46)) < 150, "{rates:?}");
+    lab.traffic(0);
 }
 
 #[test]

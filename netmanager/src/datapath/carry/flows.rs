@@ -96,7 +96,7 @@ impl MapCopy {
             seen.entry(key).or_insert_with(|| {
                 keys.push(key);
                 values.push(flow);
-                flow.0.flags
+                bits(flow.0)
             });
         })?;
         if pass == Pass::Late {
@@ -134,7 +134,7 @@ impl MapCopy {
     /// Adds new entries and flags to the target, which the programs already write.
     fn merge(&self, keys: &[Key], values: &[Raw<Flow>]) -> Result<(), DatapathError> {
         for (key, value) in keys.iter().zip(values) {
-            let (now, then) = (value.0.flags, self.copied.get(key));
+            let (now, then) = (bits(value.0), self.copied.get(key));
             if then.is_some_and(|then| then | now == *then) {
                 continue;
             }
@@ -150,6 +150,11 @@ impl MapCopy {
         }
         Ok(())
     }
+}
+
+/// A flow's flags without its turn, which changes with every call and is not worth a write that races the programs.
+fn bits(flow: Flow) -> u32 {
+    flow.flags & !layout::FLOW_TURN
 }
 
 /// The direct slots of `from`, unless `to` shares them.
