@@ -18,6 +18,7 @@ use control_core::{
     assignment::Want,
     goal::Requests,
     report::{EndpointFact, InstanceId, Phase, Report},
+    usage::Usage,
 };
 use netmanager_api::{
     conditions::{BackendLoad, Conditions, NodeCandidates, NodeCoordinate, STALE},
@@ -39,6 +40,7 @@ use crate::{
     report::report,
     tables::{NodeTables, known_state},
     terminating::Terminations,
+    usage::{CpuMeter, usage},
     workers::{Roster, Workers},
 };
 
@@ -94,6 +96,7 @@ pub struct Cluster {
     /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
     loads: Loads,
+    cpu: CpuMeter,
     admissions: Admissions,
     terminations: Terminations,
     /// The latest mesh-wide conditions from a lead, and their time of arrival.
@@ -149,6 +152,7 @@ impl Cluster {
             // The driver may not have received every order before the restart.
             renewed: orders.iter().flat_map(Orders::keys).cloned().collect(),
             loads: Loads::default(),
+            cpu: CpuMeter::default(),
             admissions: Admissions::default(),
             terminations: Terminations::default(),
             heard: None,
@@ -353,16 +357,26 @@ impl Cluster {
             Want::Run(run) => Some(run.requests.cpu.as_milli()),
             Want::Stop => None,
         };
-        let used: BTreeMap<InstanceId, CpuSample> = driver
-            .used()
+        let mut times = driver.used();
+        times.extend(self.workers.used(now));
+        times.retain(|id, _| asked(id).is_some());
+        self.cpu.record(&times, now);
+        let used: BTreeMap<InstanceId, CpuSample> = times
             .into_iter()
-            .chain(self.workers.used(now))
             .filter_map(|(id, time)| {
                 let cpu_milli = asked(&id)?;
                 Some((id, CpuSample { time, cpu_milli }))
             })
             .collect();
         self.loads.measure(&used, now);
+    }
+
+    /// The traffic of the cluster's callers and the CPU use of its instances.
+    #[must_use]
+    pub fn usage(&self, now: Instant) -> Usage {
+        let nodes = self.nodes.iter();
+        let nodes = nodes.map(|(name, node)| (node, self.tables.get(name).map(|it| &**it)));
+        usage(nodes, &self.cpu, now)
     }
 
     /// The coordinates and candidates of this cluster's nodes, and the load of its instances.
@@ -673,6 +687,7 @@ mod tests {
                 takes_facts: false,
                 takes_declared: false,
                 takes_volumes: false,
+                takes_usage: false,
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: false,
@@ -710,6 +725,7 @@ mod tests {
                 takes_facts: false,
                 takes_declared: false,
                 takes_volumes: false,
+                takes_usage: false,
                 spread_ms: 0,
                 goes_on: false,
                 orders_stand: true,

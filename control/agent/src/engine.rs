@@ -7,14 +7,14 @@ use std::{
 };
 
 use control_api::declared::Exports;
-use control_core::report::Report;
+use control_core::{report::Report, usage};
 use netmanager_api::{
     conditions::{Conditions, NodeCandidates, REPEAT},
     identity::RevokedList,
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{self, MissedTickBehavior, interval},
+    time::{self, MissedTickBehavior, interval, interval_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -173,6 +173,8 @@ impl<D: Driver> Engine<D> {
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = interval(CONDITIONS);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut usages = interval_at(time::Instant::now() + usage::INTERVAL, usage::INTERVAL);
+        usages.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ledger = self.cluster.ledger().clone();
         let mut reported = Arc::new(Report::default());
         let mut lease = Lease::default();
@@ -239,6 +241,7 @@ impl<D: Driver> Engine<D> {
                     self.cluster.measure(&self.driver, crate::now());
                     self.tell(&mut leads, &mut streams);
                 }
+                _ = usages.tick() => self.publish_usage(),
                 () = urgent.wait() => self.tell(&mut leads, &mut streams),
                 Some(ips) = ips_changed(external_ips.as_mut()) => self.cluster.external_ips = ips,
                 changed = statuses.changed() => if changed.is_err() { return },
@@ -463,6 +466,11 @@ impl<D: Driver> Engine<D> {
             kept.clone_from(self.cluster.ledger());
             self.store.keep_ledger(kept);
         }
+    }
+
+    fn publish_usage(&self) {
+        let usage = Arc::new(self.cluster.usage(now()));
+        self.outbox.send_modify(|outbox| outbox.usage = Some(usage));
     }
 
     fn publish_volumes(&self, volumes: VolumeList) {

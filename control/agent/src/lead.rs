@@ -15,7 +15,10 @@ use std::{
 use control_api::stream::{
     FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, ToAgent, Welcome,
 };
-use control_core::report::{ClusterFacts, Report};
+use control_core::{
+    report::{ClusterFacts, Report},
+    usage::Usage,
+};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
@@ -70,6 +73,8 @@ pub struct Outbox {
     /// The session that the agent has.
     pub session: Option<u64>,
     pub volumes: VolumeList,
+    /// The newest usage. Each allocation is sent once on a stream, even if it equals the one before.
+    pub usage: Option<Arc<Usage>>,
 }
 
 pub trait LeadConnection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -264,9 +269,12 @@ impl LeadClient {
             .max_encoding_message_size(MESSAGE_LIMIT);
         let (sender, receiver) = mpsc::channel(8);
         let outbox = self.outbox.borrow().clone();
+        let mut facts = self.facts.borrow_and_update().clone();
+        let details = facts.take_details();
         let hello = FromAgent::Hello(Hello {
             cluster: self.cluster.clone(),
-            facts: self.facts.borrow_and_update().clone(),
+            facts,
+            details,
             session: outbox.session,
             revision: outbox.revision,
             reached,
@@ -326,6 +334,8 @@ impl LeadClient {
         let mut declaration = None;
         let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
         let mut has_new_conditions = false;
+        let mut usage: Option<Arc<Usage>> = None;
+        let mut has_new_usage = false;
         self.outbox.mark_changed();
         // The lead's answer lists the relays.
         self.conditions.mark_changed();
@@ -388,7 +398,11 @@ impl LeadClient {
                 Ok(()) = self.facts.changed(), if stream.welcome.takes_facts => has_new_facts = true,
                 permit = stream.sender.reserve(), if has_new_facts => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
-                    permit.send(FromAgent::Facts(self.facts.borrow_and_update().clone()));
+                    let mut facts = self.facts.borrow_and_update().clone();
+                    if !stream.welcome.takes_usage {
+                        facts.take_details();
+                    }
+                    permit.send(FromAgent::Facts(facts));
                     has_new_facts = false;
                 }
                 Some(next) = declared::next(self.declared.as_mut()),
@@ -413,10 +427,19 @@ impl LeadClient {
                     permit.send(FromAgent::Conditions(self.conditions.borrow_and_update().clone()));
                     has_new_conditions = false;
                 }
+                permit = stream.sender.reserve(), if stream.welcome.takes_usage && has_new_usage => {
+                    let permit = permit.map_err(|_| DisconnectReason::Ended)?;
+                    if let Some(usage) = usage.as_deref() {
+                        permit.send(FromAgent::Usage(usage.clone()));
+                    }
+                    has_new_usage = false;
+                }
                 changed = self.outbox.changed() => {
                     changed.map_err(|_| DisconnectReason::Over)?;
                     let outbox = self.outbox.borrow_and_update().clone();
                     volumes = outbox.volumes;
+                    has_new_usage |= usage.as_ref().map(Arc::as_ptr) != outbox.usage.as_ref().map(Arc::as_ptr);
+                    usage = outbox.usage;
                     if let Some(report) = outbox.report.filter(|newest| is_due || !telling.knows(newest)) {
                         let (message, told) = telling.next(report, now());
                         // A full queue means a slow lead. The next report, periodic at the latest, covers this one.
@@ -617,6 +640,7 @@ mod tests {
                 takes_facts: false,
                 takes_declared: false,
                 takes_volumes: false,
+                takes_usage: false,
                 goes_on: false,
                 orders_stand: false,
                 relays: false,

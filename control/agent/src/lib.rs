@@ -95,6 +95,7 @@ pub mod smooth;
 pub mod store;
 pub mod tables;
 mod terminating;
+mod usage;
 pub mod worker;
 pub mod workers;
 
@@ -248,7 +249,8 @@ impl<D: Driver> Agent<D> {
                 Some((enrolment, listener, tls.map_err(AgentError::Credentials)?))
             }
         };
-        let (facts, known_facts) = watch::channel(self.config.facts);
+        let (facts, declared_facts) = watch::channel(self.config.facts);
+        let (known_facts, polling) = facts::follow_sources(declared_facts, self.config.sources);
         let resolving = relays::follow_leads(self.leads.clone(), event.clone());
         let leads = LeadClient {
             leads: self.leads,
@@ -295,6 +297,10 @@ impl<D: Driver> Agent<D> {
         let ends = end.clone();
         tasks.spawn(finish(async move {
             ends.run_until_cancelled(resolving).await;
+        }));
+        let ends = end.clone();
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(polling).await;
         }));
         #[cfg(feature = "kubernetes")]
         if let Some((enrolment, listener, tls)) = enrolment {

@@ -24,7 +24,7 @@ use control_core::{
 use netmanager_api::{
     conditions::{MAX_CANDIDATES, NodeCandidates},
     identity::RevocationKey,
-    stream::{Endpoint, FromNode, Hello, InstanceRef, Measured},
+    stream::{Endpoint, FromNode, Hello, InstanceRef, Measured, NodeTraffic},
     table::Revision,
 };
 use serde::{Deserialize, Serialize};
@@ -252,7 +252,7 @@ impl Node {
             }
             FromNode::Applied { revision } => self.known.applied = Some(revision),
             FromNode::Measured(measured) => {
-                self.rtt.measure(&measured.rtt_us);
+                self.rtt.measure(&measured.rtt_us, now);
                 self.paths.measure(&measured, &self.rtt.reported(), now);
                 self.measured = measured;
             }
@@ -300,6 +300,21 @@ impl Node {
             Link::Up { since, .. } => NodeAvailability::Away(since),
             Link::Down { since } => NodeAvailability::Away(since),
         }
+    }
+
+    /// Its callers' current rates; `None` if its NetManager is away or does not count.
+    #[must_use]
+    pub fn traffic(&self, now: Instant) -> Option<&NodeTraffic> {
+        let is_current = self.network_standing(now) == NodeAvailability::Ready;
+        self.measured.traffic.as_ref().filter(|_| is_current)
+    }
+
+    /// Whether its kernel may forward calls: it has a table, and has not been away for so long that its instances were
+    /// given up.
+    #[must_use]
+    pub fn may_have_callers(&self, now: Instant) -> bool {
+        let is_recent = |since: Instant| now < since + DETACHED_GRACE;
+        self.known.applied.is_some() && self.away_since(now).is_none_or(is_recent)
     }
 
     /// The start of its absence, for fencing. A node that is merely expected does not count as back.

@@ -7,6 +7,7 @@
 //!                  Facts                      when the cluster's operator says others
 //!                  Volumes                    after Welcome, then whenever they changed
 //!                  Conditions                 load and coordinates: when they changed, and every few seconds
+//!                  Usage                      traffic and CPU use, every five seconds
 //!  lead -> agent   Welcome{session, lease}    once, first, when the leader registered the cluster
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
 //!                  Renewed{sequence, reached} the leader counted this Alive
@@ -25,6 +26,8 @@ use control_core::{
     host::NodeOrder,
     publish::Publication,
     report::{Changes, ClusterFacts, InstanceId, Report},
+    source::FactDetails,
+    usage::Usage,
     volume::{VolumeId, VolumeReport},
 };
 use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
@@ -65,6 +68,8 @@ pub enum FromAgent {
     Goals(Goals),
     /// Every slot volume in the agent's data directory. Needs [`Welcome::takes_volumes`].
     Volumes(Vec<VolumeReport>),
+    /// Traffic and CPU use of the last few seconds; never logged. Needs [`Welcome::takes_usage`].
+    Usage(Usage),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +77,9 @@ pub struct Hello {
     /// The cluster's name; must be the one in the agent's certificate.
     pub cluster: String,
     pub facts: ClusterFacts,
+    /// The part of the facts that an older lead would refuse in [`Hello::facts`].
+    #[serde(default, skip_serializing_if = "FactDetails::is_empty")]
+    pub details: FactDetails,
     /// The session that the agent last had, to be continued unless it was lost meanwhile.
     pub session: Option<u64>,
     /// The newest assignments that the agent has, (incarnation, log index).
@@ -185,6 +193,9 @@ pub struct Welcome {
     /// Whether the lead takes [`FromAgent::Volumes`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_volumes: bool,
+    /// Whether the lead takes [`FromAgent::Usage`], and [`FromAgent::Facts`] with an uplink and sources.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_usage: bool,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,

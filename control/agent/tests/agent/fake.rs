@@ -81,6 +81,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         takes_facts: true,
         takes_declared: true,
         takes_volumes: true,
+        takes_usage: true,
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,
@@ -173,6 +174,7 @@ impl AgentStream {
             | FromAgent::Exports(_)
             | FromAgent::Goals(_)
             | FromAgent::Volumes(_)
+            | FromAgent::Usage(_)
             | FromAgent::Facts(_) => None,
         })
         .await

@@ -15,6 +15,7 @@ mod node_messages;
 mod offline;
 mod paths;
 mod renewal;
+mod usage;
 mod volumes;
 mod workers;
 

@@ -25,8 +25,8 @@ use super::{
 #[cfg(test)]
 mod tests;
 
-/// The resolution of metrics-server as its manifests install it.
-const POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// A third of the resolution of metrics-server as its manifests install it, so that a new reading waits little.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval in a cluster that does not serve the API.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(300);
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,87 @@
+//! Traffic and CPU use on their way to the leads.
+
+use std::collections::BTreeMap;
+
+use control_api::stream::{FromAgent, ToAgent, Welcome};
+use control_core::goal::Writers;
+use netmanager_api::{
+    stream::{CallerTraffic, FromNode, Measured, NodeTraffic},
+    table::Service,
+};
+
+use crate::{
+    LEASE, Running,
+    authority::Authority,
+    bring_up,
+    fake::{FakeDriver, FakeLead, welcome},
+    id, revision, table,
+};
+
+const CALLEE: &str = "shop/other/details";
+
+#[tokio::test]
+async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
+    let authority = Authority::new();
+    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
+    let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+    let (mut stream, mut node) =
+        bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
+    let mut linked = table(12, 1);
+    linked.services.push(Service {
+        name: CALLEE.to_owned(),
+        number: 5,
+        ports: Vec::new(),
+        vips: Vec::new(),
+        backends: Vec::new(),
+        callers: None,
+    });
+    let tables = BTreeMap::from([("n1".to_owned(), linked)]);
+    stream.say(ToAgent::Tables(tables)).await;
+    assert_eq!(node.table().await, Some(revision(12)));
+    let calls = CallerTraffic {
+        endpoint: 2,
+        service: 5,
+        policy: "closest".to_owned().try_into().unwrap(),
+        milli_calls_s: 100_000,
+        bytes_s: 50_000,
+    };
+    let measured = Measured {
+        traffic: Some(NodeTraffic {
+            callers: vec![calls],
+            is_partial: false,
+        }),
+        ..Measured::default()
+    };
+    node.say(FromNode::Measured(measured)).await;
+
+    let has_both = |message| match message {
+        FromAgent::Usage(it) if !it.links.is_empty() && !it.instances.is_empty() => Some(it),
+        _ => None,
+    };
+    let usage = stream.next("traffic and CPU use", has_both).await;
+    let (link, instance) = (&usage.links[0], &usage.instances[0]);
+    assert_eq!(link.from.to_string(), id(1).service);
+    assert_eq!(link.to.to_string(), CALLEE);
+    assert_eq!((link.policy, link.rate.milli_calls_s), (calls.policy, 100_000));
+    assert_eq!(instance.id, id(1));
+    // The fake driver's instances use half a processor.
+    assert!((300..=700).contains(&instance.cpu_milli), "{usage:?}");
+
+    drop(stream);
+    let mut stream = lead.stream().await;
+    let old = Welcome {
+        takes_usage: false,
+        ..welcome(stream.hello.session.unwrap(), LEASE)
+    };
+    stream.say(ToAgent::Welcome(old)).await;
+    // The last usage would go at once, seconds before the conditions are repeated.
+    for _ in 0..2 {
+        let conditions = |message| match message {
+            FromAgent::Usage(_) => panic!("this lead would end the stream"),
+            FromAgent::Conditions(_) => Some(()),
+            _ => None,
+        };
+        stream.next("conditions", conditions).await;
+    }
+    agent.end().await;
+}
