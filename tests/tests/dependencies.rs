@@ -60,6 +60,7 @@ const TESTS: &[&str] = &[
     "weft-history",
     "bookinfo",
     "weft-sim",
+    "weft-bench-placement",
     "xtask",
 ];
 /// Crates that the pure core must not depend on, even transitively.
