@@ -98,7 +98,7 @@ impl Refusal {
             .hint("weft cert --role ROLE issues a certificate for another role")
     }
 
-    pub(crate) fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
+    pub fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
         let place = namespace.map(|it| format!(" in namespace {it}"));
         let place = place.unwrap_or_default();
         let error = format!("{caller} may not do this{place}: it takes access {takes}");

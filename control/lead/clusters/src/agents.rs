@@ -8,6 +8,7 @@
 //!     |-- Exports, Goals --> newest only --> the difference --> log --> Addresses, GoalStates
 //!     |-- Alive  --> newest only --> the leader's leases --> Renewed
 //!     |-- Conditions --> newest only --> the leader's board --> Conditions of the mesh
+//!     |-- Usage  --> newest only --> the leader's monitor
 //!     '-- the replica changes    --> what is new of Assignments and Tables
 //! ```
 //!
@@ -152,7 +153,7 @@ async fn session(
     let first = first
         .await
         .map_err(|_| Status::deadline_exceeded("no hello"))?;
-    let Some(FromAgent::Hello(hello)) = first? else {
+    let Some(FromAgent::Hello(mut hello)) = first? else {
         return Err(Status::invalid_argument(
             "the first message must be a hello",
         ));
@@ -166,7 +167,9 @@ async fn session(
     let knows = crate::calls::Abilities::of(&hello);
     let takes_jobs = hello.takes_jobs;
     let is_blank = hello.revision.is_none();
-    let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
+    hello.facts.set_details(std::mem::take(&mut hello.details));
+    facts::check(&hello.facts)?;
+    let (mut welcome, mut sent, withheld_facts) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
     sent.is_old_agent = !takes_jobs;
     sent.is_blank_agent = is_blank;
@@ -190,7 +193,7 @@ async fn session(
     let (volumes, newest_volumes) = watch::channel(None);
     let (alive, newest_alive) = watch::channel(None);
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
-    let (facts, newest_facts) = watch::channel(None);
+    let (facts, newest_facts) = watch::channel(withheld_facts);
     let (reached, told) = watch::channel(None);
     let (declared, newest_declared) = watch::channel(declared::Inbox::default());
     let heard = LatestMessages {
@@ -204,7 +207,7 @@ async fn session(
     let exchange = conditions::Exchange::new(lead, cluster, session);
     tokio::select! {
         ended = noting => ended,
-        ended = listen(limits, cluster, inbound, heard) => ended,
+        ended = listen(lead, limits, cluster, inbound, heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
@@ -221,12 +224,13 @@ async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
     outbound.send(Ok(message)).await.map_err(gone)
 }
 
-/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has.
+/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has, and its whole
+/// facts if the log cannot take their details yet.
 async fn register(
     lead: &Lead,
     cluster: &Name,
-    hello: Hello,
-) -> Result<(Welcome, SentState), Status> {
+    mut hello: Hello,
+) -> Result<(Welcome, SentState, Option<ClusterFacts>), Status> {
     lead.catch_up().await.map_err(unavailable)?;
     let now_ms = lead.log_now_ms();
     let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
@@ -236,6 +240,8 @@ async fn register(
              agent that is started again goes on at once with its --state"
         )));
     }
+    let whole = hello.facts.clone();
+    let withheld_facts = facts::withhold(lead, &mut hello.facts).then_some(whole);
     let (continued, says_the_same) = lead.replica.read(|base| {
         let known = base.clusters.get(cluster);
         let last = known.filter(|known| known.state == ClusterState::Ready);
@@ -285,11 +291,12 @@ async fn register(
         takes_facts: true,
         takes_declared: true,
         takes_volumes: true,
+        takes_usage: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
         relays: false,
     };
-    Ok((welcome, sent))
+    Ok((welcome, sent, withheld_facts))
 }
 
 /// The window over which agents spread their reconnections. The rest of the lease is left for the renewal.
@@ -365,6 +372,7 @@ struct LatestMessages {
 
 /// Reads the agent's messages; the newest of each kind counts.
 async fn listen(
+    lead: &Lead,
     limits: Option<&Limits>,
     cluster: &Name,
     mut inbound: Streaming<FromAgent>,
@@ -414,8 +422,10 @@ async fn listen(
                 heard.volumes.send_replace(Some(volumes.into()));
             }
             FromAgent::Facts(facts) => {
+                facts::check(&facts)?;
                 heard.facts.send_replace(Some(facts));
             }
+            FromAgent::Usage(usage) => lead.note_usage(cluster.clone(), usage),
         }
     }
     Ok(())

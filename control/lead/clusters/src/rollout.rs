@@ -58,6 +58,12 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
             SlotState::NotReady if is_lost => look_around(wait, view.verdicts(slot)),
             _ => {}
         }
+        if let Some(preemption) = base.preemption(slot) {
+            wait.reason = match wait.reason.is_empty() {
+                true => preemption.to_string(),
+                false => format!("{preemption}; {}", wait.reason),
+            };
+        }
     }
     waiting.sort_by_key(|(wait, _)| order(wait));
     completed.sort_by_key(|it| it.exit_code == Some(0));

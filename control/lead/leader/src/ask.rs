@@ -423,7 +423,7 @@ impl Lead {
         let _ = timeout(CONFIRM, heard).await;
     }
 
-    fn member_list(&self) -> String {
+    pub(crate) fn member_list(&self) -> String {
         let members = self.members();
         let names = members
             .iter()

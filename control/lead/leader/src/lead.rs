@@ -16,7 +16,7 @@ use weft_lead_authority::issuer::Issuer;
 use crate::{
     clocks::Clocks, conditions::MeshConditions, disk::watch::DiskState, drain,
     forwarder::Forwarder, grounds::GroundsStore, leases::Leases, metrics::Counters,
-    rendezvous::Rendezvous,
+    rendezvous::Rendezvous, usage::UsageState,
 };
 
 /// Progress of the control loop.
@@ -51,6 +51,8 @@ pub struct Lead {
     pub(crate) leases: Mutex<Leases>,
     pub(crate) board: Mutex<MeshConditions>,
     pub(crate) rendezvous: watch::Sender<Rendezvous>,
+    /// The clusters' usage, and the measurements and ledger that come of it.
+    pub(crate) usage: UsageState,
     pub counters: Arc<Counters>,
     /// Inputs of recent placement decisions.
     pub(crate) grounds: Arc<GroundsStore>,

@@ -166,6 +166,7 @@ pub(crate) mod tests {
                 certificate_ends_ms: None,
                 first_epoch: 0,
                 owed_grace_ms: 0,
+                downtime: control_core::base::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),
             };

@@ -23,5 +23,6 @@ pub mod metrics;
 pub mod peers;
 mod probe;
 mod rendezvous;
+mod usage;
 
-pub use crate::{lead::Lead, rendezvous::Rendezvous};
+pub use crate::{lead::Lead, rendezvous::Rendezvous, usage::Live};

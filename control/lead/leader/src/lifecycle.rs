@@ -28,6 +28,7 @@ use crate::{
     members,
     metrics::{CountedLog, Counters, TimedStorage},
     probe, rendezvous,
+    usage::{self, UsageState},
 };
 
 /// Settings that do not depend on sockets or files.
@@ -120,6 +121,7 @@ pub async fn start(
         leases: Leases::default().into(),
         board: MeshConditions::default().into(),
         rendezvous: watch::Sender::default(),
+        usage: UsageState::default(),
         grounds: Arc::new(keeper),
         counters,
         planned: watch::Sender::new(PlanProgress::default()),
@@ -146,6 +148,8 @@ pub async fn start(
     tasks.spawn(until(shutdown.clone(), agreeing));
     tasks.spawn(until(shutdown.clone(), contact::watch(lead.clone())));
     tasks.spawn(until(shutdown.clone(), drain::run(lead.clone(), drained)));
+    let monitoring = usage::run(lead.clone(), storage.clone());
+    tasks.spawn(until(shutdown.clone(), monitoring));
     let looking = disk::watch::run(lead.clone(), storage, reserve);
     tasks.spawn(until(shutdown.clone(), looking));
     tasks.spawn(until(shutdown.clone(), grounds::run(lead.clone(), unkept)));

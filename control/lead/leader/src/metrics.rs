@@ -4,6 +4,7 @@
 
 mod families;
 mod paths;
+mod usage;
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,7 @@ use netmanager_api::{
 use redb::{Builder, Database};
 use tokio::time::{Instant, timeout};
 
-use self::paths::PathGauges;
+use self::{paths::PathGauges, usage::UsageMetrics};
 use crate::Lead;
 
 /// Microseconds in a second.
@@ -235,6 +236,7 @@ struct Gauges {
     database_bytes: Option<u64>,
     room: Option<DiskReserve>,
     census: Census,
+    usage: UsageMetrics,
     certificate_left: Option<Duration>,
 }
 
@@ -312,6 +314,10 @@ impl Exporter {
         let database = tokio::fs::metadata(&self.database).await;
         // Read outside `see`: that blocks Raft, and this may wait for the replica.
         let census = lead.replica.read(Census::of);
+        let usage = UsageMetrics {
+            booked: lead.usage.booked(),
+            live: lead.usage.live(None),
+        };
         let known = lead.group.see(|standing| Gauges {
             leads: standing.leads(),
             term: standing.term(),
@@ -320,6 +326,7 @@ impl Exporter {
             database_bytes: database.ok().map(|file| file.len()),
             room: lead.rooms.borrow().own,
             census,
+            usage,
             certificate_left: Some(self.credentials.shown().expires_in()),
         });
         render(&lead.name, &known, &lead.counters)
@@ -395,6 +402,7 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
     text.family(&families::CLUSTERS, by_state(&known.census.clusters));
     text.family(&families::INSTANCES, by_state(&known.census.instances));
     known.census.paths.render(&mut text);
+    known.usage.render(&mut text);
     text.maybe(
         &families::CERTIFICATE,
         known.certificate_left.map(|left| left.as_secs()),

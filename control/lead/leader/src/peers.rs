@@ -9,6 +9,10 @@ use axum::{
     http::{StatusCode, request::Parts},
     routing::post,
 };
+use control_core::{
+    name::{AppName, Name},
+    usage::Usage,
+};
 use control_raft::{PULSE, Server, decode, encode};
 use netmanager_api::identity::{Identity, Role};
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,7 +22,7 @@ use crate::{
     ask::{Answer, Ask, AskError, MemberKey},
     grounds::{self, Entry},
     join::SEAT,
-    members, rendezvous,
+    members, rendezvous, usage,
 };
 
 /// The largest message of a lead, bytes.
@@ -39,6 +43,10 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(grounds::FIND, post(find_grounds))
         .route(rendezvous::POLL, post(poll_rendezvous))
         .route(rendezvous::ANNOUNCE, post(announce))
+        .route(usage::FORWARD, post(hear_usage))
+        .route(usage::LIVE, post(live))
+        .route(usage::REPORT, post(report))
+        .route(usage::FETCH, post(records))
         .layer(DefaultBodyLimit::max(LIMIT))
         .with_state(lead)
 }
@@ -161,4 +169,49 @@ async fn announce(
     let (name, addresses) = read(&body)?;
     lead.note_relay(name, addresses);
     write(&())
+}
+
+async fn hear_usage(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    let reports: Vec<(Name, Usage)> = read(&body)?;
+    // A deposed leader would pass them on, perhaps in a circle.
+    if lead.leads() {
+        for (cluster, usage) in reports {
+            lead.note_usage(cluster, usage);
+        }
+    }
+    write(&())
+}
+
+async fn live(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    let app: Option<AppName> = read(&body)?;
+    write(&lead.usage.live(app.as_ref()))
+}
+
+async fn report(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    write(&lead.own_report(read(&body)?).await)
+}
+
+async fn records(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    let have: usage::Have = read(&body)?;
+    write(&lead.usage.missing(&have))
 }

@@ -37,6 +37,7 @@ mod pace;
 mod plan;
 mod room;
 mod transfer;
+mod usage;
 
 const NAMES: &[&str] = &["a", "b", "c"];
 const FIVE: &[&str] = &["a", "b", "c", "d", "e"];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control_core::{command::Command, name::Name, report::ClusterFacts};
+use control_core::{command::Command, feature::Feature, name::Name, report::ClusterFacts};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
@@ -13,20 +13,51 @@ use super::commit;
 /// Back-off while there is no leader or no disk space.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Logs the newest facts, for as long as there are any; the session goes on.
+pub(super) fn check(facts: &ClusterFacts) -> Result<(), Status> {
+    match facts.details_problem() {
+        Some(problem) => Err(Status::invalid_argument(problem)),
+        None => Ok(()),
+    }
+}
+
+fn takes_details(lead: &Lead) -> bool {
+    lead.replica.read(|base| base.supports(Feature::Sources))
+}
+
+/// Removes the details while a lead could not decode them in the log. Returns whether any were removed.
+pub(super) fn withhold(lead: &Lead, facts: &mut ClusterFacts) -> bool {
+    !takes_details(lead) && !facts.take_details().is_empty()
+}
+
+/// Logs the newest facts, for as long as there are any; the session goes on. Facts whose details were withheld, such as
+/// the initial value of `newest`, are logged again once the feature level allows.
 pub(super) async fn keep(
     lead: &Lead,
     limits: Option<&Limits>,
     (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<ClusterFacts>>,
 ) -> Result<(), Status> {
-    while newest.changed().await.is_ok() {
+    let mut is_withheld = newest.borrow().is_some();
+    loop {
+        let is_upgraded = async {
+            while !takes_details(lead) {
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            changed = newest.changed() => if changed.is_err() {
+                return Ok(());
+            },
+            () = is_upgraded, if is_withheld => {}
+        }
         if let Some(limits) = limits {
             limits.log(cluster).await;
         }
-        let Some(facts) = newest.borrow_and_update().clone() else {
+        let Some(mut facts) = newest.borrow_and_update().clone() else {
             continue;
         };
+        is_withheld = withhold(lead, &mut facts);
         let command = Command::RegisterCluster {
             cluster: cluster.clone(),
             session,
@@ -42,5 +73,4 @@ pub(super) async fn keep(
             Err(status) => return Err(status),
         }
     }
-    Ok(())
 }

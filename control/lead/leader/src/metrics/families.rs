@@ -41,6 +41,14 @@ families! {
         "Pairs of ready nodes whose path is known, by its state.";
     CLUSTER_PATHS: "weft_lead_cluster_paths" "gauge" ["cluster", "peer_cluster", "state"]
         "Pairs of ready nodes that are relayed or unreachable, by their two clusters; absent while there are none.";
+    COST: "weft_lead_application_cost_euros_total" "counter" ["application", "placement"]
+        "Rent and egress of an application, booked while this lead led.";
+    ENERGY: "weft_lead_application_energy_joules_total" "counter" ["application", "placement"]
+        "Energy of the CPU that an application used, booked while this lead led.";
+    CARBON: "weft_lead_application_carbon_grams_total" "counter" ["application", "placement"]
+        "CO2e of that energy.";
+    SATURATED: "weft_lead_service_saturated" "gauge" ["service"]
+        "1 while a service is saturated; on the leader only, and absent while its load is unknown.";
     CERTIFICATE: "weft_lead_certificate_left_seconds" "gauge" []
         "How long its certificate is still good.";
 }

@@ -3,13 +3,27 @@ mod page;
 #[path = "../../../../../netmanager/api/src/metrics/read.rs"]
 mod read;
 
-use control_core::command::{Applied, Command, Refusal};
+use control_core::{
+    command::{Applied, Command, Refusal},
+    ledger::{Account, Amounts},
+};
 
 use self::read::{Families, parse};
 use super::*;
 use crate::fixture::base;
 
 fn known() -> Gauges {
+    let account = Account {
+        actual: Amounts {
+            cost_ueur: 1_500_000,
+            energy_mwh: 1_000,
+            carbon_mg: 250,
+        },
+        staying_put: Amounts {
+            cost_ueur: 2_000_000,
+            ..Amounts::default()
+        },
+    };
     Gauges {
         leads: true,
         term: 3,
@@ -22,6 +36,10 @@ fn known() -> Gauges {
             is_short: false,
         }),
         census: Census::of(&base()),
+        usage: UsageMetrics {
+            booked: [("a/shop".parse().unwrap(), account)].into(),
+            live: Arc::default(),
+        },
         certificate_left: Some(Duration::from_millis(90_500)),
     }
 }
@@ -140,6 +158,21 @@ async fn what_a_lead_counts_and_knows_reads_back() {
         ("weft_lead_certificate_left_seconds{lead=\"a\"}", 90.0),
     ] {
         assert_eq!(value(&families, series), Some(want), "{series}");
+    }
+}
+
+#[test]
+fn an_applications_amounts_are_in_base_units() {
+    let families = exported(&Counters::default());
+    for (amount, placement, want) in [
+        ("cost_euros", "actual", 1.5),
+        ("cost_euros", "staying_put", 2.0),
+        ("energy_joules", "actual", 3_600.0),
+        ("carbon_grams", "actual", 0.25),
+    ] {
+        let labels = format!("lead=\"a\",application=\"a/shop\",placement=\"{placement}\"");
+        let series = format!("weft_lead_application_{amount}_total{{{labels}}}");
+        assert_eq!(value(&families, &series), Some(want), "{series}");
     }
 }
 

@@ -1,0 +1,307 @@
+//! Takes the clusters' usage to the leader, and the leader's findings to every lead. Only replica counts enter the log.
+//!
+//! ```text
+//!  agent --> any lead's inbox --in batches--> the leader's inbox --> monitor --+--> Command::Autoscale
+//!                                                                              +--> Live, on request
+//!                        files <-- records of each lead <--copy-- records <----'
+//! ```
+//!
+//! The messages have routes of their own. An older leader answers them with 404, and nothing is measured while it leads.
+
+mod files;
+mod monitor;
+mod records;
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::http::StatusCode;
+use control_core::{
+    autoscale::Status,
+    ledger::{Account, Report, Span},
+    measured::{Loads, Measurements},
+    name::{AppName, Name, ServiceName},
+    usage::{INTERVAL, Usage},
+};
+use control_raft::{Member, PostError, Storage};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use self::records::Records;
+pub(crate) use self::records::{FETCH, Have};
+use crate::{Lead, ask::AskError};
+
+pub(crate) const FORWARD: &str = "/raft/v1/usage";
+pub(crate) const LIVE: &str = "/raft/v1/usage/live";
+pub(crate) const REPORT: &str = "/raft/v1/usage/report";
+/// A cluster's usage is missing once it is this old.
+const STALE: Duration = INTERVAL.saturating_mul(3);
+/// Reports that arrive within this time are forwarded together, however many clusters there are.
+const GATHER: Duration = Duration::from_millis(500);
+/// A batch is closed at this many links, entrances and instances, which keeps it within a lead's largest message.
+const BATCH_ROWS: usize = 20_000;
+/// Timeout of a request to another lead.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The leader's view of the last few seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Live {
+    pub loads: Loads,
+    pub autoscalers: BTreeMap<ServiceName, Status>,
+}
+
+impl Live {
+    /// The part about an application's services and the links that they call.
+    fn of(&self, app: &AppName) -> Self {
+        fn only<T: Clone>(all: &BTreeMap<ServiceName, T>, app: &AppName) -> BTreeMap<ServiceName, T> {
+            let own = all.iter().filter(|(it, _)| it.namespace == app.namespace && it.application == app.name);
+            own.map(|(service, it)| (service.clone(), it.clone())).collect()
+        }
+        Self {
+            loads: Loads {
+                services: only(&self.loads.services, app),
+                links: only(&self.loads.links, app),
+            },
+            autoscalers: only(&self.autoscalers, app),
+        }
+    }
+}
+
+type Batch = Vec<(Name, Arc<Usage>)>;
+
+/// The newest report of each cluster.
+#[derive(Debug, Default)]
+struct Inbox(BTreeMap<Name, (Arc<Usage>, Instant)>);
+
+impl Inbox {
+    /// The reports that are not stale; the others are dropped.
+    fn current(&mut self) -> Batch {
+        self.0.retain(|_, (_, at)| at.elapsed() < STALE);
+        let reports = self.0.iter();
+        reports.map(|(cluster, (usage, _))| (cluster.clone(), usage.clone())).collect()
+    }
+}
+
+fn batches(reports: Batch) -> Vec<Batch> {
+    let (mut batches, mut rows) = (Vec::<Batch>::new(), 0);
+    for (cluster, usage) in reports {
+        let size = usage.links.len() + usage.entering.len() + usage.instances.len();
+        match batches.last_mut() {
+            Some(open) if rows < BATCH_ROWS => {
+                open.push((cluster, usage));
+                rows += size;
+            }
+            _ => {
+                batches.push(vec![(cluster, usage)]);
+                rows = size;
+            }
+        }
+    }
+    batches
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UsageState {
+    inbox: Mutex<Inbox>,
+    arrived: Notify,
+    records: Mutex<Records>,
+    /// `None` unless this lead leads and has collected the records of earlier leaders.
+    planning: Mutex<Option<Arc<Measurements>>>,
+    live: Mutex<Arc<Live>>,
+    /// The amounts that this process has booked as the leader.
+    booked: Mutex<BTreeMap<AppName, Account>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl UsageState {
+    pub(crate) fn booked(&self) -> BTreeMap<AppName, Account> {
+        lock(&self.booked).clone()
+    }
+
+    /// This lead's own view, which is empty unless it leads.
+    pub(crate) fn live(&self, app: Option<&AppName>) -> Arc<Live> {
+        let live = lock(&self.live).clone();
+        match app {
+            Some(app) => Arc::new(live.of(app)),
+            None => live,
+        }
+    }
+}
+
+impl Lead {
+    /// Takes a cluster's usage. The leader validates it when it next measures.
+    pub fn note_usage(&self, cluster: Name, usage: Usage) {
+        let report = (Arc::new(usage.bounded()), Instant::now());
+        lock(&self.usage.inbox).0.insert(cluster, report);
+        self.usage.arrived.notify_one();
+    }
+
+    /// The latest measurements. A follower's copy is a few seconds old.
+    pub fn measurements(&self) -> Arc<Measurements> {
+        lock(&self.usage.records).learnt.measurements.clone()
+    }
+
+    /// The measurements to plan by. They lag by one interval, so that the other leads have them before they cause a move.
+    ///
+    /// `None` while a new leader collects those of its predecessors: it must start no optimising move until then.
+    pub fn planning_measurements(&self) -> Option<Arc<Measurements>> {
+        lock(&self.usage.planning).clone()
+    }
+
+    /// The leader's view of one application, or of all. It is empty if the leader is too old to measure.
+    pub async fn live(&self, app: Option<AppName>) -> Result<Arc<Live>, AskError> {
+        let no_leader = || AskError::NoLeader(self.member_list());
+        let (id, leader) = self.leader().ok_or_else(no_leader)?;
+        if id == self.id {
+            return Ok(self.usage.live(app.as_ref()));
+        }
+        match self.network.post(&leader, LIVE, &app, TIMEOUT).await {
+            Ok(live) => Ok(live),
+            Err(PostError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => Ok(Arc::default()),
+            Err(error) => {
+                tracing::debug!(%error, "failed to fetch the loads from the leader");
+                Err(no_leader())
+            }
+        }
+    }
+
+    /// The ledger's sums between two Unix times: the leader's, or without one those of this lead's copy.
+    pub async fn report(&self, from_ms: u64, to_ms: u64) -> Report {
+        let period = Span { from_ms, to_ms };
+        if let Some((_, leader)) = self.leader().filter(|(id, _)| *id != self.id) {
+            match self.network.post(&leader, REPORT, &period, TIMEOUT).await {
+                Ok(report) => return report,
+                Err(error) => tracing::debug!(%error, "failed to fetch a report from the leader"),
+            }
+        }
+        self.own_report(period).await
+    }
+
+    pub(crate) async fn own_report(&self, period: Span) -> Report {
+        let (ledger, now_ms) = (lock(&self.usage.records).ledger.clone(), self.clock.now_ms());
+        let summed = self.workers.work(move || ledger.report(period, now_ms)).await;
+        summed.unwrap_or_else(|| Report {
+            from_ms: period.from_ms,
+            to_ms: period.to_ms,
+            gaps: vec![period],
+            applications: BTreeMap::new(),
+        })
+    }
+}
+
+/// Monitors while this lead leads and follows otherwise, with its records on `storage`.
+pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>) {
+    let stored = files::load(&storage).await;
+    *lock(&lead.usage.records) = stored.clone();
+    tokio::select! {
+        biased;
+        () = take_roles(&lead) => {}
+        () = files::keep(&lead, &storage, stored) => {}
+    }
+}
+
+async fn take_roles(lead: &Lead) {
+    let mut standings = lead.group.watch();
+    loop {
+        let (leader, term) = lead.group.see(|it| (it.leader(), it.term()));
+        let id = leader.as_ref().map(|(id, _)| *id);
+        let work = async {
+            match &leader {
+                Some((id, member)) if *id != lead.id => {
+                    futures::join!(forward(lead, member), records::follow(lead, member));
+                }
+                Some(_) => monitor::run(lead).await,
+                None => std::future::pending().await,
+            }
+        };
+        let replaced = standings.find(|it| ((it.leader().map(|(id, _)| id), it.term()) != (id, term)).then_some(()));
+        tokio::select! {
+            biased;
+            replaced = replaced => if replaced.is_err() {
+                return;
+            },
+            () = work => {}
+        }
+        if id == Some(lead.id) {
+            *lock(&lead.usage.planning) = None;
+            *lock(&lead.usage.live) = Arc::default();
+            *lock(&lead.usage.inbox) = Inbox::default();
+        }
+    }
+}
+
+/// Sends the inbox to the leader. A lost batch is not repeated: newer reports follow.
+async fn forward(lead: &Lead, leader: &Member) {
+    loop {
+        lead.usage.arrived.notified().await;
+        sleep(GATHER).await;
+        let reports = mem::take(&mut *lock(&lead.usage.inbox)).current();
+        for batch in batches(reports) {
+            let posted = lead.network.post::<_, ()>(leader, FORWARD, &batch, TIMEOUT);
+            if let Err(error) = posted.await {
+                tracing::debug!(%error, "failed to forward usage");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_core::{
+        measured::ServiceLoad,
+        usage::{EnteringUsage, Rate},
+    };
+
+    use super::*;
+    use crate::fixture::edge;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_stands_until_the_third_one_after_it_is_due() {
+        let mut inbox = Inbox::default();
+        inbox.0.insert(edge(), (Arc::default(), Instant::now()));
+        tokio::time::advance(STALE - Duration::from_millis(1)).await;
+        assert_eq!(inbox.current().len(), 1);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert!(inbox.current().is_empty() && inbox.0.is_empty());
+    }
+
+    #[test]
+    fn a_thousand_small_reports_are_one_batch_and_large_ones_are_split() {
+        let sizes = |clusters: usize, rows: usize| -> Vec<usize> {
+            let row = EnteringUsage {
+                service: "a/b/c".parse().unwrap(),
+                rate: Rate::default(),
+            };
+            let usage = Arc::new(Usage {
+                entering: vec![row; rows],
+                ..Usage::default()
+            });
+            batches(vec![(edge(), usage); clusters]).iter().map(Vec::len).collect()
+        };
+        assert_eq!(sizes(1_000, 20), [1_000]);
+        assert_eq!(sizes(5, BATCH_ROWS / 2), [2, 2, 1]);
+        assert!(sizes(0, 0).is_empty());
+    }
+
+    #[test]
+    fn an_applications_view_has_only_its_own_services() {
+        let mut live = Live::default();
+        for service in ["a/shop/web", "a/blog/web", "b/shop/web"] {
+            live.loads.services.insert(service.parse().unwrap(), ServiceLoad::default());
+        }
+        let own = live.of(&"a/shop".parse().unwrap()).loads.services;
+        let own: Vec<_> = own.keys().map(ToString::to_string).collect();
+        assert_eq!(own, ["a/shop/web"]);
+    }
+}

@@ -1,0 +1,172 @@
+//! A lead's records on disk, in `usage/` beside the database: `learnt`, and a file per hour of the ledger.
+//!
+//! Storage is best effort. Nothing is written while the disk is short of space, and a file that cannot be read is left to
+//! the other leads' copies.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use control_core::ledger::Hours;
+use control_raft::{Storage, decode, encode};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+
+use super::{lock, records::Records};
+use crate::Lead;
+
+const FOLDER: &str = "usage";
+const LEARNT: &str = "learnt";
+const HOUR: &str = "hour-";
+const TEMPORARY: &str = "new";
+/// Shorter than the lag of [`Lead::planning_measurements`].
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval of writes while only the ledger changes, and of retries.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs `work` on the folder, on a storage thread; `None` without a data directory.
+async fn in_folder<R: Send + 'static>(
+    storage: &Arc<dyn Storage>,
+    work: impl FnOnce(&Path) -> R + Send + 'static,
+) -> Option<R> {
+    let folder = storage.folder()?.join(FOLDER);
+    let (reply, result) = oneshot::channel();
+    let work = Box::new(move || {
+        // The lead may be stopping.
+        let _ = reply.send(work(&folder));
+    });
+    storage.run(work).await;
+    result.await.ok()
+}
+
+pub(super) async fn load(storage: &Arc<dyn Storage>) -> Records {
+    in_folder(storage, read_all).await.unwrap_or_default()
+}
+
+/// Keeps the files equal to the lead's records. They hold `saved` at first.
+pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Records) {
+    if storage.folder().is_none() {
+        return std::future::pending().await;
+    }
+    let mut due = Instant::now();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let records = lock(&lead.usage.records).clone();
+        let has_learnt = !Arc::ptr_eq(&records.learnt, &saved.learnt);
+        let is_short = lead.rooms.borrow().own.is_some_and(|it| it.is_short);
+        if is_short || !has_learnt && (Instant::now() < due || records.ledger == saved.ledger) {
+            continue;
+        }
+        due = Instant::now() + SAVE_INTERVAL;
+        let (old, new) = (saved.clone(), records.clone());
+        let written = in_folder(storage, move |folder| write_changes(folder, &old, &new)).await;
+        if let Some(Err(error)) = written {
+            tracing::warn!(%error, %storage, "failed to save measurements and ledger");
+            sleep(SAVE_INTERVAL).await;
+        } else {
+            saved = records;
+        }
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let value = fs::read(path).and_then(|bytes| decode(&bytes).map_err(io::Error::other));
+    if let Err(error) = &value {
+        tracing::warn!(%error, path = %path.display(), "skipping a file that cannot be read");
+    }
+    value.ok()
+}
+
+fn read_all(folder: &Path) -> Records {
+    let (mut records, mut hours) = (Records::default(), Hours::new());
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name == LEARNT {
+            records.learnt = read(&entry.path()).unwrap_or_default();
+        } else if let Some(number) = hour_of(&name) {
+            hours.extend(read(&entry.path()).map(|hour| (number, hour)));
+        }
+    }
+    records.ledger.merge(hours);
+    records
+}
+
+fn hour_of(name: &str) -> Option<u64> {
+    name.strip_prefix(HOUR)?.parse().ok()
+}
+
+/// Replaces a file atomically. A failed write leaves nothing behind that takes space.
+fn write(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    let (bytes, temporary) = (encode(value).map_err(io::Error::other)?, folder.join(TEMPORARY));
+    let written = File::create(&temporary).and_then(|mut file| {
+        file.write_all(&bytes)?;
+        file.sync_data()?;
+        fs::rename(&temporary, folder.join(name))
+    });
+    if written.is_err() {
+        // The first error is the one to report.
+        let _ = fs::remove_file(&temporary);
+    }
+    written
+}
+
+fn write_changes(folder: &Path, old: &Records, new: &Records) -> io::Result<()> {
+    // The data directory itself is never created here: an operator may have moved it away.
+    if !folder.is_dir() {
+        fs::create_dir(folder)?;
+    }
+    let hours = new.ledger.hours();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let number = hour_of(&entry.file_name().to_string_lossy());
+        if number.is_some_and(|it| !hours.contains_key(&it)) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    if new.learnt != old.learnt {
+        write(folder, LEARNT, &new.learnt)?;
+    }
+    for (number, hour) in hours {
+        if old.ledger.hours().get(number) != Some(hour) {
+            write(folder, &format!("{HOUR}{number}"), hour)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::usage::records::tests::records;
+
+    #[test]
+    fn the_files_follow_the_records_and_a_damaged_one_costs_only_its_hour() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join(FOLDER);
+        assert_eq!(read_all(&folder), Records::default());
+        let (first, second) = (records(5, &[1, 2]), records(9, &[2, 3, 4]));
+        write_changes(&folder, &Records::default(), &first).unwrap();
+        assert_eq!(read_all(&folder), first);
+        write_changes(&folder, &first, &second).unwrap();
+        assert_eq!(read_all(&folder), second);
+        fs::write(folder.join("hour-3"), "cut").unwrap();
+        assert_eq!(read_all(&folder), records(9, &[2, 4]));
+    }
+
+    #[test]
+    fn a_failed_write_keeps_the_last_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = records(5, &[1]);
+        write_changes(dir.path(), &Records::default(), &first).unwrap();
+        fs::create_dir(dir.path().join(TEMPORARY)).unwrap();
+        write_changes(dir.path(), &first, &records(9, &[1, 2])).unwrap_err();
+        assert_eq!(read_all(dir.path()), first);
+    }
+}

@@ -1,0 +1,175 @@
+//! The leader's loop over usage: each interval it measures, scales and books.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use control_core::{
+    autoscale::{Autoscaler, Now},
+    command::Command,
+    ledger::{Account, Rates},
+    measured::{Demands, Inventory, Readings, Smoother},
+    name::AppName,
+    usage::INTERVAL,
+};
+use control_raft::pieces;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::{
+    Batch, Live, lock,
+    records::{self, Learnt, Records},
+};
+use crate::{
+    Lead,
+    ask::{Answer, Ask},
+};
+
+/// The interval while no cluster reports usage, when only the ledger has work.
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+struct Monitor {
+    smoother: Smoother,
+    autoscaler: Autoscaler,
+    demands: Demands,
+    live: Arc<Live>,
+    learnt: Arc<Learnt>,
+}
+
+impl Monitor {
+    fn resume(learnt: Arc<Learnt>) -> Self {
+        Self {
+            smoother: Smoother::resume(learnt.measurements.clone()),
+            autoscaler: Autoscaler::resume(learnt.patterns.clone()),
+            demands: Demands::default(),
+            live: Arc::default(),
+            learnt,
+        }
+    }
+
+    fn step(&mut self, inventory: &Inventory, reports: &Batch, now: Now) -> (Vec<Command>, Rates) {
+        let readings = Readings::of(inventory, reports.iter().map(|(cluster, usage)| (cluster, &**usage)));
+        self.demands = self.demands.next(inventory, &readings);
+        let mut loads = self.live.loads.next(inventory, &readings, &self.demands);
+        let decisions = self.autoscaler.step(inventory, &self.demands, now);
+        decisions.mark_saturated(&mut loads);
+
+        let mut learnt = Learnt {
+            changed_ms: self.learnt.changed_ms,
+            measurements: self.smoother.step(inventory, &readings),
+            patterns: self.autoscaler.patterns().clone(),
+            origins: self.learnt.origins.clone(),
+        };
+        learnt.origins.update(inventory);
+        let rates = Rates::of(inventory, &loads, &learnt.origins);
+        if learnt != *self.learnt {
+            learnt.changed_ms = now.unix_ms.max(learnt.changed_ms.saturating_add(1));
+            self.learnt = Arc::new(learnt);
+        }
+        self.live = Arc::new(Live {
+            loads,
+            autoscalers: decisions.statuses,
+        });
+        (decisions.commands, rates)
+    }
+}
+
+/// Runs for one leadership.
+pub(super) async fn run(lead: &Lead) {
+    records::collect(lead).await;
+    let resume = || Monitor::resume(lock(&lead.usage.records).learnt.clone());
+    let (mut monitor, started) = (resume(), Instant::now());
+    let mut tick = interval(INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut idle_until = started;
+    loop {
+        let at = tick.tick().await;
+        let measurements = lead.measurements();
+        *lock(&lead.usage.planning) = Some(measurements);
+        let reports = lock(&lead.usage.inbox).current();
+        if !lead.leads() || !lead.has_majority() || reports.is_empty() && at < idle_until {
+            continue;
+        }
+        if reports.is_empty() {
+            idle_until = at + IDLE_INTERVAL;
+        }
+        let now = Now {
+            elapsed_ms: u64::try_from((at - started).as_millis()).unwrap_or(u64::MAX),
+            unix_ms: lead.clock.now_ms(),
+        };
+        let (replica, log_now_ms) = (lead.replica.clone(), lead.log_now_ms());
+        let mut ledger = lock(&lead.usage.records).ledger.clone();
+        let stepped = lead.workers.work(move || {
+            let inventory = replica.read(|base| Inventory::of(base, log_now_ms));
+            let (commands, rates) = monitor.step(&inventory, &reports, now);
+            let booked = ledger.book(&rates, now.unix_ms);
+            (monitor, ledger, booked, commands)
+        });
+        let Some((next, ledger, booked, commands)) = stepped.await else {
+            monitor = resume();
+            continue;
+        };
+        monitor = next;
+        let learnt = monitor.learnt.clone();
+        *lock(&lead.usage.records) = Records { learnt, ledger };
+        *lock(&lead.usage.live) = monitor.live.clone();
+        count(&mut lock(&lead.usage.booked), booked);
+        scale(lead, commands).await;
+    }
+}
+
+/// Adds an entry to the counters, which forget the applications that it does not name.
+fn count(counters: &mut BTreeMap<AppName, Account>, mut entry: BTreeMap<AppName, Account>) {
+    for (app, account) in &mut entry {
+        *account += counters.get(app).copied().unwrap_or_default();
+    }
+    *counters = entry;
+}
+
+/// Proposes the autoscaler's commands. The next step decides anew about those that fail.
+async fn scale(lead: &Lead, commands: Vec<Command>) {
+    for commands in pieces(commands) {
+        let done = match lead.answer(Ask::Propose(commands.clone())).await {
+            Ok(Answer::Done(done)) => done,
+            Ok(_) => return,
+            Err(error) => {
+                tracing::warn!(%error, "failed to autoscale");
+                return;
+            }
+        };
+        for (command, outcome) in commands.iter().zip(&done.outcomes) {
+            if let Command::Autoscale { service, from, replicas, .. } = command {
+                match outcome {
+                    Ok(_) => tracing::info!(%service, from, to = replicas, "autoscaled"),
+                    Err(refusal) => tracing::debug!(%service, %refusal, "autoscaling was refused"),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_core::measured::{AppMeasurements, Measurements};
+
+    use super::*;
+    use crate::fixture::base;
+
+    #[test]
+    fn a_change_is_newer_than_what_was_inherited_even_if_the_clock_is_behind() {
+        let gone = AppMeasurements {
+            cpu_milli: [("web".parse().unwrap(), 100)].into(),
+            ..AppMeasurements::default()
+        };
+        let applications = [("a/gone".parse().unwrap(), Arc::new(gone))].into();
+        let mut monitor = Monitor::resume(Arc::new(Learnt {
+            changed_ms: 9_000,
+            measurements: Arc::new(Measurements { applications }),
+            ..Learnt::default()
+        }));
+        let inventory = Inventory::of(&base(), 0);
+        for unix_ms in [1_000, 20_000] {
+            monitor.step(&inventory, &Vec::new(), Now { elapsed_ms: 0, unix_ms });
+            assert_eq!(monitor.learnt.changed_ms, 9_001);
+            assert!(monitor.learnt.measurements.is_empty());
+        }
+    }
+}

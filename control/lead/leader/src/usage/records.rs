@@ -1,0 +1,178 @@
+//! The findings that outlive a leader, and their copying between leads.
+//!
+//! Followers fetch them from the leader, and a new leader from everybody. A lead takes only what is newer or covers more
+//! than its own, so a leader that starts empty erases no history.
+
+use std::{sync::Arc, time::Duration};
+
+use control_core::{
+    autoscale::Patterns,
+    ledger::{Coverage, Hours, Ledger, Origins},
+    measured::Measurements,
+};
+use control_raft::Member;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{TIMEOUT, UsageState, lock};
+use crate::Lead;
+
+pub(crate) const FETCH: &str = "/raft/v1/usage/records";
+/// Shorter than the lag of [`Lead::planning_measurements`].
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Polls per copy of the ledger, which changes all the time.
+const POLLS_PER_LEDGER: u64 = 10;
+/// The accounts in one answer: about 2 MB.
+const PAGE_ACCOUNTS: usize = 15_000;
+/// Timeout of a follower's request, which nobody waits for.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The state that is replaced as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Learnt {
+    /// Unix time of the last change, and above that of the state that it came from.
+    pub(super) changed_ms: u64,
+    pub(super) measurements: Arc<Measurements>,
+    pub(super) patterns: Patterns,
+    pub(super) origins: Origins,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Records {
+    pub(super) learnt: Arc<Learnt>,
+    pub(super) ledger: Ledger,
+}
+
+/// A summary of the asking lead's records.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Have {
+    changed_ms: u64,
+    /// `None` asks for no hours.
+    coverage: Option<Coverage>,
+}
+
+/// The records that the asking lead lacks, or a first page of them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Missing {
+    learnt: Option<Arc<Learnt>>,
+    hours: Hours,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    Learnt,
+    All,
+}
+
+impl Records {
+    fn have(&self, scope: Scope) -> Have {
+        Have {
+            changed_ms: self.learnt.changed_ms,
+            coverage: (scope == Scope::All).then(|| self.ledger.coverage()),
+        }
+    }
+
+    fn missing(&self, have: &Have) -> Missing {
+        let hours = have.coverage.as_ref().map(|it| self.ledger.better_than(it, PAGE_ACCOUNTS));
+        Missing {
+            learnt: (self.learnt.changed_ms > have.changed_ms).then(|| self.learnt.clone()),
+            hours: hours.unwrap_or_default(),
+        }
+    }
+
+    /// Returns whether another page may follow.
+    fn take(&mut self, missing: Missing) -> bool {
+        if let Some(learnt) = missing.learnt.filter(|it| it.changed_ms > self.learnt.changed_ms) {
+            self.learnt = learnt;
+        }
+        // The last page is the one that ran out of hours before it was full.
+        let is_full = missing.hours.values().map(|it| it.account_count()).sum::<usize>() >= PAGE_ACCOUNTS;
+        self.ledger.merge(missing.hours) && is_full
+    }
+}
+
+impl UsageState {
+    pub(crate) fn missing(&self, have: &Have) -> Missing {
+        lock(&self.records).missing(have)
+    }
+}
+
+/// Fetches what `peer` has to add, page by page.
+async fn fetch(lead: &Lead, peer: &Member, scope: Scope, limit: Duration) {
+    loop {
+        let have = lock(&lead.usage.records).have(scope);
+        let missing = match lead.network.post(peer, FETCH, &have, limit).await {
+            Ok(missing) => missing,
+            Err(error) => {
+                tracing::debug!(%error, peer = peer.name, "failed to fetch measurements and ledger");
+                return;
+            }
+        };
+        if !lock(&lead.usage.records).take(missing) {
+            return;
+        }
+    }
+}
+
+/// Copies the leader's records for as long as it leads.
+pub(super) async fn follow(lead: &Lead, leader: &Member) {
+    for poll in 0_u64.. {
+        let scope = match poll % POLLS_PER_LEDGER {
+            0 => Scope::All,
+            _ => Scope::Learnt,
+        };
+        fetch(lead, leader, scope, FOLLOW_TIMEOUT).await;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Takes the best records of all other leads that answer.
+pub(super) async fn collect(lead: &Lead) {
+    let members = lead.members_by_id();
+    let peers = members.iter().filter(|(id, _)| *id != lead.id);
+    let fetches: Vec<_> = peers.map(|(_, peer)| fetch(lead, peer, Scope::All, TIMEOUT)).collect();
+    join_all(fetches).await;
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use control_core::ledger::{HOUR_MS, Rates};
+
+    use super::*;
+
+    /// Records with an entry in each of `hours`.
+    pub(in crate::usage) fn records(changed_ms: u64, hours: &[u64]) -> Records {
+        let mut ledger = Ledger::default();
+        for hour in hours {
+            ledger.book(&Rates::default(), hour * HOUR_MS + 5);
+        }
+        let learnt = Arc::new(Learnt {
+            changed_ms,
+            ..Learnt::default()
+        });
+        Records { learnt, ledger }
+    }
+
+    fn copy(from: &Records, mut to: Records, scope: Scope) -> Records {
+        let sent = control_raft::encode(&from.missing(&to.have(scope))).unwrap();
+        assert!(!to.take(control_raft::decode(&sent).unwrap()));
+        to
+    }
+
+    #[test]
+    fn a_lead_takes_what_it_lacks_and_loses_nothing_to_an_empty_leader() {
+        let (leader, own) = (records(9, &[2, 3]), records(5, &[1, 2]));
+        assert_eq!(copy(&leader, own.clone(), Scope::Learnt), records(9, &[1, 2]));
+        assert_eq!(copy(&leader, own.clone(), Scope::All), records(9, &[1, 2, 3]));
+        assert_eq!(copy(&Records::default(), own.clone(), Scope::All), own);
+    }
+
+    #[test]
+    fn nothing_is_sent_to_a_lead_that_is_up_to_date() {
+        let own = records(5, &[1, 2]);
+        let missing = own.missing(&own.have(Scope::All));
+        assert!(missing.learnt.is_none() && missing.hours.is_empty());
+    }
+}
