@@ -14,6 +14,7 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use self::measured::RoundTrips;
 use self::{links::Links, published::PublishedServices, trail::Trail};
 use self::{measured::ClusterRtts, promised::ReservedCapacity};
 pub use self::{query::DirtyTables, trail::ObjectKey};

@@ -1,6 +1,6 @@
 //! Round-trip times between clusters, out of what their nodes report.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
 
 use super::NodeKey;
 use crate::{base::KnowledgeBase, name::Name};
@@ -12,9 +12,13 @@ pub(super) struct ClusterRtts {
     pub(super) owners: BTreeMap<u32, NodeKey>,
     /// The minimum from each cluster to each node.
     nodes: BTreeMap<Name, BTreeMap<u32, u32>>,
-    /// The minimum from each cluster to each cluster, itself included.
-    clusters: BTreeMap<Name, BTreeMap<Name, u32>>,
+    pub(super) clusters: RoundTrips,
 }
+
+/// The minimum from each cluster to each cluster, itself included, microseconds. Clones share the rows, and a report
+/// replaces only its cluster's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RoundTrips(BTreeMap<Name, Arc<BTreeMap<Name, u32>>>);
 
 impl ClusterRtts {
     pub(super) fn of(kb: &KnowledgeBase) -> Self {
@@ -42,8 +46,8 @@ impl ClusterRtts {
         }
         for (from, times) in &self.nodes {
             if let Some(us) = times.get(&node.number) {
-                let row = self.clusters.entry(from.clone()).or_default();
-                note(row, cluster, *us);
+                let row = self.clusters.0.entry(from.clone()).or_default();
+                note(Arc::make_mut(row), cluster, *us);
             }
         }
     }
@@ -65,23 +69,38 @@ impl ClusterRtts {
             }
         }
         put(&mut self.nodes, cluster, times);
-        put(&mut self.clusters, cluster, row);
+        put(&mut self.clusters.0, cluster, row);
     }
+}
 
+impl RoundTrips {
     /// The minimum of both directions.
-    pub(super) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
-        let one_way = |from: &Name, to: &Name| self.clusters.get(from)?.get(to).copied();
+    pub(crate) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
+        let one_way = |from: &Name, to: &Name| self.0.get(from)?.get(to).copied();
         match (one_way(a, b), one_way(b, a)) {
             (Some(there), Some(back)) => Some(there.min(back)),
             (there, back) => there.or(back),
         }
     }
 
+    /// The times from one cluster to each of `sorted`, as it measured them, or else as they did. Linear in the clusters.
+    pub(crate) fn row(&self, from: &Name, sorted: &[&Name]) -> Vec<Option<u32>> {
+        let own = self.0.get(from).into_iter();
+        let mut own = own.flat_map(|row| row.iter()).peekable();
+        let mut rows = self.0.iter().peekable();
+        let mut times = Vec::with_capacity(sorted.len());
+        for to in sorted {
+            let there = seek(&mut own, to).copied();
+            times.push(there.or_else(|| seek(&mut rows, to)?.get(from).copied()));
+        }
+        times
+    }
+
     /// All of it, each pair under the smaller name.
-    pub(super) fn all(&self) -> BTreeMap<Name, BTreeMap<Name, u32>> {
+    pub(crate) fn all(&self) -> BTreeMap<Name, BTreeMap<Name, u32>> {
         let mut all: BTreeMap<Name, BTreeMap<Name, u32>> = BTreeMap::new();
-        for (from, row) in &self.clusters {
-            for (to, us) in row {
+        for (from, row) in &self.0 {
+            for (to, us) in row.iter() {
                 let (a, b) = (from.min(to), from.max(to));
                 match all.get_mut(a) {
                     Some(row) => note(row, b, *us),
@@ -93,6 +112,15 @@ impl ClusterRtts {
     }
 }
 
+/// Advances sorted entries to `name`, and returns its value.
+fn seek<'a, V: 'a>(
+    entries: &mut Peekable<impl Iterator<Item = (&'a Name, &'a V)>>,
+    name: &Name,
+) -> Option<&'a V> {
+    while entries.next_if(|(it, _)| *it < name).is_some() {}
+    entries.next_if(|(it, _)| *it == name).map(|(_, value)| value)
+}
+
 /// Keeps the minimum.
 fn note(row: &mut BTreeMap<Name, u32>, to: &Name, us: u32) {
     match row.get_mut(to) {
@@ -101,10 +129,14 @@ fn note(row: &mut BTreeMap<Name, u32>, to: &Name, us: u32) {
     }
 }
 
-fn put<K: Ord>(rows: &mut BTreeMap<Name, BTreeMap<K, u32>>, name: &Name, row: BTreeMap<K, u32>) {
+fn put<K, R: From<BTreeMap<K, u32>>>(
+    rows: &mut BTreeMap<Name, R>,
+    name: &Name,
+    row: BTreeMap<K, u32>,
+) {
     if row.is_empty() {
         rows.remove(name);
     } else {
-        rows.insert(name.clone(), row);
+        rows.insert(name.clone(), row.into());
     }
 }

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Index, NodeKey};
+use super::{Index, NodeKey, RoundTrips};
 use crate::{
     base::KnowledgeBase,
     feature::Feature,
@@ -165,14 +165,13 @@ impl Index {
         self.promised.within(cluster)
     }
 
-    /// The smallest measured round-trip time between two clusters, microseconds.
-    pub(crate) fn rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
-        self.measured.between(a, b)
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.measured.clusters
     }
 
-    /// The same between all clusters, each pair under the smaller name.
-    pub(crate) fn all_rtt_us(&self) -> BTreeMap<Name, BTreeMap<Name, u32>> {
-        self.measured.all()
+    /// The smallest measured round-trip time between two clusters, microseconds.
+    pub(crate) fn rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
+        self.round_trips().between(a, b)
     }
 
     /// The services with bindings that end once they are idle.

@@ -8,7 +8,7 @@
 //! Placement sees clusters only through the grounds, so they hold exactly its quantised inputs. They contain no
 //! timestamps, and equal clusters give equal grounds on any lead.
 //!
-//! Their fields are declared in the order of their names, so that their JSON is hashed as it is written.
+//! The round trips of a large mesh are too many to keep, so its grounds hold only the [`Scope`]s that were searched.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     STALE_MS,
     hosts::{self, GroupRoom, HostGroup},
+    uplinks,
 };
 use crate::{
     base::{Cluster, ClusterState, KnowledgeBase},
@@ -27,18 +28,37 @@ use crate::{
     feature::Feature,
     goal::Requests,
     migration::State,
-    name::{Name, Slot},
+    measured::AppMeasurements,
+    name::{AppName, Name, Slot},
     paths::ClusterPaths,
     report::Tier,
 };
 
+/// Up to this many clusters are searched as a whole.
+pub const SMALL_MESH: usize = 32;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
     pub clusters: BTreeMap<Name, Site>,
+    /// The figures of the applications that were placed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub measured: BTreeMap<AppName, Arc<AppMeasurements>>,
+    /// The applications that were placed among only some of the clusters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub partitions: BTreeMap<AppName, Scope>,
     #[serde(default, skip_serializing_if = "ClusterPaths::is_empty")]
     pub paths: Arc<ClusterPaths>,
     /// The smallest measured round-trip time between the nodes of two clusters, microseconds; under the smaller name.
     pub rtt_us: BTreeMap<Name, BTreeMap<Name, u32>>,
+}
+
+/// The clusters that one search knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    pub clusters: BTreeSet<Name>,
+    /// Those among them that a named partition excludes. They count for distances, and slots leave them if they can.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub outside: BTreeSet<Name>,
 }
 
 /// A cluster as placement sees it.
@@ -46,6 +66,9 @@ pub struct Grounds {
 pub struct Site {
     /// Reserved capacity, except on drained nodes.
     pub booked: Load,
+    /// The declared bandwidth of the links that cross its uplink, bits per second; 0 without an uplink.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub booked_bps: u64,
     /// The total of its ready nodes that are not drained.
     pub capacity: Load,
     /// Carbon intensity of its power, grams of CO2 equivalent per kWh.
@@ -54,6 +77,9 @@ pub struct Site {
     pub cpu_power_mw: u64,
     /// Price of one vCPU for an hour, micro-EUR.
     pub cpu_price_ueur_h: u64,
+    /// The share of the recent past for which it was lost, millionths.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub downtime_ppm: u32,
     /// Price of one GiB that leaves it, micro-EUR.
     pub egress_price_ueur_gib: u64,
     /// The most that one node has free, in each dimension.
@@ -72,6 +98,9 @@ pub struct Site {
     pub region: String,
     pub report: ReportAge,
     pub tier: Tier,
+    /// The bandwidth to and from other clusters, bits per second; `None` is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uplink_bps: Option<u64>,
 }
 
 /// The size of a cluster in nodes.
@@ -84,8 +113,8 @@ pub struct NodeCount {
     pub ready: usize,
 }
 
-fn is_zero(count: &usize) -> bool {
-    *count == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 /// The age of a cluster's last report.
@@ -211,6 +240,12 @@ impl Site {
             carbon_g_kwh: facts.carbon_g_kwh,
             capacity,
             booked,
+            booked_bps: 0,
+            uplink_bps: None,
+            downtime_ppm: match kb.supports(Feature::Availability) {
+                true => cluster.downtime_ppm(now_ms),
+                false => 0,
+            },
             freest,
             hosts: hosts::groups(usable.into_iter(), selected),
             nodes: kb.supports(Feature::Spread).then_some(nodes),
@@ -247,6 +282,14 @@ impl Grounds {
     /// Captures all clusters at `now_ms`.
     #[must_use]
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
+        Self {
+            rtt_us: kb.index().round_trips().all(),
+            ..Self::without_round_trips(kb, now_ms)
+        }
+    }
+
+    /// The same in time linear in the nodes.
+    pub(super) fn without_round_trips(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let index = kb.index();
         let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
         let moves = kb.moves.iter().map(|(slot, it)| (slot, &it.to));
@@ -255,25 +298,30 @@ impl Grounds {
             *booked = booked.plus(needs(kb, slot));
         }
         let selected = index.selected_labels();
+        let booked_bps = uplinks::booked_bps(kb);
         let site = |(name, cluster): (&Name, &Cluster)| {
             let planned = planned.get(name).copied().unwrap_or_default();
-            let site = Site::of(
+            let mut site = Site::of(
                 kb,
                 cluster,
                 (index.promised(name), planned),
                 &selected,
                 now_ms,
             );
+            if cluster.facts.uplink_bps.is_some() && kb.supports(Feature::Uplinks) {
+                site.uplink_bps = cluster.facts.uplink_bps;
+                site.booked_bps = booked_bps.get(name).copied().unwrap_or(0);
+            }
             (name.clone(), site)
         };
         Self {
             clusters: kb.clusters.iter().map(site).collect(),
             paths: kb.paths.clone(),
-            rtt_us: index.all_rtt_us(),
+            ..Self::default()
         }
     }
 
-    /// Captures one cluster for `slot`, and only the round-trip times between `near`.
+    /// Captures one cluster for `slot`, and only the round-trip times between `near`. Its uplink is left out.
     pub(super) fn around(
         kb: &KnowledgeBase,
         now_ms: u64,

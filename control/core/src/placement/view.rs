@@ -7,17 +7,27 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use self::{
+    shortlist::Shortlist,
+    state::{PlacementState, place_of},
+};
 use super::{
     Reservation, Unfit, Verdict,
-    breaks::{Call, Calls},
+    breaks::Call,
     grounds::{Grounds, Load, Site},
     problem::{Distances, Problem},
 };
 use crate::{
     base::KnowledgeBase,
     goal,
+    measured::{AppMeasurements, Measurements},
     name::{AppName, Name, ServiceName, Slot},
 };
+
+mod estimate;
+mod scope;
+mod shortlist;
+mod state;
 
 /// The cost of a clone depends on the overlay, not on the size of the mesh.
 #[derive(Clone)]
@@ -26,6 +36,10 @@ pub struct View<'a> {
     pub(super) now_ms: u64,
     /// The actual state.
     is: Rc<PlacementState>,
+    /// The clusters that it knows: those of `is`, or of a [`Scope`](super::grounds::Scope).
+    grounds: Arc<Grounds>,
+    /// Those among them that a named partition excludes.
+    outside: Rc<BTreeSet<Name>>,
     /// Shared by all trials.
     distances: Rc<OnceCell<Rc<Distances>>>,
     /// The positions of the links that constrain a service, in its application's list. Shared by all trials.
@@ -40,14 +54,6 @@ pub struct View<'a> {
 /// Says whether a preview must end. Once true, it stays true.
 pub type Interrupt = Rc<dyn Fn() -> bool>;
 
-/// The actual locations of slots and the state of the clusters.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PlacementState {
-    grounds: Arc<Grounds>,
-    placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
-    calls: Calls,
-}
-
 /// A cluster's total and free capacity, and the most that one node has free in each dimension.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ClusterCapacity {
@@ -60,11 +66,21 @@ impl<'a> View<'a> {
     /// The Knowledge Base as it is, judged at `now_ms`.
     #[must_use]
     pub fn new(kb: &'a KnowledgeBase, now_ms: u64) -> Self {
-        Self::on_top_of(PlacementState::of(kb, now_ms), kb, now_ms)
+        Self::with_measurements(kb, now_ms, &Measurements::default())
+    }
+
+    /// The same, with measured figures in place of the declared ones.
+    #[must_use]
+    pub fn with_measurements(
+        kb: &'a KnowledgeBase,
+        now_ms: u64,
+        measurements: &Measurements,
+    ) -> Self {
+        Self::on_top_of(PlacementState::of(kb, now_ms, measurements), kb, now_ms)
     }
 
     /// Views `kb` with the clusters of `grounds`. Given the grounds and state of a past decision,
-    /// [`place`](super::place) reproduces it.
+    /// [`place`](super::place) reproduces it on [`View::as_decided`].
     #[must_use]
     pub fn by(grounds: Arc<Grounds>, kb: &'a KnowledgeBase, now_ms: u64) -> Self {
         Self::on_top_of(PlacementState::by(grounds, kb), kb, now_ms)
@@ -75,6 +91,8 @@ impl<'a> View<'a> {
         Self {
             kb,
             now_ms,
+            grounds: is.grounds.clone(),
+            outside: Rc::default(),
             is: Rc::new(is),
             distances: Rc::default(),
             constraints: Rc::default(),
@@ -148,9 +166,15 @@ impl<'a> View<'a> {
             .or_insert_with(|| is.placed.get(service).cloned().unwrap_or_default())
     }
 
-    /// The clusters before any trial.
+    /// The clusters before any trial. In a large mesh they lack the round trips, which [`View::rtt_us`] has.
     pub(crate) fn grounds(&self) -> &Arc<Grounds> {
-        &self.is.grounds
+        &self.grounds
+    }
+
+    /// The measured figures of an application; `None` where the declared ones hold.
+    #[must_use]
+    pub fn measured(&self, app: &AppName) -> Option<&AppMeasurements> {
+        self.is.grounds.measured.get(app).map(Arc::as_ref)
     }
 
     /// The links from and to a service; none while the mesh has no break.
@@ -159,13 +183,13 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn distances(&self) -> Rc<Distances> {
-        let distances = || Rc::new(Distances::of(self.grounds()));
+        let distances = || Rc::new(Distances::of(&self.complete_grounds()));
         self.distances.get_or_init(distances).clone()
     }
 
     /// A cluster before any trial; `None` if it is unknown.
     pub(super) fn site(&self, cluster: &Name) -> Option<&Site> {
-        self.is.grounds.clusters.get(cluster)
+        self.grounds.clusters.get(cluster)
     }
 
     fn booked_mut(&mut self, cluster: &Name) -> &mut Load {
@@ -198,6 +222,17 @@ impl<'a> View<'a> {
     pub(super) fn slots_of(&self, service: &ServiceName) -> impl Iterator<Item = (u32, &Name)> {
         let placed = self.placed(service).into_iter().flatten();
         placed.map(|(instance, cluster)| (*instance, cluster))
+    }
+
+    /// The services whose slots trials have placed or removed.
+    pub(super) fn tried_services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.placed.keys()
+    }
+
+    /// The clusters of a service's slots before any trial, one entry per slot.
+    pub(super) fn bound_clusters(&self, service: &ServiceName) -> impl Iterator<Item = &Name> {
+        let placed = self.is.placed.get(service);
+        placed.into_iter().flat_map(BTreeMap::values)
     }
 
     /// Whether the slot is bound in the cluster.
@@ -331,118 +366,9 @@ impl<'a> View<'a> {
     /// it was not measured.
     #[must_use]
     pub fn rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
-        self.is.grounds.rtt_us(a, b)
-    }
-}
-
-/// The slot's cluster, or its target if it is moving.
-pub(crate) fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
-    if let Some(migration) = kb.migrating(slot) {
-        return Some(&migration.to);
-    }
-    if let Some(planned) = kb.moves.get(slot) {
-        return Some(&planned.to);
-    }
-    let (_, binding) = kb.live(slot)?;
-    kb.takes_room(binding).then_some(&binding.cluster)
-}
-
-impl PlacementState {
-    pub(crate) fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
-        Self::by(Arc::new(Grounds::of(kb, now_ms)), kb)
-    }
-
-    fn by(grounds: Arc<Grounds>, kb: &KnowledgeBase) -> Self {
-        let mut is = Self {
-            grounds,
-            ..Self::default()
-        };
-        for slot in kb.slots.keys().chain(kb.moves.keys()) {
-            is.note(kb, slot);
-        }
-        for app in kb.applications.keys() {
-            is.note_calls(kb, app);
-        }
-        is
-    }
-
-    /// Only the state needed to place `applications`.
-    pub(crate) fn around<'a>(
-        kb: &KnowledgeBase,
-        now_ms: u64,
-        applications: impl Iterator<Item = &'a AppName>,
-    ) -> Self {
-        let mut is = Self {
-            grounds: Arc::new(Grounds::of(kb, now_ms)),
-            ..Self::default()
-        };
-        for app in applications {
-            is.note_around(kb, app);
-            let calls = is.note_calls(kb, app);
-            is.note_ends(kb, &calls);
-        }
-        is
-    }
-
-    fn has_breaks(&self) -> bool {
-        !self.grounds.paths.unreachable.is_empty()
-    }
-
-    /// Records and returns the calls of an application's services, if any could cross a break.
-    fn note_calls(&mut self, kb: &KnowledgeBase, app: &AppName) -> Vec<Call> {
-        if !self.has_breaks() {
-            return Vec::new();
-        }
-        let calls = Call::of(kb, app);
-        let mut by_service = Calls::new();
-        for call in &calls {
-            let ends = BTreeSet::from([&call.from, &call.to]);
-            for service in ends.into_iter().filter(|it| it.is_of(app)) {
-                let own = by_service.entry(service.clone()).or_default();
-                own.push(call.clone());
-            }
-        }
-        self.calls.extend(by_service);
-        calls
-    }
-
-    /// Records the locations of the slots at both ends of each call.
-    fn note_ends(&mut self, kb: &KnowledgeBase, calls: &[Call]) {
-        let ends = calls.iter().flat_map(|it| [&it.from, &it.to]);
-        self.note_services(kb, &ends.cloned().collect());
-    }
-
-    /// Records the locations of an application's slots and those of its callees.
-    fn note_around(&mut self, kb: &KnowledgeBase, app: &AppName) {
-        let Some(state) = kb.applications.get(app) else {
-            return;
-        };
-        let (own, links) = (state.spec.services.keys(), &state.spec.links);
-        let mut services: BTreeSet<ServiceName> = own.map(|name| app.service(name)).collect();
-        services.extend(links.iter().map(|link| link.to.clone()));
-        self.note_services(kb, &services);
-    }
-
-    fn note_services(&mut self, kb: &KnowledgeBase, services: &BTreeSet<ServiceName>) {
-        for service in services {
-            let bound = kb.slots.range(service.slots()).map(|(slot, _)| slot);
-            let planned = kb.moves.range(service.slots()).map(|(slot, _)| slot);
-            for slot in bound.chain(planned) {
-                self.note(kb, slot);
-            }
-        }
-    }
-
-    fn note(&mut self, kb: &KnowledgeBase, slot: &Slot) {
-        let Some(cluster) = place_of(kb, slot).cloned() else {
-            return;
-        };
-        match self.placed.get_mut(&slot.service) {
-            Some(placed) => _ = placed.insert(slot.instance, cluster),
-            None => {
-                let placed = BTreeMap::from([(slot.instance, cluster)]);
-                self.placed.insert(slot.service.clone(), placed);
-            }
+        match &self.is.round_trips {
+            Some(all) => all.between(a, b).or((a == b).then_some(0)),
+            None => self.is.grounds.rtt_us(a, b),
         }
     }
 }

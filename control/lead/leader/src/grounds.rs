@@ -23,7 +23,6 @@ use control_core::{
     plan::Part,
 };
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use netmanager_api::identity::fingerprint;
 use serde_json::Value;
 use tokio::{
     sync::{self, mpsc, oneshot},
@@ -47,16 +46,13 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// Maximum lookups per request; each may read every file.
 const SHOWN: usize = 16;
 
-/// Grounds, and the hash by which decisions name them.
-type QueuedGrounds = (Arc<Grounds>, String);
-
-pub(crate) type Queue = mpsc::Receiver<QueuedGrounds>;
+pub(crate) type Queue = mpsc::Receiver<Arc<HashedGrounds>>;
 
 #[derive(Debug)]
 pub(crate) struct GroundsStore {
     /// The last grounds, so that equal ones are hashed once.
-    named: Mutex<Option<QueuedGrounds>>,
-    queue: mpsc::Sender<QueuedGrounds>,
+    named: Mutex<Option<(Arc<Grounds>, String)>>,
+    queue: mpsc::Sender<Arc<HashedGrounds>>,
     storage: Arc<dyn Storage>,
     /// `None` without a data directory. The mutex is async, so that waiters hold no thread that log writes need.
     store: Option<Arc<sync::Mutex<GroundsFiles>>>,
@@ -85,13 +81,12 @@ impl GroundsStore {
         if let Some((_, hash)) = named.as_ref().filter(|(last, _)| *last == grounds) {
             return part.name_grounds(hash);
         }
-        let Ok(text) = serde_json::to_string(&*grounds) else {
+        let Ok(known) = serde_json::to_value(&*grounds).map(HashedGrounds::of) else {
             return;
         };
-        let hash = fingerprint(text.as_bytes());
-        part.name_grounds(&hash);
-        *named = Some((grounds.clone(), hash.clone()));
-        if self.store.is_some() && self.queue.try_send((grounds, hash)).is_err() {
+        part.name_grounds(&known.hash);
+        *named = Some((grounds, known.hash.clone()));
+        if self.store.is_some() && self.queue.try_send(Arc::new(known)).is_err() {
             tracing::debug!("the grounds of a decision are not kept: others wait");
         }
     }
@@ -140,14 +135,7 @@ impl GroundsStore {
 /// Stores queued grounds and sends them to the peers.
 pub async fn run(lead: Arc<Lead>, mut queue: Queue) {
     let mut silent: BTreeMap<u64, Instant> = BTreeMap::new();
-    while let Some((grounds, hash)) = queue.recv().await {
-        let known = lead.workers.work(move || {
-            let value = serde_json::to_value(&*grounds).ok()?;
-            Some(Arc::new(HashedGrounds { hash, value }))
-        });
-        let Some(known) = known.await.flatten() else {
-            continue;
-        };
+    while let Some(known) = queue.recv().await {
         let Some(entry) = lead.grounds.keep(&known, lead.clock.now_ms()).await else {
             continue;
         };

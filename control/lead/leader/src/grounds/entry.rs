@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HashedGrounds {
+pub struct HashedGrounds {
     /// SHA-256 of their JSON with sorted names and without spaces, in hexadecimal digits.
     pub(crate) hash: String,
     pub(crate) value: Value,
