@@ -2,10 +2,14 @@
 //!
 //! Proposing again what is already in flight changes nothing: every command names the session, generation or
 //! epoch that was seen, and the Knowledge Base refuses it when that has passed.
+//!
+//! [`plan`] decides for all applications at once. The leader uses a [`Planner`], which does the same in parts, puts
+//! failover first, and makes room for slots that fit nowhere.
 
 use crate::{
     base::{Binding, ClusterState, KnowledgeBase, LAST},
     command::{Command, Reason, Refusal, StartMigration},
+    measured::Measurements,
     migration::{self, Event, Migration, State},
     name::{Name, Slot},
     placement::{Reservation, View},
@@ -13,35 +17,46 @@ use crate::{
 };
 
 pub use self::{
+    backlog::lost_slots,
     cache::PlanCache,
+    claims::claim,
     evictions::drain_obstacle,
     lookahead::{Lookahead, Unsettled},
     part::{Draft, Part},
-    preview::preview,
+    planner::{Planner, Step},
+    preview::{preview, preview_measured},
     updates::{Delay, update_delay},
 };
+pub(crate) use self::wants::Waits;
 use self::{
-    part::restless,
+    backlog::{Limits, PlanBacklog},
     wants::{drained_since, start_limit_ms},
 };
 
+mod backlog;
 mod cache;
+mod claims;
 mod company;
 mod evictions;
 mod faults;
 mod lookahead;
 mod moves;
 mod part;
+mod planner;
 mod preview;
+mod rescue;
 #[cfg(test)]
 mod tests;
 mod updates;
 mod wants;
+mod widening;
 
 /// The planner's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inputs {
     pub failover: Failover,
+    pub optimisation: Optimisation,
+    pub partitions: Partitions,
     /// An instance that is not ready for this long is bound elsewhere.
     pub not_ready_ms: u64,
     /// An instance that has not started within this time is bound elsewhere. Once it runs, it has [`STARTING_MS`].
@@ -58,6 +73,8 @@ impl Default for Inputs {
     fn default() -> Self {
         Self {
             failover: Failover::Run,
+            optimisation: Optimisation::Run,
+            partitions: Partitions::Derived,
             not_ready_ms: 10_000,
             start_ms: 60_000,
             moves: 2,
@@ -76,6 +93,22 @@ pub enum Failover {
     Paused,
 }
 
+/// Whether slots move only because another cluster serves their goals better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Optimisation {
+    Run,
+    /// A new leader does not know the measurements yet.
+    Paused,
+}
+
+/// Whether an application without a `partition` gets one in a large mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partitions {
+    Derived,
+    /// It is searched among all clusters, for comparison.
+    Off,
+}
+
 /// Back-off after a rolled-back move, unless its inputs change.
 const COOL_DOWN_MS: u64 = 600_000;
 
@@ -88,10 +121,11 @@ pub const STARTING_MS: u64 = 600_000;
 pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
     let mut commands = follow_up(kb, inputs, now_ms);
-    let all = restless(
+    let all = PlanBacklog::scan(
         (kb, inputs, now_ms),
-        &PlanCache::default(),
-        (None, usize::MAX, usize::MAX),
+        (&PlanCache::default(), &Measurements::default()),
+        None,
+        Limits::NONE,
     );
     // A view is expensive, so build it only if some application needs placement.
     if !all.wants.is_empty() {
@@ -103,13 +137,14 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Advances migrations, and ends drains and updates, in time proportional to their number.
+/// Advances migrations and claims, and ends drains and updates, in time proportional to their number.
 #[must_use]
 pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
     let mut commands = advance(kb, inputs, now_ms);
     commands.extend(updates::verdicts(kb, inputs, now_ms));
     commands.extend(end_drains(kb, now_ms));
+    commands.extend(claims::advance(kb, now_ms));
     commands
 }
 

@@ -3,11 +3,12 @@
 //! Without the cache, every change would rescan all applications and retry all that fit nowhere. It is local to the
 //! leader and decides nothing: losing it costs time, and a stale entry delays a decision by a second.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Failover, Inputs, wants::PlacementNeeds};
+use super::{Failover, Inputs, Optimisation, wants::PlacementNeeds};
 use crate::{
     base::{AppState, KnowledgeBase},
+    measured::{AppMeasurements, Measurements},
     name::AppName,
 };
 
@@ -33,10 +34,12 @@ pub(super) struct PlanCacheEntry {
 }
 
 /// The versions of the inputs that an application was planned with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InputVersions {
     now_ms: u64,
     failover: Failover,
+    optimisation: Optimisation,
+    measured: Option<Arc<AppMeasurements>>,
     generation: u64,
     /// The last entry that touched the application, or changed which clusters and nodes are there.
     touched: u64,
@@ -60,10 +63,13 @@ impl InputVersions {
     pub(super) fn of(
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
         (app, state): (&AppName, &AppState),
+        measurements: &Measurements,
     ) -> Self {
         Self {
             now_ms,
             failover: inputs.failover,
+            optimisation: inputs.optimisation,
+            measured: measurements.applications.get(app).cloned(),
             generation: state.generation,
             touched: kb.touched_index(app),
             facts: kb.facts_index(),
@@ -146,7 +152,11 @@ impl PlanCache {
         let is_same = look.when.generation == when.generation && look.when.facts == when.facts;
         let holds = match look.found {
             PlanResult::Rest(_) => is_untouched,
-            PlanResult::Best(_) => is_same || is_untouched && look.is_early(when),
+            PlanResult::Best(_) => {
+                look.when.optimisation == when.optimisation
+                    && look.when.measured == when.measured
+                    && (is_same || is_untouched && look.is_early(when))
+            }
             PlanResult::Nothing(_) => is_same,
         };
         Some(look).filter(|look| holds && look.lasts(when.now_ms, self.lasts_ms))

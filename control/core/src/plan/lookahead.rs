@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use super::{
     Inputs,
-    moves::place_application,
     wants::{PlacementNeeds, wants},
+    widening::place_in_partition,
 };
 use crate::{
     base::{KnowledgeBase, LAST},
     command::Command,
+    measured::Measurements,
     name::{AppName, Name, Slot},
     placement::{PlacementState, Reservation, Unfit, View},
 };
@@ -39,15 +40,26 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
-    /// `None` if there is no such application.
+    /// [`Lookahead::measured`] by the declared figures alone.
     #[must_use]
     pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Option<Self> {
+        Self::measured(kb, app, now_ms, &Measurements::default())
+    }
+
+    /// `None` if there is no such application.
+    #[must_use]
+    pub fn measured(
+        kb: &KnowledgeBase,
+        app: &AppName,
+        now_ms: u64,
+        measurements: &Measurements,
+    ) -> Option<Self> {
         let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
         let state = kb.applications.get(app)?;
         Some(Self {
             app: app.clone(),
             excerpt: kb.excerpt([app].into_iter()),
-            places: PlacementState::around(kb, now_ms, [app].into_iter()),
+            places: PlacementState::measured_around(kb, now_ms, [app].into_iter(), measurements),
             needs: wants((kb, &Inputs::default(), now_ms), (app, state)).0,
             now_ms,
         })
@@ -62,14 +74,14 @@ impl Lookahead {
         };
         let view = View::on_top_of(self.places, kb, self.now_ms);
         let is_moving = !self.needs.moving.is_empty();
-        let commands = place_application(
+        let placed = place_in_partition(
             &mut view.clone(),
             (kb, &Inputs::default()),
             (app, state),
             self.needs,
         );
         let mut unsettled = BTreeMap::new();
-        for command in commands {
+        for command in placed.commands {
             if let Command::StartMigration(start) = command {
                 unsettled.insert(start.slot, Unsettled::Moves(start.to));
             }

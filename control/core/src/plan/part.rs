@@ -1,24 +1,19 @@
 //! Incremental planning: places a batch of applications at a time, on an excerpt of the state.
 
-use std::{ops::Bound, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     Inputs,
-    cache::{InputVersions, PlanCache},
-    moves::place_application,
-    wants::{PlacementNeeds, wants},
+    backlog::{Limits, PlanBacklog},
+    cache::PlanCache,
 };
 use crate::{
     base::{KnowledgeBase, LAST},
     command::Command,
-    name::{AppName, Atom},
+    measured::Measurements,
+    name::{AppName, Atom, Slot},
     placement::{Decision, Grounds, Interrupt, PlacementState, View},
 };
-
-/// Slots per part: about one log entry's worth.
-const PART: usize = 256;
-/// The limit on slots scanned per part, because the scan blocks applying the log.
-const LOOKS: usize = 16_384;
 
 /// The plan for one batch of applications.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +25,8 @@ pub struct Part {
     pub tried: PlanCache,
     /// The decisions' inputs; `None` without decisions.
     pub grounds: Option<Arc<Grounds>>,
+    /// Pending slots that fit nowhere.
+    pub unplaced: Vec<Slot>,
 }
 
 impl Part {
@@ -55,7 +52,7 @@ impl Part {
     }
 }
 
-fn decision(command: &mut Command) -> Option<&mut Decision> {
+pub(super) fn decision(command: &mut Command) -> Option<&mut Decision> {
     match command {
         Command::Bind(bind) => Some(&mut bind.decision),
         Command::StartMigration(start) => start.decision.as_mut(),
@@ -75,18 +72,38 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Collects one part, starting at application `from`. Skips idle applications and cached attempts.
+    /// [`Draft::measured`] by the declared figures alone.
     #[must_use]
     pub fn of(
-        (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+        state: (&KnowledgeBase, &Inputs, u64),
         tried: &PlanCache,
         from: Option<&AppName>,
     ) -> Self {
-        let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
-        let restless = restless((kb, inputs, now_ms), tried, (from, PART, LOOKS));
+        Self::measured(state, &Measurements::default(), tried, from)
+    }
+
+    /// Collects one part, starting at application `from`, in the order of priority and name. Skips idle applications
+    /// and cached attempts.
+    #[must_use]
+    pub fn measured(
+        (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+        measurements: &Measurements,
+        tried: &PlanCache,
+        from: Option<&AppName>,
+    ) -> Self {
+        let state = (kb, inputs, now_ms.max(kb.log_time_ms).min(LAST));
+        let backlog = PlanBacklog::scan(state, (tried, measurements), from, Limits::PART);
+        Self::for_backlog(state, measurements, backlog)
+    }
+
+    pub(super) fn for_backlog(
+        (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+        measurements: &Measurements,
+        restless: PlanBacklog,
+    ) -> Self {
         let copy = || {
             let applications = || restless.wants.iter().map(|(app, ..)| app);
-            let places = PlacementState::around(kb, now_ms, applications());
+            let places = PlacementState::measured_around(kb, now_ms, applications(), measurements);
             (kb.excerpt(applications()), places)
         };
         Self {
@@ -118,88 +135,5 @@ impl Draft {
         };
         let view = View::on_top_of(places, &kb, self.now_ms).until(interrupt);
         self.restless.place(view, (&kb, &self.inputs), is_enough)
-    }
-}
-
-/// Applications with slots to place or move.
-#[derive(Debug)]
-pub(super) struct PlanBacklog {
-    /// Each with the time (ms) until which its needs hold if nothing changes.
-    pub(super) wants: Vec<(AppName, InputVersions, (PlacementNeeds, u64))>,
-    /// The first application that was not scanned.
-    pub(super) next: Option<AppName>,
-    /// The others.
-    tried: PlanCache,
-}
-
-impl PlanBacklog {
-    pub(super) fn place(
-        self,
-        mut view: View<'_>,
-        (kb, inputs): (&KnowledgeBase, &Inputs),
-        mut is_enough: impl FnMut() -> bool,
-    ) -> Part {
-        let mut commands = Vec::new();
-        let mut tried = self.tried;
-        let mut wants = self.wants.into_iter();
-        // A shared view prevents reserving the same capacity twice.
-        for (app, when, (wanted, until_ms)) in wants.by_ref() {
-            if let Some(state) = kb.applications.get(&app) {
-                let wants = wanted.clone();
-                let placed = place_application(&mut view, (kb, inputs), (&app, state), wants);
-                if placed.is_empty() {
-                    tried.note(app, when, (wanted, until_ms));
-                }
-                commands.extend(placed);
-            }
-            if is_enough() {
-                break;
-            }
-        }
-        let left = wants.next().map(|(app, ..)| app);
-        let has_decided = commands.iter_mut().any(|it| decision(it).is_some());
-        Part {
-            commands,
-            next: left.or(self.next),
-            tried,
-            grounds: has_decided.then(|| view.grounds().clone()),
-        }
-    }
-}
-
-/// Collects uncached applications starting at `from`, until enough slots are found or scanned.
-pub(super) fn restless(
-    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
-    tried: &PlanCache,
-    (from, enough, looks): (Option<&AppName>, usize, usize),
-) -> PlanBacklog {
-    let from = from.map_or(Bound::Unbounded, Bound::Included);
-    let mut applications = kb.applications.range((from, Bound::Unbounded));
-    let mut all = Vec::new();
-    let mut looked = PlanCache::default();
-    let (mut slots, mut looked_at) = (0, 0);
-    while slots < enough && looked_at < looks {
-        let Some((app, state)) = applications.next() else {
-            break;
-        };
-        let when = InputVersions::of((kb, inputs, now_ms), (app, state));
-        if tried.knows(app, &when) {
-            continue;
-        }
-        let replicas = state.spec.services.values().map(|it| it.replicas as usize);
-        looked_at += replicas.sum::<usize>();
-        let (wants, until_ms) = wants((kb, inputs, now_ms), (app, state));
-        if wants.is_at_rest() {
-            looked.rests(app, when, until_ms);
-        } else if !tried.holds(app, &when, &wants) {
-            slots += wants.len();
-            all.push((app.clone(), when, (wants, until_ms)));
-        }
-    }
-    let next = applications.next().map(|(app, _)| app.clone());
-    PlanBacklog {
-        wants: all,
-        next,
-        tried: looked,
     }
 }

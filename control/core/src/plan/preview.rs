@@ -2,22 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use super::{Draft, Inputs, PlanCache};
-use crate::{base::KnowledgeBase, command::Batch, name::AppName, placement::Interrupt};
+use super::{Draft, Inputs, PlanCache, backlog::rank};
+use crate::{
+    base::KnowledgeBase, command::Batch, measured::Measurements, name::AppName,
+    placement::Interrupt,
+};
 
 /// Commands applied between two checks of the interrupt.
 const BATCH: usize = 32;
 
-/// Plans `applications` in the leader's order and applies the result to `kb`. Returns those that were not finished.
+/// [`preview_measured`] by the declared figures alone.
 pub fn preview(
     kb: &mut KnowledgeBase,
-    mut applications: BTreeSet<AppName>,
+    applications: BTreeSet<AppName>,
     now_ms: u64,
     interrupt: &Interrupt,
 ) -> BTreeSet<AppName> {
+    preview_measured(kb, applications, (now_ms, &Measurements::default()), interrupt)
+}
+
+/// Plans `applications` in the leader's order and applies the result to `kb`. Returns those that were not finished.
+/// It makes no room for them.
+pub fn preview_measured(
+    kb: &mut KnowledgeBase,
+    mut applications: BTreeSet<AppName>,
+    (now_ms, measurements): (u64, &Measurements),
+    interrupt: &Interrupt,
+) -> BTreeSet<AppName> {
     let (inputs, tried) = (Inputs::default(), PlanCache::default());
-    while let Some(first) = applications.first().filter(|_| !interrupt()) {
-        let draft = Draft::of((kb, &inputs, now_ms), &tried, Some(first));
+    while !applications.is_empty() && !interrupt() {
+        let first = applications.iter().min_by_key(|app| rank(kb, app));
+        let draft = Draft::measured((kb, &inputs, now_ms), measurements, &tried, first);
         let part = draft.place_until(Some(interrupt.clone()), || interrupt());
         if interrupt() {
             break;
@@ -32,10 +47,8 @@ pub fn preview(
             };
             kb.apply(kb.index + 1, &batch);
         }
-        applications = part
-            .next
-            .map(|next| applications.split_off(&next))
-            .unwrap_or_default();
+        let next = part.next.as_ref().map(|next| rank(kb, next));
+        applications.retain(|app| next.is_some_and(|next| rank(kb, app) >= next));
     }
     applications
 }

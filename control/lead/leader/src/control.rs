@@ -5,17 +5,30 @@
 //!     '------------------- the next part, on what came of this one <--------------------'
 //! ```
 //!
-//! The leases decide which clusters are lost, and control-core plans the rest. Placing a large mesh takes longer than a
-//! lease, so it runs on the worker pool, on a copy, and in parts. A plan that was refused entirely waits for the next
-//! tick, so that the loop cannot spin.
+//! The leases decide which clusters are lost, and control-core's [`Planner`] does the rest. Placing a large mesh takes
+//! longer than a lease, so it runs on the worker pool, on a copy, and in parts. The leases are watched meanwhile, and a
+//! slot that must fail over interrupts the part. A plan that was refused entirely waits for the next tick, so that the
+//! loop cannot spin.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    mem,
+    pin::pin,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use control_core::{
     base::Mesh,
     command::Command,
-    name::AppName,
-    plan::{self, Draft, Failover, Inputs, Part, PlanCache},
+    measured::Measurements,
+    name::Slot,
+    placement::Interrupt,
+    plan::{self, Failover, Inputs, Optimisation, Part, Planner},
 };
 use control_raft::{Done, Replica, pieces};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -34,8 +47,6 @@ const TICK: Duration = Duration::from_millis(250);
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 /// Time budget of one part of a plan: short for waiting clients, long compared with a part's setup.
 const PART: Duration = Duration::from_millis(100);
-/// The most binds in one part: eight log entries, during which nothing else is planned.
-const MAX_BINDS: usize = 2_048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
@@ -54,8 +65,6 @@ enum Round {
 struct Pass {
     /// The applied index when the pass began.
     seen: u64,
-    /// The application at which the next part starts.
-    next: Option<AppName>,
     /// The last entry that the pass committed.
     done: u64,
     has_proposed: bool,
@@ -69,10 +78,13 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut alarm = Failover::Run;
     let mut begun: Option<Pass> = None;
-    let mut tried = Arc::new(PlanCache::default());
+    let mut planner = Planner::default();
     loop {
         applied.mark_unchanged();
         let seen = lead.replica.applied();
+        if begun.is_none() {
+            planner.abandon_pass();
+        }
         let mut pass = begun.take().unwrap_or(Pass {
             seen,
             done: seen,
@@ -82,16 +94,11 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
         let is_open = lead.rooms.borrow().closed.is_none();
         let round = if lead.leads() && lead.has_majority() && is_open {
             let started = Instant::now();
-            let from = (&tried, pass.next.take());
-            let part = decide(&lead, mesh.as_ref(), &mut alarm, from).await;
+            let part = decide(&lead, mesh.as_ref(), &mut alarm, &mut planner).await;
             took = started.elapsed();
             lead.counters.planned(took);
             match part {
-                Some(mut part) => {
-                    let later = mem::take(&mut part.tried);
-                    Arc::make_mut(&mut tried).extend(later, lead.log_now_ms());
-                    carry_out(&lead, &mut pass, part).await
-                }
+                Some(part) => carry_out(&lead, &mut pass, part, &planner).await,
                 None => Round::Stuck,
             }
         } else {
@@ -113,25 +120,68 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     }
 }
 
-/// Computes the part of the plan that starts at application `from`; `None` on failure.
+/// Computes the next part of the plan; `None` on failure.
 async fn decide(
     lead: &Lead,
     mesh: Option<&Mesh>,
     alarm: &mut Failover,
-    (tried, from): (&Arc<PlanCache>, Option<AppName>),
+    planner: &mut Planner,
 ) -> Option<Part> {
-    let term = lead.group.see(|standing| standing.term());
-    let known = lead.replica.read(|base| {
-        let lease_ms = base.mesh.as_ref()?.lease_ms;
-        Some((lease_ms, ready(base)))
-    });
-    let Some((lease_ms, ready)) = known else {
+    let lease_ms = lead.replica.read(|base| Some(base.mesh.as_ref()?.lease_ms));
+    let Some(lease_ms) = lease_ms else {
         return Some(Part {
             commands: mesh.cloned().map(Command::InitMesh).into_iter().collect(),
             ..Part::default()
         });
     };
-    let lease = Duration::from_millis(lease_ms);
+    declare_lost(lead, lease_ms).await?;
+    let paused = lead.replica.read(|base| failover(base, lease_ms));
+    note(alarm, paused);
+    let (measurements, optimisation) = match lead.planning_measurements() {
+        Some(measurements) => (measurements, Optimisation::Run),
+        None => (lead.measurements(), Optimisation::Paused),
+    };
+    let inputs = Inputs {
+        failover: paused,
+        optimisation,
+        ..Inputs::default()
+    };
+    let known = lost_slots(lead, &inputs);
+    let is_overtaken = Arc::new(AtomicBool::new(false));
+    let (replica, now_ms) = (lead.replica.clone(), lead.log_now_ms());
+    let (grounds, flag) = (Arc::clone(&lead.grounds), Arc::clone(&is_overtaken));
+    let mut taken = mem::take(planner);
+    let mut planned = pin!(lead.workers.work(move || {
+        let interrupt: Interrupt = Rc::new(move || flag.load(Relaxed));
+        let state = (&inputs, now_ms, &*measurements);
+        let mut part = next_part(&mut taken, &replica, state, &interrupt);
+        grounds.name(&mut part);
+        (taken, part)
+    }));
+    loop {
+        tokio::select! {
+            biased;
+            done = &mut planned => {
+                let (taken, part) = done?;
+                *planner = taken;
+                return Some(part);
+            }
+            () = sleep(TICK) => {}
+        }
+        let is_deposed = !lead.leads() || !lead.has_majority();
+        if is_deposed
+            || declare_lost(lead, lease_ms).await.is_none()
+            || !lost_slots(lead, &inputs).is_subset(&known)
+        {
+            is_overtaken.store(true, Relaxed);
+        }
+    }
+}
+
+/// Logs the loss of the clusters whose leases have expired; `None` on failure.
+async fn declare_lost(lead: &Lead, lease_ms: u64) -> Option<()> {
+    let term = lead.group.see(|standing| standing.term());
+    let (ready, lease) = (lead.replica.read(ready), Duration::from_millis(lease_ms));
     let lost = lead.leases().expired(term, ready, lease, Instant::now());
     let lost = lost.into_iter().map(|(cluster, session)| {
         tracing::warn!(%cluster, "a cluster is lost");
@@ -142,51 +192,43 @@ async fn decide(
         // Propose at once: the clusters might renew while the rest is planned.
         propose(lead, lost).await?;
     }
-    let paused = lead.replica.read(|base| failover(base, lease_ms));
-    note(alarm, paused);
-    let inputs = Inputs {
-        failover: paused,
-        ..Inputs::default()
-    };
-    let (replica, now) = (lead.replica.clone(), lead.log_now_ms());
-    let (tried, grounds) = (Arc::clone(tried), Arc::clone(&lead.grounds));
-    let planned = lead.workers.work(move || {
-        let mut part = part(&replica, (&inputs, now), &tried, from);
-        grounds.name(&mut part);
-        part
-    });
-    planned.await
+    Some(())
 }
 
-/// The part of the plan that begins with application `from`.
-fn part(
+fn lost_slots(lead: &Lead, inputs: &Inputs) -> BTreeSet<Slot> {
+    let now_ms = lead.log_now_ms();
+    let slots = lead.replica.read(|base| plan::lost_slots((base, inputs, now_ms)));
+    slots.into_iter().collect()
+}
+
+fn next_part(
+    planner: &mut Planner,
     replica: &Replica,
-    (inputs, now_ms): (&Inputs, u64),
-    tried: &PlanCache,
-    from: Option<AppName>,
+    (inputs, now_ms, measurements): (&Inputs, u64, &Measurements),
+    interrupt: &Interrupt,
 ) -> Part {
     // The replica is locked for the draft only, not for the placement.
-    let (follow_up, draft) = replica.read(|base| {
-        let draft = Draft::of((base, inputs, now_ms), tried, from.as_ref());
-        (plan::follow_up(base, inputs, now_ms), draft)
-    });
+    let step = replica.read(|base| planner.draft((base, inputs, now_ms), measurements));
     let end = Instant::now() + PART;
-    let mut part = draft.place(|| Instant::now() >= end);
-    part.postpone_binds(MAX_BINDS);
-    part.commands.splice(0..0, follow_up);
-    part
+    planner.place(step, Some(interrupt), || Instant::now() >= end)
 }
 
 /// Proposes a part of a plan, piece by piece.
-async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part) -> Round {
+async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part, planner: &Planner) -> Round {
     if !part.commands.is_empty() {
         let count = part.commands.len();
         tracing::debug!(count, "proposing what the plan says");
         pass.has_proposed = true;
     }
     for command in &part.commands {
-        if let Command::DropMoves { slot, reason } = command {
-            tracing::info!(%slot, reason, "the planned moves of an application are given up");
+        match command {
+            Command::DropMoves { slot, reason } => {
+                tracing::info!(%slot, reason, "the planned moves of an application are given up");
+            }
+            Command::Preempt { slot, by, .. } => {
+                tracing::info!(%slot, %by, "preempting an instance for a higher priority");
+            }
+            _ => {}
         }
     }
     // The state machine refuses outdated decisions; the next round plans them again.
@@ -197,8 +239,7 @@ async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part) -> Round {
         pass.has_changed |= done.outcomes.iter().any(Result::is_ok);
         pass.done = done.index;
     }
-    pass.next = part.next;
-    if pass.next.is_some() {
+    if !planner.is_between_passes() {
         return Round::Begun;
     }
     lead.planned.send_replace(PlanProgress {

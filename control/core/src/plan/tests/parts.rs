@@ -1,6 +1,9 @@
 //! Planning in parts, and the cache of applications with nothing to do.
 
+use std::sync::Arc;
+
 use super::*;
+use crate::measured::AppMeasurements;
 
 #[test]
 fn a_plan_in_parts_goes_on_behind_what_can_be_placed_nowhere() {
@@ -173,4 +176,53 @@ fn a_large_application_is_bound_in_turns_with_the_others() {
         from = part.next;
     }
     assert_eq!(sizes, [200, 1, 100]);
+}
+
+#[test]
+fn new_measurements_bring_an_application_back_and_stand_in_its_grounds() {
+    let mut world = newest();
+    world.apply(SHOP).unwrap();
+    let shop = service("default/shop/front").app();
+    let measured = |cpu_milli| {
+        let figures = AppMeasurements {
+            cpu_milli: [(name("front"), cpu_milli)].into(),
+            ..AppMeasurements::default()
+        };
+        Measurements {
+            applications: [(shop.clone(), Arc::new(figures))].into(),
+        }
+    };
+    let mut tried = PlanCache::default();
+    let state = (&world.kb, &world.inputs, world.now_ms);
+    let part = Draft::measured(state, &measured(100), &tried, None).place(|| false);
+    assert_eq!(part.grounds.unwrap().measured, measured(100).applications);
+
+    world.settle();
+    let later = world.now_ms + 600_000;
+    let counts = [100, 100, 200].map(|cpu_milli| {
+        let state = (&world.kb, &world.inputs, later);
+        let draft = Draft::measured(state, &measured(cpu_milli), &tried, None);
+        let count = draft.restless.wants.len();
+        tried.extend(draft.place(|| false).tried, later);
+        count
+    });
+    assert_eq!(counts, [1, 0, 1]);
+}
+
+#[test]
+fn while_optimisation_is_paused_only_slots_that_must_leave_move() {
+    let mut world = shop();
+    world.inputs.optimisation = Optimisation::Paused;
+    world
+        .apply(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"))
+        .unwrap();
+    world.settle();
+    assert!(world.kb.migrations.is_empty());
+    let running = plan(&world.kb, &Inputs::default(), world.now_ms);
+    assert!(!running.is_empty());
+
+    let cluster = name("cloud");
+    world.one(Command::DrainCluster { cluster }).unwrap();
+    world.settle();
+    assert_eq!(world.running("cloud"), 0);
 }
