@@ -75,6 +75,27 @@ impl Refused {
     pub(crate) fn new(answer: &[u8]) -> Self {
         Self(explain(answer))
     }
+
+    /// Whether the lead lacks the route. Every release words this alike, while a 404 may also mean a missing object.
+    fn is_unknown_route(&self) -> bool {
+        self.0.starts_with("nothing is at /")
+    }
+}
+
+/// Whether the request failed because the lead is older than its route.
+pub(crate) fn is_too_old(error: &anyhow::Error) -> bool {
+    let refused = error.downcast_ref::<Refused>();
+    refused.is_some_and(Refused::is_unknown_route)
+}
+
+/// Replaces an older lead's refusal of a route by the feature that it lacks. Other errors pass.
+pub(crate) fn lacking(feature: &str) -> impl FnOnce(anyhow::Error) -> anyhow::Error {
+    move |error| match is_too_old(&error) {
+        true => anyhow!(
+            "the lead is too old for {feature}: upgrade the leads; weft lead list shows their versions"
+        ),
+        false => error,
+    }
 }
 
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
@@ -296,6 +317,15 @@ mod tests {
         let chosen = Some(HeaderValue::from_static("mine"));
         assert_eq!(shown(&ask(Some("mine"))), (chosen, None));
         assert_eq!(shown(&ApiRequest::get("/v1/status")), (None, None));
+    }
+
+    #[test]
+    fn only_a_missing_route_blames_the_lead_s_version() {
+        let shown = |body: &[u8]| lacking("weft plan")(Refused::new(body).into()).to_string();
+        let old = br#"{"error":"nothing is at /v1/plan","hint":"GET /openapi.json lists what is"}"#;
+        assert!(shown(old).starts_with("the lead is too old for weft plan: upgrade"));
+        let missing = br#"{"error":"no application a/b"}"#;
+        assert_eq!(shown(missing), "no application a/b");
     }
 
     #[test]

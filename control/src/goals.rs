@@ -67,12 +67,7 @@ impl Apply {
             }
         }
         let answer = answer.context("there is no goal file")?;
-        // Only now: the lead has found the files within its limits.
-        for File { name, text } in &files {
-            for warning in goal::split_arguments(text) {
-                eprintln!("warning: {name}: {warning}");
-            }
-        }
+        warn_of_split_arguments(&files);
         for application in &answer.applications {
             for warning in &application.warnings {
                 eprintln!("warning: {}: {warning}", application.name);
@@ -118,6 +113,15 @@ impl Apply {
     }
 }
 
+/// Parses the files, so call it only after a lead has found them within its limits.
+pub(crate) fn warn_of_split_arguments(files: &[File]) {
+    for File { name, text } in files {
+        for warning in goal::split_arguments(text) {
+            eprintln!("warning: {name}: {warning}");
+        }
+    }
+}
+
 /// Adds the progress made so far to an error.
 fn after(done: usize, all: usize, what: &str, error: anyhow::Error) -> anyhow::Error {
     match done {
@@ -127,9 +131,9 @@ fn after(done: usize, all: usize, what: &str, error: anyhow::Error) -> anyhow::E
 }
 
 /// A goal file's text, and where it is from.
-struct File {
-    name: String,
-    text: String,
+pub(crate) struct File {
+    pub(crate) name: String,
+    pub(crate) text: String,
 }
 
 impl File {
@@ -155,7 +159,7 @@ impl File {
 }
 
 /// Reads files, those of folders, and standard input.
-fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
+pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
     let mut files = Vec::new();
     for path in paths {
         let name = path.display();

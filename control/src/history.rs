@@ -3,15 +3,17 @@
 use ::http::Method;
 use clap::Args;
 use control_api::{
-    http::Changed,
+    http::{Changed, List, Move},
     rollout::{RollbackRequest, ServiceRevision},
 };
-use control_core::name::ServiceName;
+use control_core::name::{AppName, ServiceName};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    client::{ApiRequest, IdempotencyArgs},
+    client::{ApiRequest, IdempotencyArgs, lacking},
     rollout::Wait,
     show::{self, Rows},
+    subject::Subject,
     user::Common,
 };
 
@@ -22,17 +24,65 @@ const DIGEST_WIDTH: usize = 19;
 
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// namespace/application/service.
-    service: ServiceName,
+    /// namespace/application/service, or namespace/application.
+    #[arg(value_name = "NAME")]
+    subject: Subject,
     #[command(flatten)]
     common: Common,
 }
 
 impl History {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let path = format!("/v1/history/{}", self.service);
-        self.common
-            .answer(&ApiRequest::get(&path), show::list::<ServiceRevision>)
+        match &self.subject {
+            Subject::Application(application) => {
+                self.common.write(&self.moves(application)?, show::list::<Move>)
+            }
+            Subject::Service(service) => self.common.write(&self.of(service)?, ServiceHistory::text),
+        }
+    }
+
+    fn moves(&self, application: &AppName) -> anyhow::Result<List<Move>> {
+        let path = format!("/v1/moves/{application}");
+        let moves = self.common.leads.ask(&ApiRequest::get(&path));
+        moves.map_err(lacking("a history of moves"))
+    }
+
+    /// Has the versions even if the moves are not to be had.
+    fn of(&self, service: &ServiceName) -> anyhow::Result<ServiceHistory> {
+        let path = format!("/v1/history/{service}");
+        let mut versions: List<ServiceRevision> = self.common.leads.ask(&ApiRequest::get(&path))?;
+        let moves = match self.moves(&service.app()) {
+            Ok(mut moves) => {
+                let slots = format!("{service}#");
+                moves.items.retain(|it| it.slot.starts_with(&slots));
+                versions.warnings.extend(moves.warnings);
+                Some(moves.items)
+            }
+            Err(error) => {
+                versions.warnings.push(format!("the moves are missing: {error:#}"));
+                None
+            }
+        };
+        Ok(ServiceHistory { versions, moves })
+    }
+}
+
+/// The list of a service's versions, with its moves as a further field.
+#[derive(Debug, Serialize, Deserialize)]
+struct ServiceHistory {
+    #[serde(flatten)]
+    versions: List<ServiceRevision>,
+    /// `None` if the lead did not give them.
+    moves: Option<Vec<Move>>,
+}
+
+impl ServiceHistory {
+    fn text(&self) -> String {
+        let versions = show::list(&self.versions);
+        match self.moves.as_deref() {
+            None | Some([]) => versions,
+            Some(moves) => format!("{versions}\n\n{}", show::rows(moves)),
+        }
     }
 }
 

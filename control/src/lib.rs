@@ -1,7 +1,7 @@
 //! The `weft` command: its daemons, and the CLI on the control API.
 //!
-//! Exit codes: 0 success, 1 failure, 2 usage error, 3 accepted but not completed (`--wait`), 65 a lead's data is
-//! unusable. Logs go to standard error, results to standard output.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 3 accepted but not completed (`--wait`) or a plan with pending
+//! instances, 65 a lead's data is unusable. Logs go to standard error, results to standard output.
 #![deny(unsafe_code)]
 
 // First, so that its macros replace the standard ones in all other modules.
@@ -17,7 +17,9 @@ mod clusters;
 mod context;
 mod daemon;
 mod diagnose;
+mod explain;
 mod flows;
+mod get;
 mod goals;
 mod heap;
 mod history;
@@ -28,15 +30,18 @@ mod kubernetes;
 mod leads;
 mod nodes;
 mod observe_client;
+mod plan;
 mod publish;
 mod quota;
 mod reach;
 mod relay;
+mod report;
 mod rollout;
 mod secret;
 mod security;
 mod setup;
 mod show;
+mod subject;
 mod teardown;
 mod trace;
 mod user;
@@ -123,17 +128,21 @@ enum Command {
     Teardown(teardown::Teardown),
     /// Applies goal files.
     Apply(goals::Apply),
+    /// Shows what goal files or assumptions would change, and changes nothing; exits with 3 if an instance would stay pending.
+    Plan(plan::Plan),
     /// Lists resources of one kind.
-    Get(user::Get),
-    /// Explains a service's placement.
-    Explain(user::Explain),
+    Get(get::Get),
+    /// Explains the placement of a service or of an application.
+    Explain(explain::Explain),
+    /// Sums each application's cost, energy and carbon over a period, beside those of staying put.
+    Report(report::Report),
     /// Deletes applications.
     Delete(goals::Delete),
     /// Moves a slot to another cluster.
     Migrate(user::Migrate),
     /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
-    /// Lists the versions of a service.
+    /// Lists the versions and moves of a service, or the moves of an application.
     History(history::History),
     /// Updates a service to an earlier version.
     Rollback(history::Rollback),
@@ -203,15 +212,15 @@ fn has_colours() -> bool {
 
 /// Tells a service manager not to restart the process (`EX_DATAERR` of sysexits.h).
 const USELESS_DATA: u8 = 65;
-/// The change was accepted but did not complete.
-const WAIT_FAILED: u8 = 3;
+/// The change was accepted but did not complete, or a plan says that it would not.
+const INCOMPLETE: u8 = 3;
 
 /// Prints the error that ends the program; returns its exit code.
 #[must_use]
 pub fn report(error: &anyhow::Error) -> ExitCode {
     eprintln!("error: {error:#}");
-    if error.is::<rollout::WaitFailed>() {
-        return ExitCode::from(WAIT_FAILED);
+    if error.is::<rollout::WaitFailed>() || error.is::<plan::StaysPending>() {
+        return ExitCode::from(INCOMPLETE);
     }
     match error.downcast_ref::<LeadError>() {
         Some(error) if error.is_final() => ExitCode::from(USELESS_DATA),
@@ -246,8 +255,10 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Image(images) => images.run(),
         Command::Pull => image::serve_pull(),
         Command::Apply(apply) => apply.run(),
+        Command::Plan(plan) => plan.run(),
         Command::Get(get) => get.run(),
         Command::Explain(explain) => explain.run(),
+        Command::Report(report) => report.run(),
         Command::Delete(delete) => delete.run(),
         Command::Migrate(migrate) => migrate.run(),
         Command::Restart(restart) => restart.run(),
@@ -309,6 +320,8 @@ mod tests {
             ("quota remove NAME", "shop"),
             ("delete NAME", "default/shop"),
             ("explain NAME", "default/shop/front"),
+            ("history NAME", "default/shop/front"),
+            ("plan --lose NAME", "edge"),
             ("migrate NAME --to edge", "default/shop/front/0"),
             ("migrate a/b/c/0 --to NAME", "edge"),
             ("secret set NAME", "shop/db-password"),

@@ -1,18 +1,15 @@
-//! `weft get`, `explain`, `migrate` and `status`.
+//! The options that all client commands share; `weft migrate` and `status`.
 
 use ::http::Method;
-use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
-use control_api::http::{self, Changed, List, MigrationRequest};
-use control_core::name::{Name, NameError, ServiceName, Slot};
+use control_api::http::{Changed, MigrationRequest};
+use control_core::name::{Name, NameError, Slot};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs, Leads},
     rollout::Wait,
-    show::{self, Rows},
-    terminal,
-    watch::{self, Form},
+    show, terminal,
 };
 
 /// The output format.
@@ -28,6 +25,24 @@ pub(crate) enum Format {
     Yaml,
 }
 
+impl Format {
+    /// Writes an answer in this format; `text` makes the human-readable one.
+    pub(crate) fn write<T: Serialize + DeserializeOwned>(
+        self,
+        answer: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<()> {
+        let text = match self {
+            Self::Json => terminal::json(answer)?,
+            Self::Yaml => terminal::yaml(answer)?,
+            Self::Table | Self::Wide => {
+                text(&terminal::for_display(&serde_json::to_vec(answer)?)?)
+            }
+        };
+        terminal::write(&format!("{text}\n")).map(drop)
+    }
+}
+
 /// Connection and output options.
 #[derive(Debug, Args)]
 pub(crate) struct Common {
@@ -35,7 +50,7 @@ pub(crate) struct Common {
     pub(crate) leads: Leads,
     /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Format,
+    pub(crate) output: Format,
 }
 
 impl Common {
@@ -54,112 +69,7 @@ impl Common {
         answer: &T,
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
-        let text = match self.output {
-            Format::Json => terminal::json(answer)?,
-            Format::Yaml => terminal::yaml(answer)?,
-            Format::Table | Format::Wide => {
-                text(&terminal::for_display(&serde_json::to_vec(answer)?)?)
-            }
-        };
-        terminal::write(&format!("{text}\n")).map(drop)
-    }
-}
-
-/// The kind of resource to list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Kind {
-    #[value(alias = "application", alias = "apps", alias = "app")]
-    Applications,
-    #[value(alias = "service", alias = "svc")]
-    Services,
-    #[value(alias = "binding")]
-    Bindings,
-    #[value(alias = "cluster")]
-    Clusters,
-    #[value(alias = "node")]
-    Nodes,
-    #[value(alias = "migration")]
-    Migrations,
-    #[value(alias = "volume")]
-    Volumes,
-}
-
-/// Lists resources of one kind.
-#[derive(Debug, Args)]
-pub(crate) struct Get {
-    /// The kind of resource to list.
-    #[arg(value_enum, default_value = "applications")]
-    kind: Kind,
-    /// List only this namespace.
-    #[arg(short, long)]
-    namespace: Option<Name>,
-    /// Read the contacted lead's local state, which needs no leader but may be stale.
-    #[arg(long)]
-    stale: bool,
-    /// Stream changes, failing over between leads; with -o json, print one API event per line.
-    #[arg(short, long, conflicts_with = "stale")]
-    watch: bool,
-    #[command(flatten)]
-    common: Common,
-}
-
-impl Get {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        match self.kind {
-            Kind::Applications => self.list::<http::Application>("applications"),
-            Kind::Services => self.list::<http::Service>("services"),
-            Kind::Bindings => self.list::<http::Binding>("bindings"),
-            Kind::Clusters => self.list::<http::Cluster>("clusters"),
-            Kind::Nodes => self.list::<http::Node>("nodes"),
-            Kind::Migrations => self.list::<http::Migration>("migrations"),
-            Kind::Volumes if self.watch => bail!("volumes cannot be watched: leave --watch out"),
-            Kind::Volumes => self.list::<control_api::volume::Volume>("volumes"),
-        }
-    }
-
-    fn list<T: Rows + Serialize + DeserializeOwned>(&self, kind: &str) -> anyhow::Result<()> {
-        let within = self.namespace.as_ref().map(|name| format!("{name}/"));
-        ensure!(
-            within.is_none() || T::IS_NAMESPACED,
-            "{kind} are in no namespace: leave --namespace out"
-        );
-        if self.watch {
-            let form = match self.common.output {
-                Format::Table => Form::Rows,
-                Format::Wide => {
-                    bail!("--watch shows the usual columns: leave -o wide out, or take -o json")
-                }
-                Format::Json => Form::Lines,
-                Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
-            };
-            return watch::run::<T>(&self.common.leads, kind, form, within);
-        }
-        let path = format!("/v1/{kind}?consistent={}", !self.stale);
-        let mut found: List<T> = self.common.leads.ask(&ApiRequest::get(&path))?;
-        if let Some(within) = within {
-            let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
-            found.items.retain(is_within);
-        }
-        match self.common.output {
-            Format::Wide => self.common.write(&found, show::wide_list::<T>),
-            _ => self.common.write(&found, show::list::<T>),
-        }
-    }
-}
-
-/// Explains a service's placement.
-#[derive(Debug, Args)]
-pub(crate) struct Explain {
-    /// namespace/application/service.
-    service: ServiceName,
-    #[command(flatten)]
-    common: Common,
-}
-
-impl Explain {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        let path = format!("/v1/explain/{}", self.service);
-        self.common.answer(&ApiRequest::get(&path), show::explained)
+        self.output.write(answer, text)
     }
 }
 

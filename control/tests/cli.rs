@@ -11,6 +11,8 @@ mod joining;
 mod names;
 #[path = "cli/nodes.rs"]
 mod nodes;
+#[path = "cli/placement.rs"]
+mod placement;
 
 use std::{
     fs::File,

@@ -12,8 +12,8 @@ const INTRODUCTION: &str = "\
 Generated from the programs' `--help` by `cargo xtask fix`. `weft-cni` has no command line: the container runtime calls it.
 
 `weft` exits with 0 on success, 1 on failure, 2 on wrong usage, 3 when a change was accepted but `--wait` did not see it
-complete, and 65 when a lead cannot use its data. Logs go to standard error. `WEFT_LOG` filters those of `weft` and
-`RUST_LOG` those of `weft-netmanager`, as in `info,weft_lead=debug`.
+complete or when `weft plan` leaves an instance pending, and 65 when a lead cannot use its data. Logs go to standard error.
+`WEFT_LOG` filters those of `weft` and `RUST_LOG` those of `weft-netmanager`, as in `info,weft_lead=debug`.
 
 ## Client options
 

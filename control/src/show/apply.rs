@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use control_api::http::{ApplyResponse, ApplyResult};
 
-use super::{footprint, others, parts, table, term_names};
+use super::{scores::{footprint, others, parts, term_names}, table::table};
 
 /// Slots that are shown, of all applications together.
 const MAX_ROWS: usize = 100;

@@ -6,7 +6,7 @@ use control_core::{
     placement::{Decision, Grounds, ReportAge, Site},
 };
 
-use super::eur;
+use super::units::eur;
 
 /// One line for each cluster that the decision names.
 pub(super) fn lines(decision: &Decision, grounds: &Grounds) -> Vec<String> {
@@ -103,6 +103,9 @@ mod tests {
             freest: load(3_500, 7),
             hosts: Vec::new(),
             nodes: None,
+            uplink_bps: None,
+            booked_bps: 0,
+            downtime_ppm: 0,
         }
     }
 
@@ -116,6 +119,7 @@ mod tests {
             objective: 0,
             lower_bound: 0,
             grounds: None,
+            gain: None,
         };
         let lost = Site {
             is_lost: true,

@@ -170,6 +170,16 @@ pub(super) fn agent(leads: &Leads) -> Runtime {
 /// Connects as the agent of `edge`, and answers all assignments with a report.
 pub(super) fn scripted_agent(
     leads: &Leads,
+    report: impl FnMut(&Assignments) -> Value + Send + 'static,
+) -> Runtime {
+    let facts = json!({ "tier": "edge", "region": "de", "cpu_price_ueur_h": 1, "cpu_power_mw": 1, "carbon_g_kwh": 1 });
+    scripted_cluster(leads, ("edge", facts), report)
+}
+
+/// Like [`scripted_agent`], for any cluster and its facts.
+pub(super) fn scripted_cluster(
+    leads: &Leads,
+    (cluster, facts): (&'static str, Value),
     mut report: impl FnMut(&Assignments) -> Value + Send + 'static,
 ) -> Runtime {
     // The leads drop the fields of a report that their level does not have yet, and this agent does not repeat it.
@@ -179,8 +189,8 @@ pub(super) fn scripted_agent(
             .then_some(())
             .ok_or(level.to_string())
     });
-    cert(leads.dir.path(), "agent", "edge");
-    let credentials = Credentials::load(&leads.dir.path().join("agent-edge")).unwrap();
+    cert(leads.dir.path(), "agent", cluster);
+    let credentials = Credentials::load(&leads.dir.path().join(format!("agent-{cluster}"))).unwrap();
     let lead = leads.addresses[0];
     let runtime = Runtime::new().unwrap();
     runtime.spawn(async move {
@@ -188,7 +198,7 @@ pub(super) fn scripted_agent(
         loop {
             // A new leader ends the stream.
             let channel = weft_lead::dial::dial(&credentials, lead, |_| true).unwrap();
-            let ended = follow(LeadDoorClient::new(channel), &mut session, &mut report).await;
+            let ended = follow(LeadDoorClient::new(channel), (cluster, &facts), &mut session, &mut report).await;
             println!("the agent's stream ended: {ended:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -198,14 +208,14 @@ pub(super) fn scripted_agent(
 
 async fn follow(
     mut client: LeadDoorClient<tonic::transport::Channel>,
+    (cluster, facts): (&str, &Value),
     session: &mut Option<u64>,
     report: &mut impl FnMut(&Assignments) -> Value,
 ) -> anyhow::Result<()> {
     let (sender, messages) = mpsc::unbounded::<FromAgent>();
     let send =
         |message: Value| anyhow::Ok(sender.unbounded_send(serde_json::from_value(message)?)?);
-    let facts = json!({ "tier": "edge", "region": "de", "cpu_price_ueur_h": 1, "cpu_power_mw": 1, "carbon_g_kwh": 1 });
-    let hello = json!({ "cluster": "edge", "facts": facts, "session": session, "takes_calls": true, "version": "0.2.0" });
+    let hello = json!({ "cluster": cluster, "facts": facts, "session": session, "takes_calls": true, "version": "0.2.0" });
     send(json!({ "hello": hello }))?;
     let mut answers = client.follow(messages).await?.into_inner();
     while let Some(answer) = answers.message().await? {

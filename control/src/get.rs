@@ -1,0 +1,158 @@
+//! `weft get`.
+
+use std::collections::BTreeMap;
+
+use anyhow::{bail, ensure};
+use clap::{Args, ValueEnum};
+use control_api::http::{self, List};
+use control_core::name::Name;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    client::{ApiRequest, lacking},
+    show::{self, LoadedService, Rows},
+    user::{Common, Format},
+    watch::{self, Form},
+};
+
+/// The kind of resource to list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    #[value(alias = "application", alias = "apps", alias = "app")]
+    Applications,
+    #[value(alias = "service", alias = "svc")]
+    Services,
+    #[value(alias = "binding")]
+    Bindings,
+    #[value(alias = "cluster")]
+    Clusters,
+    #[value(alias = "node")]
+    Nodes,
+    #[value(alias = "migration")]
+    Migrations,
+    #[value(alias = "volume")]
+    Volumes,
+    #[value(alias = "link")]
+    Links,
+    #[value(alias = "partition")]
+    Partitions,
+}
+
+/// Lists resources of one kind.
+#[derive(Debug, Args)]
+pub(crate) struct Get {
+    /// The kind of resource to list.
+    #[arg(value_enum, default_value = "applications")]
+    kind: Kind,
+    /// List only this namespace.
+    #[arg(short, long)]
+    namespace: Option<Name>,
+    /// Read the contacted lead's local state, which needs no leader but may be stale.
+    #[arg(long)]
+    stale: bool,
+    /// Stream changes, failing over between leads; with -o json, print one API event per line.
+    #[arg(short, long, conflicts_with = "stale")]
+    watch: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Get {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        match self.kind {
+            Kind::Applications => self.list::<http::Application>("applications"),
+            // The load is in the leader's memory, outside the log that watches and stale reads show.
+            Kind::Services if self.watch || self.stale => self.list::<http::Service>("services"),
+            Kind::Services => self.services(),
+            Kind::Bindings => self.list::<http::Binding>("bindings"),
+            Kind::Clusters => self.list::<http::Cluster>("clusters"),
+            Kind::Nodes => self.list::<http::Node>("nodes"),
+            Kind::Migrations => self.list::<http::Migration>("migrations"),
+            Kind::Volumes if self.watch => bail!("volumes cannot be watched: leave --watch out"),
+            Kind::Volumes => self.list::<control_api::volume::Volume>("volumes"),
+            Kind::Links if self.watch => bail!("links cannot be watched: leave --watch out"),
+            Kind::Links => self.list::<http::Link>("links"),
+            Kind::Partitions if self.watch => bail!("partitions cannot be watched: leave --watch out"),
+            Kind::Partitions => self.partitions(),
+        }
+    }
+
+    fn list<T: Rows + Serialize + DeserializeOwned>(&self, kind: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.namespace.is_none() || T::IS_NAMESPACED,
+            "{kind} are in no namespace: leave --namespace out"
+        );
+        if !self.watch {
+            return self.write(self.fetch::<T>(kind, "")?);
+        }
+        let form = match self.common.output {
+            Format::Table => Form::Rows,
+            Format::Wide => {
+                bail!("--watch shows the usual columns: leave -o wide out, or take -o json")
+            }
+            Format::Json => Form::Lines,
+            Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
+        };
+        watch::run::<T>(&self.common.leads, kind, form, self.prefix())
+    }
+
+    /// Lists the services even if their load is not to be had.
+    fn services(&self) -> anyhow::Result<()> {
+        let mut found = self.fetch::<LoadedService>("services", "")?;
+        if found.items.is_empty() {
+            return self.write(found);
+        }
+        let loads = self.common.leads.ask::<List<http::ServiceLoad>>(&ApiRequest::get("/v1/loads"));
+        match loads.map_err(lacking("measurements")) {
+            Ok(loads) => {
+                let by_name = loads.items.into_iter().map(|it| (it.service.clone(), it));
+                let mut by_name: BTreeMap<_, _> = by_name.collect();
+                for it in &mut found.items {
+                    it.load = by_name.remove(&it.service.name);
+                }
+                found.warnings.extend(loads.warnings);
+            }
+            Err(error) => found.warnings.push(format!("the load is missing: {error:#}")),
+        }
+        self.write(found)
+    }
+
+    /// A lead that runs out of time ends the list with a warning, so this asks for the rest.
+    fn partitions(&self) -> anyhow::Result<()> {
+        let mut found = self.fetch::<http::Partition>("partitions", "")?;
+        while !found.warnings.is_empty()
+            && let Some(last) = found.items.last()
+        {
+            let rest = self.fetch::<http::Partition>("partitions", &format!("&after={}", last.application))?;
+            if rest.items.is_empty() {
+                break;
+            }
+            found.items.extend(rest.items);
+            found.warnings = rest.warnings;
+        }
+        self.write(found)
+    }
+
+    /// The beginning of the names within `--namespace`.
+    fn prefix(&self) -> Option<String> {
+        self.namespace.as_ref().map(|name| format!("{name}/"))
+    }
+
+    /// `more` has further parameters, each after an ampersand.
+    fn fetch<T: DeserializeOwned>(&self, kind: &str, more: &str) -> anyhow::Result<List<T>> {
+        let path = format!("/v1/{kind}?consistent={}{more}", !self.stale);
+        let found = self.common.leads.ask(&ApiRequest::get(&path));
+        found.map_err(lacking(&format!("weft get {kind}")))
+    }
+
+    fn write<T: Rows + Serialize + DeserializeOwned>(&self, mut found: List<T>) -> anyhow::Result<()> {
+        if let Some(within) = self.prefix() {
+            let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
+            found.items.retain(is_within);
+        }
+        match self.common.output {
+            Format::Wide => self.common.write(&found, show::wide_list::<T>),
+            _ => self.common.write(&found, show::list::<T>),
+        }
+    }
+}
