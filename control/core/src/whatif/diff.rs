@@ -1,0 +1,373 @@
+//! The difference between two goals, field by field, in the words and units of a goal file.
+//!
+//! Goals are taken apart without `..`, so that a new field does not compile until the diff shows it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
+
+use serde::Serialize;
+
+use crate::goal::{
+    Application, Constraints, Grantee, Latency, Link, Portion, Runtime, Service, UpdatePolicy,
+    Weights,
+    runtime::{Probe, ProbeCheck, Volume},
+};
+
+/// Stands for the value of a variable, a file or a pod template: any of them may hold a password.
+pub const HIDDEN: &str = "(hidden)";
+
+/// A field that is added, removed or changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldChange {
+    /// Below `spec`, with names in place of list indices.
+    pub path: String,
+    pub before: Option<String>,
+    pub after: Option<String>,
+}
+
+/// The changed fields, by path. Without `before`, all that `after` has.
+#[must_use]
+pub fn diff(before: Option<&Application>, after: &Application) -> Vec<FieldChange> {
+    let (before, after) = (before.map(fields).unwrap_or_default(), fields(after));
+    let paths: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let changes = paths.into_iter().filter_map(|path| {
+        let (before, after) = (before.get(path), after.get(path));
+        (before != after).then(|| FieldChange {
+            path: path.clone(),
+            before: before.map(|values| shown(values)),
+            after: after.map(|values| shown(values)),
+        })
+    });
+    changes.collect()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Value {
+    Plain(String),
+    Hidden(String),
+}
+
+/// A path has several values if a list repeats a name, such as a secret that is given as two files.
+type Values = BTreeMap<String, Vec<Value>>;
+
+fn shown(values: &[Value]) -> String {
+    let texts = values.iter().map(|value| match value {
+        Value::Plain(text) => text.as_str(),
+        Value::Hidden(_) => HIDDEN,
+    });
+    texts.collect::<Vec<_>>().join(", ")
+}
+
+/// Collects the values below one path.
+struct Fields<'a> {
+    prefix: String,
+    values: &'a mut Values,
+}
+
+impl Fields<'_> {
+    fn below(&mut self, path: impl Display) -> Fields<'_> {
+        Fields {
+            prefix: format!("{}{path}.", self.prefix),
+            values: self.values,
+        }
+    }
+
+    fn insert(&mut self, name: &str, value: Value) {
+        let path = format!("{}{name}", self.prefix);
+        self.values.entry(path).or_default().push(value);
+    }
+
+    fn put(&mut self, name: &str, value: impl Display) {
+        self.insert(name, Value::Plain(value.to_string()));
+    }
+
+    fn hide(&mut self, name: &str, value: &str) {
+        self.insert(name, Value::Hidden(value.to_owned()));
+    }
+
+    fn option(&mut self, name: &str, value: Option<impl Display>) {
+        if let Some(value) = value {
+            self.put(name, value);
+        }
+    }
+
+    /// Leaves out zero and `false`.
+    fn unless_default<T: Default + Display + PartialEq>(&mut self, name: &str, value: &T) {
+        self.option(name, Some(value).filter(|it| **it != T::default()));
+    }
+
+    /// A plain variant or a list as YAML's flow style writes it; an empty list and `None` are left out.
+    fn flow(&mut self, name: &str, value: &impl Serialize) {
+        match serde_json::to_value(value).unwrap_or_default() {
+            serde_json::Value::Null => {}
+            serde_json::Value::Array(items) if items.is_empty() => {}
+            serde_json::Value::String(word) => self.put(name, word),
+            other => self.put(name, other),
+        }
+    }
+
+    fn flow_unless_default<T: Default + PartialEq + Serialize>(&mut self, name: &str, value: &T) {
+        self.flow(name, &Some(value).filter(|it| **it != T::default()));
+    }
+
+    fn labels(&mut self, name: &str, labels: &BTreeMap<String, String>) {
+        for (key, value) in labels {
+            self.below(name).put(key, value);
+        }
+    }
+}
+
+fn fields(goal: &Application) -> Values {
+    let Application {
+        name,
+        services,
+        links,
+        weights,
+        grants,
+        priority,
+        partition,
+    } = goal;
+    let mut values = BTreeMap::new();
+    let mut all = Fields {
+        prefix: String::new(),
+        values: &mut values,
+    };
+    for (name, goal) in services {
+        service(all.below(format_args!("services.{name}")), goal);
+    }
+    for it in links {
+        let Link {
+            from,
+            to,
+            max_latency,
+            bandwidth,
+            rate,
+            policy,
+        } = it;
+        let to = match to.app() == *name {
+            true => to.service.to_string(),
+            false => to.to_string(),
+        };
+        let mut link = all.below(format_args!("links.{from}->{to}"));
+        link.put("rate", rate);
+        link.option("maxLatency", max_latency.map(exact));
+        link.option("bandwidth", *bandwidth);
+        link.option("policy", *policy);
+    }
+    let Weights {
+        energy,
+        cost,
+        latency,
+        performance,
+    } = *weights;
+    for (term, milli) in [
+        ("energy", energy),
+        ("cost", cost),
+        ("latency", latency),
+        ("performance", performance),
+    ] {
+        let text = format!("{}.{:03}", milli / 1_000, milli % 1_000);
+        let text = text.trim_end_matches('0').trim_end_matches('.');
+        all.below("weights").put(term, text);
+    }
+    for grant in grants {
+        let mut fields = all.below(match &grant.to {
+            Grantee::Namespace(namespace) => format!("grants.toNamespace.{namespace}"),
+            Grantee::HostsOf(cluster) => format!("grants.toHostsOf.{cluster}"),
+        });
+        match grant.services.is_empty() {
+            true => fields.put("services", "all"),
+            false => fields.flow("services", &grant.services),
+        }
+    }
+    all.unless_default("priority", priority);
+    if let Some(labels) = partition {
+        all.labels("partition", labels);
+    }
+    values
+}
+
+/// Its own text drops the fraction of a large one.
+fn exact(latency: Latency) -> String {
+    match latency.as_us() {
+        us if us.is_multiple_of(1_000) => latency.to_string(),
+        us => format!("{us}us"),
+    }
+}
+
+fn service(mut fields: Fields<'_>, goal: &Service) {
+    let Service {
+        image,
+        command,
+        ports,
+        replicas,
+        requests,
+        env,
+        writers,
+        constraints:
+            Constraints {
+                labels,
+                tiers,
+                residency,
+                clusters,
+            },
+        policies,
+        vips,
+        ingress,
+        splice,
+        pinned,
+        runtime,
+        update:
+            UpdatePolicy {
+                min_ready_s,
+                max_unavailable,
+                max_surge,
+            },
+        spread,
+        published,
+        autoscale,
+    } = goal;
+    fields.option("image", image.as_ref());
+    match runtime.in_image {
+        true => fields.put("entrypoint", serde_json::json!(command)),
+        false => fields.flow("command", command),
+    }
+    for it in ports {
+        let mut port = fields.below(format_args!("ports.{}", it.name));
+        port.put("port", it.port);
+        port.option("targetPort", Some(it.target_port).filter(|port| *port != it.port));
+        port.flow_unless_default("protocol", &it.protocol);
+        port.unless_default("follow", &it.follow);
+        let own = published.iter();
+        for own in own.filter(|own| (own.protocol, own.vip_port) == (it.protocol, it.port)) {
+            port.put("publish.port", own.port);
+            port.flow("publish.clusters", &own.clusters);
+        }
+    }
+    fields.put("replicas", replicas);
+    fields.unless_default("requests.cpu", &requests.cpu);
+    fields.unless_default("requests.memory", &requests.memory);
+    fields.unless_default("requests.gpu", &requests.gpus);
+    for (name, value) in env {
+        fields.below("env").hide(name, value);
+    }
+    fields.flow_unless_default("writers", writers);
+    fields.labels("constraints.labels", labels);
+    fields.flow("constraints.tier", tiers);
+    fields.flow("constraints.residency", residency);
+    fields.flow("constraints.cluster", clusters);
+    fields.flow("policies", policies);
+    for (policy, addresses) in vips {
+        fields.flow(&format!("vips.{policy}"), addresses);
+    }
+    for users in ingress {
+        fields.put(&format!("ingress.{}.rate", users.cluster), users.rate);
+    }
+    fields.unless_default("splice", splice);
+    fields.unless_default("pinned", pinned);
+    fields.option("minReadySeconds", *min_ready_s);
+    let portion = |portion| match portion {
+        Portion::Count(count) => count.to_string(),
+        Portion::Percent(percent) => format!("{percent}%"),
+    };
+    fields.option("maxUnavailable", max_unavailable.map(portion));
+    fields.option("maxSurge", max_surge.map(portion));
+    fields.flow("spread", spread);
+    if let Some(it) = autoscale {
+        let mut autoscale = fields.below("autoscale");
+        autoscale.put("min", it.min);
+        autoscale.put("max", it.max);
+        autoscale.option("cpu", it.cpu_percent.map(|percent| format!("{percent}%")));
+        autoscale.option("callsPerInstance", it.calls_per_instance);
+        autoscale.unless_default("predict", &it.predict);
+    }
+    runtime_fields(fields, runtime);
+}
+
+fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
+    let Runtime {
+        readiness,
+        liveness,
+        startup_s,
+        grace_s,
+        stop_signal,
+        working_dir,
+        user,
+        volumes,
+        files,
+        secrets,
+        limits,
+        restart,
+        args,
+        in_image: _,
+        read_only_root,
+        image_pull_secrets,
+        egress,
+        arch,
+        node_selector,
+        pod_template,
+    } = runtime;
+    for (name, it) in [("readiness", readiness), ("liveness", liveness)] {
+        if let Some(it) = it {
+            probe(fields.below(name), it);
+        }
+    }
+    fields.option("startupSeconds", *startup_s);
+    fields.option("terminationGracePeriodSeconds", *grace_s);
+    fields.flow("stopSignal", stop_signal);
+    fields.option("workingDir", working_dir.as_ref());
+    fields.option("user", user.as_ref());
+    for it in volumes {
+        volume(fields.below(format_args!("volumes.{}", it.name)), it);
+    }
+    for it in files {
+        let mut file = fields.below(format_args!("files.{}", it.path));
+        file.hide("content", &it.content);
+        file.put("mode", format_args!("{:04o}", it.mode));
+    }
+    for it in secrets {
+        let mut secret = fields.below(format_args!("secrets.{}", it.name));
+        secret.option("env", it.env.as_ref());
+        secret.option("path", it.path.as_ref());
+    }
+    fields.unless_default("limits.cpu", &limits.cpu);
+    fields.unless_default("limits.memory", &limits.memory);
+    fields.flow_unless_default("restart", restart);
+    fields.flow("args", args);
+    fields.unless_default("readOnlyRoot", read_only_root);
+    fields.flow("imagePullSecrets", image_pull_secrets);
+    fields.flow_unless_default("egress", egress);
+    fields.flow("constraints.arch", arch);
+    fields.labels("nodeSelector", node_selector);
+    if let Some(template) = pod_template {
+        fields.hide("podTemplate", &template.0);
+    }
+}
+
+fn probe(mut fields: Fields<'_>, probe: &Probe) {
+    match &probe.check {
+        ProbeCheck::Http { path, port } => {
+            fields.put("httpGet.path", path);
+            fields.put("httpGet.port", port);
+        }
+        ProbeCheck::Tcp { port } => fields.put("tcpSocket.port", port),
+        ProbeCheck::Exec { command } => fields.flow("exec.command", command),
+    }
+    fields.put("initialDelaySeconds", probe.initial_delay_s);
+    fields.put("periodSeconds", probe.period_s);
+    fields.put("timeoutSeconds", probe.timeout_s);
+    fields.put("failureThreshold", probe.failure_threshold);
+    fields.put("successThreshold", probe.success_threshold);
+}
+
+fn volume(mut fields: Fields<'_>, volume: &Volume) {
+    fields.put("mountPath", &volume.mount_path);
+    fields.option("hostPath", volume.host_path.as_ref());
+    fields.unless_default("readOnly", &volume.read_only);
+    fields.option("shared", volume.shared);
+    fields.option("emptyDir", volume.empty_dir.then_some("{}"));
+    fields.option("size", volume.size);
+    fields.option("storageClassName", volume.storage_class.as_ref());
+}
