@@ -19,12 +19,26 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::publish::PublishedPort;
 
+pub use self::load::{
+    Autoscaler, Cause, ClusterFigure, DeclaredLink, Forecast, Link, ServiceLoad, Traffic,
+};
 pub use self::nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance};
 pub use self::paths::{NodePath, PathBreak, PathSummary, RelayedPair};
+pub use self::placement::{Move, Partition, PartitionQuery, PartitionSource};
+pub use self::plan::{
+    FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest, PlannedApplication,
+    Totals,
+};
+pub use self::report::{Account, Consumption, Period, Report, ReportQuery};
 use crate::watch::Revision;
 
+mod load;
 mod nodes;
 mod paths;
+mod placement;
+mod plan;
+mod report;
+pub mod schema;
 
 /// The idempotency header: requests with the same key are executed once.
 pub const KEY: &str = "idempotency-key";
@@ -108,6 +122,9 @@ pub struct List<T> {
     /// The answer's maximum age, milliseconds: 0 unless it is stale, `None` if unknown.
     #[serde(default)]
     pub age_ms: Option<u64>,
+    /// A sentence for each thing that the answer lacks, such as the leader's measurements.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The result of applying a goal file.
@@ -157,11 +174,11 @@ pub struct PlacedSlot {
     /// The cluster that it is bound to; `None` while it is pending.
     pub cluster: Option<String>,
     /// The placement decision, with the reason why each other cluster lost; null past the size limit of a response.
-    #[schema(value_type = Option<Object>)]
+    #[schema(value_type = Option<schema::Decision>)]
     pub decision: Option<Decision>,
-    /// There and now, without weights: `cost_ueur_h`, `carbon_mg_h`, and the mean round trip of its calls, `rtt_us`.
+    /// Its cost, carbon, power and round trip, there and now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
+    #[schema(value_type = Option<schema::Footprint>)]
     pub footprint: Option<Footprint>,
     /// The reason why it waits for its data, or how it has completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -335,6 +352,15 @@ pub struct Cluster {
     /// Its own prefixes (pod, service, node), as its operator declared them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
+    /// The bandwidth to other clusters that its operator states, bits per second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uplink_bps: Option<u64>,
+    /// The share of recent time in which it was lost, millionths, as placement counts it; left out in watches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_ppm: Option<u32>,
+    /// Its prices, power and carbon intensity.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub figures: Vec<ClusterFigure>,
 }
 
 /// The last move of a slot.
@@ -352,7 +378,7 @@ pub struct Migration {
     pub target: u64,
     /// `starting`, `repointing`, `draining`, `stopping`, `done` or `rolled_back`.
     pub state: String,
-    /// `goal`, `update`, `constraint` or `user`.
+    /// `goal`, `update`, `constraint`, `not_ready`, `make_room` or `user`.
     pub reason: String,
     /// The start time.
     pub since_ms: u64,
@@ -385,18 +411,25 @@ pub struct Changed {
     pub index: u64,
 }
 
-/// The explanation of a service's placement.
+/// The explanation of the placement of a service or an application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explained {
-    /// `namespace/application/service`.
+    /// `namespace/application/service`, or `namespace/application`.
     pub service: String,
     /// One per slot. Past the limits of a response, `is_skipped` is true, `now` is empty and `decision` may be null.
-    #[schema(value_type = Vec<Object>)]
+    #[schema(value_type = Vec<schema::Explanation>)]
     pub slots: Vec<Explanation>,
     /// The grounds that the decisions name, by their hash; null where no lead has them any more. Of many, the first ones.
+    /// A deployer gets them without the measurements and partitions of other namespaces.
     #[serde(default)]
     #[schema(value_type = Object)]
     pub grounds: BTreeMap<String, Option<Grounds>>,
+    /// The time at which the slots were evaluated; left out by an older lead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub now_ms: Option<u64>,
+    /// A sentence for each thing that the answer lacks, such as the leader's measurements.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
     /// Whether newer changes may be missing.

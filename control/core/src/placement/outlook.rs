@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{Explanation, Interrupt, PlacementState, Verdict, View, breaches_in, explained};
 use crate::{
     base::KnowledgeBase,
+    measured::Measurements,
     name::{AppName, Name, ServiceName},
 };
 
@@ -22,12 +23,12 @@ pub struct Outlook {
 
 impl Outlook {
     #[must_use]
-    pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Self {
+    pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements) -> Self {
         let now_ms = now_ms.max(kb.log_time_ms);
         Self {
             app: app.clone(),
             excerpt: kb.excerpt([app].into_iter()),
-            places: PlacementState::around(kb, now_ms, [app].into_iter()),
+            places: PlacementState::measured_around(kb, now_ms, [app].into_iter(), measured),
             now_ms,
         }
     }

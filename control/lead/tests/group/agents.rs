@@ -157,6 +157,7 @@ impl TestAgent {
         let hello = Hello {
             cluster: cluster.to_owned(),
             facts: facts(),
+            details: Default::default(),
             session,
             revision: None,
             reached,

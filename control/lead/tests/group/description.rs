@@ -244,8 +244,18 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     for name in ["one", "two"] {
         api.ok(&format!("GET /v1/explain/shop/{name}/web"), "")
             .await;
-        api.ok(&format!("GET /v1/rollouts/shop/{name}"), "").await;
+        for route in ["explain", "moves", "rollouts"] {
+            api.ok(&format!("GET /v1/{route}/shop/{name}"), "").await;
+        }
     }
+    for route in ["links", "loads", "partitions", "report"] {
+        api.ok(&format!("GET /v1/{route}"), "").await;
+    }
+    let plan = json!({ "goals": goal("three"), "lose": ["fog"], "set": { "edge.carbon": "450" } });
+    api.ok("POST /v1/plan", &plan.to_string()).await;
+    let plan = json!({ "goals": unplaceable, "weights": { "energy": "3" } });
+    api.ok("POST /v1/plan", &plan.to_string()).await;
+    api.expect(404, "POST /v1/plan", r#"{"lose":["moon"]}"#).await;
     api.ok("GET /v1/services/shop/one/web/instances", "").await;
     api.ok("POST /v1/services/shop/two/web/restart", "").await;
     api.ok("POST /v1/services/shop/two/web/scale", r#"{"replicas":2}"#)

@@ -21,6 +21,7 @@ mod mesh;
 mod oidc;
 mod once;
 mod paths;
+mod placement;
 mod publish;
 mod relay;
 mod relaying;

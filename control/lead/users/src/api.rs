@@ -9,15 +9,19 @@ mod explain;
 mod history;
 mod leads;
 mod lists;
+mod measured;
 mod migrations;
 mod node_invitations;
 mod nodes;
 mod outlook;
+mod partitions;
 mod paths;
+mod plan;
 mod publish;
 mod quotas;
 mod rollouts;
 mod routes;
+mod scope;
 mod secrets;
 mod security;
 pub mod show;
@@ -51,7 +55,7 @@ const FOLLOW: Duration = Duration::from_secs(3);
 
 /// Limit on concurrent jobs that parse, check or explain, each for about a second at most.
 const SHORT_JOBS: usize = 4;
-/// Limit on concurrent placements for dry runs. They queue apart, so that they delay no real change.
+/// Limit on concurrent placements for dry runs, plans and partitions. They queue apart, so that they delay no real change.
 const PREVIEWS: usize = 2;
 
 type Answer<T> = Result<Json<T>, Refusal>;
@@ -159,6 +163,7 @@ async fn list<T>(
         revision: Some(watches::revision(base)),
         stale: fresh.stale,
         age_ms: fresh.age_ms,
+        warnings: Vec::new(),
     };
     read(lead, query, list).await
 }

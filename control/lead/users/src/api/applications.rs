@@ -18,6 +18,7 @@ use control_core::{
     command::{Applied, Batch, Command, Outcome},
     feature::Feature,
     goal::{self, Application as Goal},
+    measured::Measurements,
     name::AppName,
     placement::{Interrupt, Outlook},
     plan,
@@ -101,6 +102,7 @@ pub(super) async fn apply(
 struct Trial {
     base: KnowledgeBase,
     results: Vec<ApplyResult>,
+    measurements: Arc<Measurements>,
     now: u64,
     /// The last real log entry in `base`.
     index: u64,
@@ -118,6 +120,7 @@ impl Trial {
             Ok(Self {
                 base,
                 results,
+                measurements: lead.measurements(),
                 now,
                 index,
             }),
@@ -135,7 +138,8 @@ impl Trial {
         let names: BTreeSet<_> = goals.iter().map(|goal| goal.name.clone()).collect();
         let watched = cancellation.clone();
         let interrupt: Interrupt = Rc::new(move || watched.is_due(deadline));
-        let unfinished = plan::preview(&mut self.base, names, self.now, &interrupt);
+        let moment = (self.now, &*self.measurements);
+        let unfinished = plan::preview_measured(&mut self.base, names, moment, &interrupt);
         let mut budget = Budget::new(cancellation);
         let application = |(goal, result): (&Goal, ApplyResult)| {
             let planning = match unfinished.contains(&goal.name) {
@@ -143,7 +147,7 @@ impl Trial {
                 false => Planning::Finished,
             };
             let slots = budget.slots(goal, planning, || {
-                Outlook::of(&self.base, &goal.name, self.now)
+                Outlook::of(&self.base, &goal.name, self.now, &self.measurements)
             });
             applied(goal, result, generation(&self.base, goal), slots)
         };
@@ -207,8 +211,10 @@ fn committed(
     mut budget: Budget,
 ) -> ApplyResponse {
     let (index, now) = (lead.replica.read(|base| base.index), lead.clock.now_ms());
+    let measurements = lead.measurements();
     let application = |(goal, result): (&Goal, &ApplyResult)| {
-        let outlook = || lead.replica.read(|base| Outlook::of(base, &goal.name, now));
+        let copy = |base: &KnowledgeBase| Outlook::of(base, &goal.name, now, &measurements);
+        let outlook = || lead.replica.read(copy);
         let slots = budget.slots(goal, Planning::Finished, outlook);
         applied(
             goal,
@@ -241,7 +247,7 @@ fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u64) -> Vec<O
 fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
     match before.applications.get(&goal.name) {
         None => ApplyResult::Created,
-        Some(known) if known.spec == *goal => ApplyResult::Unchanged,
+        Some(known) if known.written() == goal => ApplyResult::Unchanged,
         Some(_) => ApplyResult::Configured,
     }
 }

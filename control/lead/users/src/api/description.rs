@@ -12,8 +12,8 @@ use weft_lead_access::roles::Permission;
 
 use super::routes;
 
-/// Changes that take no idempotency key: membership changes and interactive streams.
-const WITHOUT_KEY: [&str; 3] = ["/v1/leads", "/v1/exec", "/v1/port-forward"];
+/// Posts that take no idempotency key: membership changes, interactive streams, and plans, which change nothing.
+const WITHOUT_KEY: [&str; 4] = ["/v1/leads", "/v1/exec", "/v1/port-forward", "/v1/plan"];
 /// The operation's field that names the least access that it takes.
 const ACCESS: &str = "x-weft-access";
 
@@ -191,7 +191,7 @@ mod tests {
         for (permission, (_, paths, _)) in routes::all() {
             let (path, item) = paths.paths.first_key_value().unwrap();
             match permission {
-                Permission::Reading => assert!(item.get.is_some(), "{path}"),
+                Permission::Reading => assert!(item.get.is_some() || path == "/v1/plan", "{path}"),
                 Permission::Deploying => assert!(path.contains("{namespace}"), "{path}"),
                 Permission::DeployingByBody | Permission::Administration => {}
             }

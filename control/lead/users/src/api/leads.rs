@@ -113,6 +113,7 @@ pub(super) async fn list(State(lead): Shared, query: Read) -> Answer<List<Shown>
         revision: None,
         stale: fresh.stale,
         age_ms: fresh.age_ms,
+        warnings: Vec::new(),
     }))
 }
 

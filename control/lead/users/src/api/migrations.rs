@@ -1,11 +1,12 @@
-//! Routes that list and start migrations.
+//! Routes that list and start migrations, and list past moves.
 
 use axum::{
     Json,
-    extract::{State, rejection::JsonRejection},
+    extract::{Path, State, rejection::JsonRejection},
 };
-use control_api::http::{Changed, List, Migration, MigrationRequest, Problem, ReadQuery};
+use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_core::{
+    base::MoveRecord,
     command::Command,
     feature::Feature,
     name::{Name, Slot},
@@ -13,7 +14,7 @@ use control_core::{
 };
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
-use super::{Answer, Read, Shared, change, changed, list, show};
+use super::{Answer, Read, Shared, change, changed, list, rollouts::no_application, scope::Scope, show};
 use crate::idempotency::Key;
 
 /// The last migration of each slot that ever moved.
@@ -21,6 +22,48 @@ use crate::idempotency::Key;
     responses((status = 200, body = List<Migration>)))]
 pub(super) async fn migrations(State(lead): Shared, query: Read) -> Answer<List<Migration>> {
     list(&lead, query, show::migrations).await
+}
+
+/// The last 100 moves of an application that have ended, oldest first. A deployer sees its namespaces.
+#[utoipa::path(get, path = "/v1/moves/{namespace}/{application}",
+    params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
+    responses((status = 200, body = List<Move>), (status = 404, body = Problem)))]
+pub(super) async fn moves(
+    State(lead): Shared,
+    scope: Scope,
+    Path((namespace, application)): Path<(String, String)>,
+    query: Read,
+) -> Answer<List<Move>> {
+    let name = scope.application("application", &format!("{namespace}/{application}"))?;
+    let (mut is_known, mut is_recorded) = (false, false);
+    let moves = list(&lead, query, |base| {
+        is_known = base.applications.contains_key(&name);
+        is_recorded = base.supports(Feature::MoveHistory);
+        let now_ms = lead.clock.now_ms();
+        base.moves_of(&name).map(|it| ended(it, now_ms)).collect()
+    });
+    let Json(mut moves) = moves.await?;
+    if !is_known {
+        return Err(no_application(&name));
+    }
+    if !is_recorded {
+        let warning = "moves are recorded only once every lead is upgraded: see weft lead list";
+        moves.warnings.push(warning.to_owned());
+    }
+    Ok(Json(moves))
+}
+
+fn ended(record: &MoveRecord, now_ms: u64) -> Move {
+    Move {
+        at_ms: record.at_ms,
+        age_ms: now_ms.saturating_sub(record.at_ms),
+        slot: record.slot.to_string(),
+        from: record.from.to_string(),
+        to: record.to.as_ref().map(Name::to_string),
+        cause: show::cause(record.cause),
+        gain: record.gain,
+        failure: record.failure.clone(),
+    }
 }
 
 /// Moves a slot to another cluster, make-before-break.

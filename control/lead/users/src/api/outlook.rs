@@ -18,8 +18,8 @@ use crate::jobs::Cancellation;
 const TIME: Duration = Duration::from_secs(1);
 /// Size of the verdicts and decisions in one response.
 const MAX_DETAIL_BYTES: usize = 4 << 20;
-/// Slots listed in one response to an apply, completed to a whole service.
-const MAX_SLOTS: usize = 10_000;
+/// Slots listed in one response, completed to a whole service.
+pub(super) const MAX_SLOTS: usize = 10_000;
 /// Pending slots evaluated per service. The others mostly have the same reasons.
 const PENDING_PER_SERVICE: usize = 16;
 

@@ -38,7 +38,7 @@ pub(super) async fn show(
     let name: AppName = text
         .parse()
         .map_err(|error| Refusal::name("application", &text, &error))?;
-    let now_ms = lead.clock.now_ms();
+    let (now_ms, measurements) = (lead.clock.now_ms(), lead.measurements());
     let shown = read(&lead, query, |base, _| {
         let mut rollout = rollout(base, &name, now_ms)?;
         rollout.warnings = warnings(base, &name);
@@ -46,13 +46,12 @@ pub(super) async fn show(
         Some((
             rollout,
             looks_done
-                .then(|| Lookahead::of(base, &name, now_ms))
+                .then(|| Lookahead::measured(base, &name, now_ms, &measurements))
                 .flatten(),
         ))
     });
     let Json(shown) = shown.await?;
-    let missing = || Refusal::missing("application", &text, "see weft get applications");
-    let (mut rollout, lookahead) = shown.ok_or_else(missing)?;
+    let (mut rollout, lookahead) = shown.ok_or_else(|| no_application(&name))?;
     if let Some(lookahead) = lookahead {
         let unsettled = jobs.run(|_| lookahead.unsettled()).await?;
         add_unsettled(&mut rollout, unsettled);
@@ -139,4 +138,8 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
         Some(names) => format!("there are: {}", names.join(", ")),
     };
     Refusal::missing("service", &name.to_string(), &hint)
+}
+
+pub(super) fn no_application(name: &AppName) -> Refusal {
+    Refusal::missing("application", &name.to_string(), "see weft get applications")
 }

@@ -21,7 +21,7 @@ use weft_lead_access::{
 
 use super::{
     Users, applications, backup, calls, clusters, description, explain, history, leads, lists,
-    migrations, nodes, publish, quotas, rollouts, secrets, security, volumes, watch,
+    measured, migrations, nodes, partitions, plan, publish, quotas, rollouts, secrets, security, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -52,6 +52,13 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (DeployingByBody, routes!(migrations::migrate)),
         (Reading, routes!(watch::watch)),
         (Reading, routes!(explain::explain)),
+        (Reading, routes!(explain::application)),
+        (Reading, routes!(plan::plan).layer(DefaultBodyLimit::max(plan::MAX_REQUEST_BYTES))),
+        (Reading, routes!(migrations::moves)),
+        (Reading, routes!(partitions::partitions)),
+        (Reading, routes!(measured::links)),
+        (Reading, routes!(measured::loads)),
+        (Reading, routes!(measured::report)),
         (Reading, routes!(rollouts::show)),
         (Deploying, routes!(rollouts::restart)),
         (Deploying, routes!(rollouts::scale)),

@@ -1,10 +1,10 @@
 //! Converts the Knowledge Base to the control API's types.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt::Display};
 
 use control_api::{
     http::{
-        Application, Binding, Cluster, Member, Mesh, Migration, Node, Port, Service, Status, Vip,
+        Application, Binding, Cause, Cluster, ClusterFigure, Member, Mesh, Migration, Node, Port, Service, Status, Vip,
     },
     watch::{Item, Kind},
 };
@@ -12,12 +12,14 @@ use control_core::{
     assignment::ProgramSource,
     base::{self, AppState, BindingState, ClusterState, KnowledgeBase, Template},
     command::Reason,
+    feature::Feature,
     goal::Protocol,
     index::ObjectKey,
     migration::{self, State},
     name::{AppName, Atom, Name, ServiceName, Slot},
     plan::Failover,
-    report::Phase,
+    report::{ClusterFacts, Phase},
+    source::Figure,
 };
 use control_raft::GroupStatus;
 use serde::Serialize;
@@ -31,6 +33,14 @@ pub(super) fn word<T: Serialize>(value: T) -> String {
         Ok(serde_json::Value::String(word)) => word,
         Ok(other) => other.to_string(),
         Err(error) => error.to_string(),
+    }
+}
+
+/// A plain variant by its name and its phrase.
+pub(super) fn cause<T: Display + Serialize>(value: T) -> Cause {
+    Cause {
+        text: value.to_string(),
+        code: word(value),
     }
 }
 
@@ -132,7 +142,7 @@ fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
     u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
 }
 
-/// A service's undone update, failed jobs, slots that wait for their data or image, and broken links.
+/// A service's undone update, failed jobs, slots that wait for their data or image or were preempted, and broken links.
 fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     let failed = base
         .applications
@@ -144,7 +154,11 @@ fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
         let slot = name.slot(instance);
         match base.completion(&slot) {
             Some(it) => (it.exit_code != Some(0)).then(|| format!("{slot}: it {it}")),
-            None => base.data_wait(&slot).map(|wait| format!("{slot}: {wait}")),
+            None => {
+                let preempted = || base.preemption(&slot).map(ToString::to_string);
+                let wait = base.data_wait(&slot).or_else(preempted);
+                wait.map(|wait| format!("{slot}: {wait}"))
+            }
         }
     });
     undone
@@ -341,9 +355,30 @@ fn binding(base: &KnowledgeBase, slot: &Slot, epoch: u64, life: &base::Binding) 
     }
 }
 
-pub(super) fn clusters(base: &KnowledgeBase) -> Vec<Cluster> {
-    let clusters = base.clusters.iter();
-    clusters.map(|(name, it)| cluster(base, name, it)).collect()
+/// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
+pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
+    let at_now = |(name, it): (&Name, &base::Cluster)| {
+        let mut shown = cluster(base, name, it);
+        let is_learnt = base.supports(Feature::Availability);
+        shown.downtime_ppm = is_learnt.then(|| it.downtime_ppm(now_ms));
+        for figure in &mut shown.figures {
+            figure.age_ms = figure.read_ms.map(|ms| now_ms.saturating_sub(ms));
+        }
+        shown
+    };
+    base.clusters.iter().map(at_now).collect()
+}
+
+fn figure(facts: &ClusterFacts, figure: Figure) -> ClusterFigure {
+    let status = facts.sources.get(&figure);
+    ClusterFigure {
+        name: figure.to_string(),
+        value: facts.figure(figure),
+        source: status.map_or("declared", |it| it.source.as_str()).to_owned(),
+        read_ms: status.and_then(|it| it.read_ms),
+        age_ms: None,
+        problem: status.and_then(|it| it.problem.clone()),
+    }
 }
 
 fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluster {
@@ -370,6 +405,9 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
         reported_ms: cluster.reported_ms,
         without_ipv4: cluster.without_ipv4.clone(),
         prefixes: Vec::from_iter(cluster.facts.prefixes.iter().map(ToString::to_string)),
+        uplink_bps: cluster.facts.uplink_bps,
+        downtime_ppm: None,
+        figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }
 }
 

@@ -1,0 +1,128 @@
+//! Measurements: the traffic of links, the load of services, and the figures of clusters.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Calls from one service to another: a declared link, or traffic that a grant allows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Link {
+    /// The caller, `namespace/application/service`.
+    pub from: String,
+    /// The callee.
+    pub to: String,
+    /// The figures of the goal file; null without a link there.
+    pub declared: Option<DeclaredLink>,
+    /// The last 15 s or so; null if it is not known.
+    pub measured: Option<Traffic>,
+    /// The smoothed and quantised figures that placement uses; null while it uses the declared ones.
+    pub planned: Option<Traffic>,
+}
+
+/// A link as its goal file has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeclaredLink {
+    /// Calls per second; the default where the file has no `rate`.
+    pub calls_s: u32,
+    /// Bits per second, in both directions together.
+    pub bandwidth_bps: Option<u64>,
+    /// The limit on the round trip, microseconds.
+    pub max_latency_us: Option<u32>,
+    /// The policy behind the callee's plain name, if the link sets one.
+    pub policy: Option<String>,
+}
+
+/// The traffic of all instances of a caller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Traffic {
+    /// Thousandths of a call per second.
+    pub milli_calls_s: u64,
+    /// Bytes per second, in both directions together.
+    pub bytes_s: u64,
+    /// The policy that carries most calls; null while the link is idle.
+    pub policy: Option<String>,
+}
+
+/// The load of a service in the last 15 s or so. A null figure is not known.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceLoad {
+    /// `namespace/application/service`.
+    pub service: String,
+    /// The mean use of one instance, thousandths of a vCPU.
+    pub cpu_milli: Option<u64>,
+    /// The same in percent of its request.
+    pub cpu_percent: Option<u32>,
+    /// Thousandths of a call per second, to all instances together.
+    pub milli_calls_s: Option<u64>,
+    /// Null unless the service is saturated. The codes are `cpu_limit`, `cpu_request` and `max_replicas`.
+    pub saturation: Option<Cause>,
+    /// Null unless the goal has `autoscale`.
+    pub autoscaler: Option<Autoscaler>,
+}
+
+/// A cause for programs and for people. Later versions may add codes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Cause {
+    /// One word in snake case.
+    pub code: String,
+    /// A phrase.
+    pub text: String,
+}
+
+/// The settings and the last decision of a service's autoscaler.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Autoscaler {
+    /// The least number of replicas.
+    pub min: u32,
+    /// The greatest.
+    pub max: u32,
+    /// The target for CPU use, percent of the request.
+    pub target_cpu_percent: Option<u32>,
+    /// The target for calls per second and instance.
+    pub target_calls_per_instance: Option<u32>,
+    /// The number of replicas now.
+    pub current: u32,
+    /// The number that it asks for; null before its first decision.
+    pub desired: Option<u32>,
+    /// The load in percent of the target: 100 is on target.
+    pub load_percent: Option<u32>,
+    /// The reason for `desired`: `on_target`, `above_target`, `below_target`, `forecast`, `stabilising`, `rate_limited`,
+    /// `at_minimum`, `at_maximum` or `missing_data`.
+    pub reason: Option<Cause>,
+    /// Null without `predict: true`, and before the autoscaler's first decision.
+    pub forecast: Option<Forecast>,
+}
+
+/// The forecast of a service's load, and its score against plain reaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Forecast {
+    /// The number of replicas that it asks for, in use or not.
+    pub replicas: Option<u32>,
+    /// The number of forecasts scored so far; 0 on the first day.
+    pub scored: u32,
+    /// Their mean absolute error, thousandths of the mean load.
+    pub error_permille: u32,
+    /// The same for plain reaction.
+    pub reaction_error_permille: u32,
+    /// True while it beats plain reaction.
+    pub is_used: bool,
+}
+
+/// A price, the power or the carbon intensity of a cluster, with its origin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterFigure {
+    /// `cpu_price_ueur_h`, `memory_price_ueur_h`, `egress_price_ueur_gib`, `cpu_power_mw` or `carbon_g_kwh`.
+    pub name: String,
+    /// The value that placement uses. It is the declared one unless there is a `read_ms` and no `problem`.
+    pub value: u64,
+    /// The source in the agent's file, or `declared`.
+    pub source: String,
+    /// The time of the source's last reading that reached the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_ms: Option<u64>,
+    /// The age of that reading, milliseconds; left out in watches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+    /// The reason why the source is not followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}

@@ -1,0 +1,63 @@
+//! Reports: cost, energy and carbon over a period.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// The period of a report: by default the last 24 hours.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct ReportQuery {
+    /// Its start; not together with `last_ms`.
+    pub from_ms: Option<u64>,
+    /// Its end; by default now.
+    pub to_ms: Option<u64>,
+    /// Its length, milliseconds.
+    pub last_ms: Option<u64>,
+}
+
+/// The accounts of a period.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Report {
+    /// The period, widened to whole hours and cut at the ledger's last entry.
+    pub period: Period,
+    /// The parts of it without data, which the sums lack.
+    pub gaps: Vec<Period>,
+    /// By name, deleted applications too. A deployer sees its namespaces only.
+    pub applications: Vec<Account>,
+    /// The sum of their `actual`.
+    pub actual: Consumption,
+    /// The sum of their `staying_put`.
+    pub staying_put: Consumption,
+}
+
+/// A span of time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Period {
+    /// Its start.
+    pub from_ms: u64,
+    /// Its end.
+    pub to_ms: u64,
+}
+
+/// One application in a report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Account {
+    /// `namespace/application`.
+    pub name: String,
+    /// Its instances where they ran.
+    pub actual: Consumption,
+    /// The same instances, use and prices, had none been moved to improve its placement.
+    pub staying_put: Consumption,
+}
+
+/// Money, energy and carbon.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Consumption {
+    /// Micro-EUR.
+    pub cost_ueur: u64,
+    /// Milliwatt-hours.
+    pub energy_mwh: u64,
+    /// Milligrams of CO2e.
+    pub carbon_mg: u64,
+}

@@ -1,0 +1,299 @@
+//! The route that plans goal files and assumptions without changing anything.
+
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
+
+use axum::{
+    Json,
+    body::Bytes,
+    extract::{
+        Query, State,
+        rejection::{BytesRejection, QueryRejection},
+    },
+};
+use control_api::http::{
+    ApplyResult, FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest,
+    PlannedApplication, Problem, ReadQuery, Totals,
+};
+use control_core::{
+    base::KnowledgeBase,
+    goal::{self, Application as Goal},
+    name::{AppName, Name},
+    placement::Interrupt,
+    plan::{Failover, Inputs},
+    whatif::{self, Action, AppOutcome, Context, Outcome, Scenario, Setting, Weight},
+};
+use tokio::time::Instant;
+use weft_lead_access::problem::Refusal;
+use weft_lead_leader::{Lead, leases::failover};
+
+use super::{
+    Answer, Freshness, Read, Users, bad_query, check_level, measured::missing, scope::Scope,
+};
+use crate::jobs::Cancellation;
+
+/// The largest request, bytes: the largest goal file, with room for JSON's escapes.
+pub(super) const MAX_REQUEST_BYTES: usize = 2 * goal::size::MAX_FILE_BYTES;
+/// Instances listed in one response, and likewise changed fields.
+const MAX_ROWS: usize = 10_000;
+/// Slots named in the warning about later moves.
+const NAMED: usize = 16;
+
+/// The outcome of goal files, lost clusters, other figures and other weights. It changes nothing.
+#[utoipa::path(post, path = "/v1/plan", params(PlanQuery, ReadQuery), request_body = PlanRequest,
+    responses((status = 200, body = Plan), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn plan(
+    State(Users { lead, previews, .. }): State<Users>,
+    scope: Scope,
+    read: Read,
+    query: Result<Query<PlanQuery>, QueryRejection>,
+    body: Result<Bytes, BytesRejection>,
+) -> Answer<Plan> {
+    let Query(read) = read.map_err(|error| bad_query(&error))?;
+    let Query(PlanQuery { limit_ms }) = query.map_err(|error| bad_query(&error))?;
+    let hint = "plan its applications as several files";
+    let body = body.map_err(|error| Refusal::bytes(&error, MAX_REQUEST_BYTES, hint))?;
+    if !(1..=PlanQuery::MAX_LIMIT_MS).contains(&limit_ms) {
+        let error = format!("{limit_ms} is out of range: use 1 to {}", PlanQuery::MAX_LIMIT_MS);
+        return Err(Refusal::field("limit_ms", &limit_ms.to_string(), error));
+    }
+    let fresh = Freshness::of(&lead, read).await?;
+    let job = move |cancellation: Cancellation| {
+        let start = Instant::now();
+        let after = |percent: u64| -> Interrupt {
+            let deadline = start + Duration::from_millis(limit_ms * percent / 100);
+            let cancellation = cancellation.clone();
+            Rc::new(move || cancellation.is_due(deadline))
+        };
+        let request: PlanRequest =
+            serde_json::from_slice(&body).map_err(|error| Refusal::field("body", "", error))?;
+        let mut scenario = scenario(&lead, &scope, &request)?;
+        let base = lead.replica.read(KnowledgeBase::sketch);
+        if !scenario.weights.is_empty() && scenario.weighted.is_empty() {
+            scenario.weighted = weighted_by_default(&base, &scope, &scenario.goals);
+        }
+        let (index, measurements) = (base.index, lead.measurements());
+        let context = Context {
+            now_ms: lead.clock.now_ms(),
+            inputs: &inputs,
+            measurements: &measurements,
+            is_visible: &|app| scope.sees(&app.namespace),
+            stop_planning: after(75),
+            stop_comparing: after(90),
+        };
+        let outcome = whatif::run(base, &scenario, &context).map_err(|refusals| {
+            let refusals = refusals.into_iter().map(Refusal::from).collect();
+            Refusal::all(refusals).expect("a what-if fails only with a refusal")
+        })?;
+        let mut plan = show(outcome, &scenario.goals, index);
+        let lack = missing(&lead, fresh);
+        plan.lacks_measurements = lack.is_some();
+        plan.warnings.extend(lack);
+        if fresh.stale {
+            let stale = "it starts from this lead's own state, which may lack the latest changes";
+            plan.warnings.push(stale.to_owned());
+        }
+        Ok::<_, Refusal>(plan)
+    };
+    previews.run(job).await?.map(Json)
+}
+
+/// The settings that the leader would plan `base` with.
+fn inputs(base: &KnowledgeBase) -> Inputs {
+    let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+    Inputs {
+        failover: failover(base, lease_ms),
+        ..Inputs::default()
+    }
+}
+
+/// Checks a request, and the caller's access to all that it names.
+fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenario, Refusal> {
+    let mut scenario = Scenario::default();
+    if let Some(text) = &request.goals {
+        if text.len() > goal::size::MAX_FILE_BYTES {
+            let most = goal::size::MAX_FILE_BYTES >> 20;
+            let error = format!("it is larger than {most} MiB: plan its applications as several files");
+            return Err(Refusal::field("goals", &format!("{} bytes", text.len()), error));
+        }
+        scenario.goals = goal::parse(&goal::decode(text.as_bytes())?)?;
+    }
+    for goal in &scenario.goals {
+        scope.check_deployer(&goal.name.namespace)?;
+        check_level(lead, "fields of this goal file", goal.level())?;
+    }
+    for text in &request.lose {
+        let cluster = text.parse::<Name>();
+        let cluster = cluster.map_err(|error| Refusal::name("lose", text, &error))?;
+        scenario.lost.insert(cluster);
+    }
+    for (key, text) in &request.set {
+        let refuse = |error| Refusal::field("set", &format!("{key}={text}"), error);
+        let setting = Setting::parse(key, text).map_err(refuse)?;
+        scenario.settings.push(setting);
+    }
+    for (term, text) in &request.weights {
+        let refuse = |error| Refusal::field("weights", &format!("{term}={text}"), error);
+        let weight = Weight::parse(term, text).map_err(refuse)?;
+        scenario.weights.push(weight);
+    }
+    for text in &request.applications {
+        if scenario.weights.is_empty() {
+            let error = "applications only says which ones get the weights: add weights, or leave it out";
+            return Err(Refusal::field("applications", text, error));
+        }
+        let application = scope.application("applications", text)?;
+        scenario.weighted.insert(application);
+    }
+    Ok(scenario)
+}
+
+/// The applications of the file, or else all visible ones that have slots to place.
+fn weighted_by_default(base: &KnowledgeBase, scope: &Scope, goals: &[Goal]) -> BTreeSet<AppName> {
+    if !goals.is_empty() {
+        return goals.iter().map(|goal| goal.name.clone()).collect();
+    }
+    let stored = base.applications.iter().filter(|(name, state)| {
+        scope.sees(&name.namespace) && state.spec.services.values().any(|it| it.replicas > 0)
+    });
+    stored.map(|(name, _)| name.clone()).collect()
+}
+
+fn show(outcome: Outcome, goals: &[Goal], index: u64) -> Plan {
+    let warnings = warnings(&outcome);
+    let [mut before, mut after] = [whatif::Totals::default(); 2];
+    let mut room = Room {
+        fields: MAX_ROWS,
+        instances: MAX_ROWS,
+    };
+    let mut applications = Vec::new();
+    for (name, it) in outcome.applications {
+        before += it.before;
+        after += it.after;
+        let goal = goals.iter().find(|goal| goal.name == name);
+        applications.push(application(&name, it, goal, &mut room));
+    }
+    Plan {
+        applications,
+        before: totals(before),
+        after: totals(after),
+        pending: count(outcome.pending),
+        is_complete: outcome.is_complete,
+        lacks_measurements: false,
+        warnings,
+        index,
+    }
+}
+
+fn warnings(outcome: &Outcome) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !outcome.is_complete {
+        warnings.push(
+            "the plan ran out of time, and the real outcome may have more changes: plan less at once; limit_ms allows up to 8 s"
+                .to_owned(),
+        );
+    }
+    if outcome.omitted > 0 {
+        warnings.push(format!(
+            "{} more applications are affected, but are neither listed nor in the totals",
+            outcome.omitted
+        ));
+    }
+    if outcome.failover == Failover::Paused {
+        warnings.push(
+            "failover is paused, since more than a third of the clusters are lost at once: weft cluster drain confirms a loss"
+                .to_owned(),
+        );
+    }
+    if !outcome.later.is_empty() {
+        let named = outcome.later.iter().take(NAMED);
+        let mut moves: Vec<_> = named.map(|(slot, to)| format!("{slot} to {to}")).collect();
+        if outcome.later.len() > NAMED {
+            moves.push(format!("{} more", outcome.later.len() - NAMED));
+        }
+        let moves = moves.join(", ");
+        warnings.push(format!(
+            "some instances rest after their last placement, and would move within an hour: {moves}"
+        ));
+    }
+    warnings
+}
+
+/// The rows that a response still has room for.
+struct Room {
+    fields: usize,
+    instances: usize,
+}
+
+/// Cuts `rows` to `room` and takes them from it. Returns a warning if any are cut.
+fn cut<T>(rows: &mut Vec<T>, room: &mut usize, what: &str) -> Option<String> {
+    let excess = rows.len().saturating_sub(*room);
+    rows.truncate(*room);
+    *room -= rows.len();
+    (excess > 0).then(|| format!("{excess} more {what} are not listed"))
+}
+
+fn application(
+    name: &AppName,
+    mut it: AppOutcome,
+    goal: Option<&Goal>,
+    room: &mut Room,
+) -> PlannedApplication {
+    let mut warnings = goal.map(Goal::warnings).unwrap_or_default();
+    warnings.extend(goal.into_iter().flat_map(Goal::program_warnings));
+    for (service, reason) in &it.undone {
+        warnings.push(format!("the update of {service} would be undone: {reason}"));
+    }
+    warnings.extend(cut(&mut it.diff, &mut room.fields, "changed fields"));
+    warnings.extend(cut(&mut it.instances, &mut room.instances, "instances"));
+    let field = |it: whatif::FieldChange| FieldChange {
+        path: it.path,
+        before: it.before,
+        after: it.after,
+    };
+    PlannedApplication {
+        name: name.to_string(),
+        result: match (it.is_new, it.is_changed) {
+            (true, _) => ApplyResult::Created,
+            (false, true) => ApplyResult::Configured,
+            (false, false) => ApplyResult::Unchanged,
+        },
+        diff: it.diff.into_iter().map(field).collect(),
+        instances: it.instances.into_iter().map(instance).collect(),
+        unchanged: count(it.unchanged),
+        before: totals(it.before),
+        after: totals(it.after),
+        warnings,
+    }
+}
+
+fn instance(it: whatif::InstanceChange) -> InstanceChange {
+    let refusals = it.refusals.into_iter();
+    InstanceChange {
+        slot: it.slot.to_string(),
+        action: match it.action {
+            Action::Start => InstanceAction::Start,
+            Action::Move => InstanceAction::Move,
+            Action::Replace => InstanceAction::Replace,
+            Action::Stop => InstanceAction::Stop,
+            Action::Pending => InstanceAction::Pending,
+        },
+        from: it.from.map(|name| name.to_string()),
+        to: it.to.map(|name| name.to_string()),
+        reason: it.reason,
+        refusals: refusals.map(|(name, why)| (name.to_string(), why)).collect(),
+    }
+}
+
+fn totals(it: whatif::Totals) -> Totals {
+    Totals {
+        instances: it.instances,
+        cost_ueur_h: it.cost_ueur_h,
+        carbon_mg_h: it.carbon_mg_h,
+        power_mw: it.power_mw,
+        rtt_us: it.rtt_us(),
+    }
+}
+
+fn count(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
