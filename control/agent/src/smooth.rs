@@ -1,12 +1,19 @@
 //! Filters noise from the nodes' measurements, so that it causes no log entries.
 //!
 //! A round-trip time is reported anew when three measurements in a row lie more than 10 % and more than
-//! 200 us away from the reported one, and then with two significant digits. Pure: one call per measurement.
+//! 200 us away from the reported one, and then with two significant digits. A rise must also last for [`RISE_DELAY`],
+//! so that a spike reaches neither the objective nor a latency limit. Pure: measurements carry `now`.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 /// Consecutive measurements needed to confirm a change.
 const CONFIRMATIONS: u8 = 3;
+/// The time for which a higher round trip must last: a spike of 20 s, and as long again for the node's average to decay.
+/// A lower one needs none, because load and queues only add delay.
+const RISE_DELAY: Duration = Duration::from_secs(45);
 /// Differences up to this many microseconds are scheduling noise.
 const FLOOR_US: u32 = 200;
 
@@ -19,13 +26,55 @@ pub struct Smoother {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Peer {
     reported: u32,
-    /// Consecutive measurements that disagreed with the reported value.
+    /// Consecutive measurements that missed the peer, or were below the reported value.
     doubts: u8,
+    /// The present run of measurements above the reported value.
+    rise: Option<Rise>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rise {
+    since: Instant,
+    count: u8,
+    lowest: u32,
+}
+
+impl Peer {
+    fn at(rtt_us: u32) -> Self {
+        Self {
+            reported: two_digits(rtt_us),
+            doubts: 0,
+            rise: None,
+        }
+    }
+
+    fn measure(&mut self, measured: u32, now: Instant) {
+        if is_near(self.reported, measured) {
+            (self.doubts, self.rise) = (0, None);
+        } else if measured < self.reported {
+            (self.doubts, self.rise) = (self.doubts + 1, None);
+            if self.doubts >= CONFIRMATIONS {
+                *self = Self::at(measured);
+            }
+        } else {
+            self.doubts = 0;
+            let rise = self.rise.get_or_insert(Rise {
+                since: now,
+                count: 0,
+                lowest: measured,
+            });
+            rise.count = rise.count.saturating_add(1);
+            rise.lowest = rise.lowest.min(measured);
+            if rise.count >= CONFIRMATIONS && now.duration_since(rise.since) >= RISE_DELAY {
+                *self = Self::at(rise.lowest);
+            }
+        }
+    }
 }
 
 impl Smoother {
     /// Takes one measurement of every peer that answered.
-    pub fn measure(&mut self, rtt_us: &BTreeMap<u32, u32>) {
+    pub fn measure(&mut self, rtt_us: &BTreeMap<u32, u32>, now: Instant) {
         self.peers.retain(|number, peer| match rtt_us.get(number) {
             Some(_) => true,
             None => {
@@ -34,21 +83,9 @@ impl Smoother {
             }
         });
         for (&number, &measured) in rtt_us {
-            let peer = self.peers.entry(number).or_insert(Peer {
-                reported: two_digits(measured),
-                doubts: 0,
-            });
-            if is_near(peer.reported, measured) {
-                peer.doubts = 0;
-            } else {
-                peer.doubts += 1;
-            }
-            if peer.doubts >= CONFIRMATIONS {
-                *peer = Peer {
-                    reported: two_digits(measured),
-                    doubts: 0,
-                };
-            }
+            let peer = self.peers.entry(number);
+            let peer = peer.or_insert_with(|| Peer::at(measured));
+            peer.measure(measured, now);
         }
     }
 
@@ -88,6 +125,28 @@ mod tests {
 
     use super::*;
 
+    /// A smoother that gets a measurement each second.
+    struct Clocked(Smoother, Instant);
+
+    impl Clocked {
+        fn new() -> Self {
+            Self(Smoother::default(), Instant::now())
+        }
+
+        fn measure(&mut self, rtt_us: &BTreeMap<u32, u32>) {
+            self.1 += Duration::from_secs(1);
+            self.0.measure(rtt_us, self.1);
+        }
+
+        fn hold(&mut self, rtt: u32, seconds: u64) {
+            (0..seconds).for_each(|_| self.measure(&one(rtt)));
+        }
+
+        fn reported(&self) -> BTreeMap<u32, u32> {
+            self.0.reported()
+        }
+    }
+
     fn one(rtt: u32) -> BTreeMap<u32, u32> {
         BTreeMap::from([(7, rtt)])
     }
@@ -109,21 +168,43 @@ mod tests {
 
     #[test]
     fn one_late_probe_changes_nothing_but_a_new_path_does() {
-        let mut smoother = Smoother::default();
+        let mut smoother = Clocked::new();
         smoother.measure(&one(20_000));
         for rtt in [90_000, 20_500, 90_000, 90_000, 19_500] {
             smoother.measure(&one(rtt));
             assert_eq!(smoother.reported(), one(20_000));
         }
-        for _ in 0..3 {
-            smoother.measure(&one(41_700));
-        }
+        smoother.hold(41_700, RISE_DELAY.as_secs() + 1);
         assert_eq!(smoother.reported(), one(42_000));
+        smoother.hold(20_000, 3);
+        assert_eq!(smoother.reported(), one(20_000));
+    }
+
+    #[test]
+    fn spikes_of_twenty_seconds_are_never_reported() {
+        let mut smoother = Clocked::new();
+        smoother.hold(20_000, 1);
+        for _ in 0..5 {
+            // The node's average takes a while to come down again.
+            for (rtt, seconds) in [(300_000, 20), (25_000, 15), (20_000, 1)] {
+                smoother.hold(rtt, seconds);
+                assert_eq!(smoother.reported(), one(20_000));
+            }
+        }
+    }
+
+    #[test]
+    fn a_spike_at_the_end_of_a_lasting_rise_is_not_reported_with_it() {
+        let mut smoother = Clocked::new();
+        smoother.hold(20_000, 1);
+        smoother.hold(30_000, 40);
+        smoother.hold(300_000, 20);
+        assert_eq!(smoother.reported(), one(30_000));
     }
 
     #[test]
     fn a_peer_that_misses_one_measurement_stays() {
-        let mut smoother = Smoother::default();
+        let mut smoother = Clocked::new();
         smoother.measure(&one(500));
         smoother.measure(&BTreeMap::new());
         smoother.measure(&BTreeMap::new());
@@ -146,7 +227,7 @@ mod tests {
             base in 3_000u32..1_000_000,
             noise in prop::collection::vec(-4i32..=4, 1..60),
         ) {
-            let mut smoother = Smoother::default();
+            let mut smoother = Clocked::new();
             smoother.measure(&one(base));
             let first = smoother.reported();
             for percent in noise {
@@ -161,13 +242,11 @@ mod tests {
             values in prop::collection::vec(0u32..10_000_000, 0..20),
             last in 0u32..10_000_000,
         ) {
-            let mut smoother = Smoother::default();
+            let mut smoother = Clocked::new();
             for value in values {
                 smoother.measure(&one(value));
             }
-            for _ in 0..3 {
-                smoother.measure(&one(last));
-            }
+            smoother.hold(last, 2 * (RISE_DELAY.as_secs() + 1));
             prop_assert!(is_near(smoother.reported()[&7], last));
         }
     }
