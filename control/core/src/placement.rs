@@ -14,21 +14,25 @@ use crate::{
 
 pub(crate) use self::{
     breaks::Call,
+    rationale::Prospect,
     reach::Reach,
-    view::{PlacementState, place_of},
+    uplinks::has_uplinks,
+    view::{PlacementState, Shortlist, place_of},
 };
 pub use self::{
     filter::{Reservation, STALE_MS, Unfit},
-    footprint::Footprint,
+    footprint::{Footprint, Gain},
     grounds::{Grounds, Load, ReportAge, Site},
     hosts::{GroupRoom, HostGroup},
     objective::Parts,
     outlook::{Outlook, Verdicts},
+    rationale::{Quantity, Rationale, TippingPoint, Wait, WaitCause},
     search::{Answer, Task, place},
     view::{Interrupt, View},
 };
 
 mod breaks;
+mod demand;
 mod filter;
 mod footprint;
 pub mod grounds;
@@ -36,11 +40,14 @@ mod hosts;
 mod layout;
 mod objective;
 mod outlook;
+mod payoff;
 mod problem;
+mod rationale;
 mod reach;
 mod search;
 #[cfg(test)]
 mod tests;
+mod uplinks;
 mod view;
 
 /// A decision lists all losing clusters up to this count, and otherwise only the [`NEAREST`]. Every slot stores a
@@ -60,12 +67,15 @@ pub struct Decision {
     pub others: BTreeMap<Name, Lost>,
     /// The objective of the whole application, micro-EUR per hour.
     pub objective: u64,
-    /// No placement of the application can be below this, micro-EUR per hour.
+    /// No placement of the application in the searched clusters can be below this, micro-EUR per hour.
     pub lower_bound: u64,
     /// Hex SHA-256 of its [`Grounds`], which are kept beside the log for a while. All decisions of a round share them;
     /// later ones also account for the capacity that earlier ones took.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grounds: Option<Atom>,
+    /// The instance's footprint before and after, if the decision moves one that runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gain: Option<Box<Gain>>,
 }
 
 impl Decision {
@@ -110,9 +120,12 @@ pub struct Explanation {
     /// Whether the clusters were not evaluated for this slot, to keep a response small and quick.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_skipped: bool,
-    /// Money, carbon and time now, in its own cluster and in the eligible ones of `now`.
+    /// Money, carbon, power and time now, in its own cluster and in the eligible ones of `now`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub footprints: BTreeMap<Name, Footprint>,
+    /// Its cluster compared with the runner-up; absent for a pending, completed or skipped slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rationale: Option<Rationale>,
 }
 
 /// The reason why a slot stays even if another cluster would serve its goals better.
@@ -177,6 +190,7 @@ fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
             reasons.extend(view.spread(&slot, cluster, Reservation::Already));
             reasons.extend(view.breaks(&slot, cluster));
             view.latency(&slot, cluster, &mut reasons);
+            reasons.extend(view.bandwidth(&slot, cluster));
             let reason = reasons.first()?;
             Some(format!("{slot} in {cluster} misses a goal: {reason}"))
         })
@@ -204,11 +218,16 @@ pub(crate) fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     }
 }
 
-/// A slot's completion, or its wait for its data.
+/// A slot's completion, its wait for its data or for room, or its preemption.
 fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
     match kb.completion(slot) {
         Some(it) => Some(format!("it has completed in {}: it {it}", it.cluster)),
-        None => kb.data_wait(slot),
+        None => {
+            let claim = crate::plan::claim(kb, slot);
+            let claim = claim.map(|it| format!("it starts in {it} once others have made room"));
+            let preemption = || kb.preemption(slot).map(ToString::to_string);
+            kb.data_wait(slot).or(claim).or_else(preemption)
+        }
     }
 }
 
@@ -237,6 +256,7 @@ fn explained(
                 now: BTreeMap::new(),
                 is_skipped: false,
                 footprints: BTreeMap::new(),
+                rationale: None,
                 bound: bound.cloned(),
                 slot,
             };
@@ -265,10 +285,12 @@ fn explained(
     }
     if !kb.clusters.is_empty() {
         footprint::fill(&layout, &mut all);
+        let waits = LazyCell::new(|| crate::plan::Waits::of(kb, app, now_ms));
+        rationale::fill(&layout, app, &mut all, |slot, prospect| waits.obstacle(slot, prospect));
     }
     for it in &mut all {
         if let Some(completion) = kb.completion(&it.slot) {
-            (it.bound, it.stay) = (Some(completion.cluster.clone()), None);
+            (it.bound, it.stay, it.rationale) = (Some(completion.cluster.clone()), None, None);
         }
     }
     all

@@ -16,9 +16,10 @@ use crate::{
     command::{Applied, Batch, Command, Outcome, Refusal},
     goal,
     index::{DirtyTables, ObjectKey},
+    measured::Measurements,
     model::{Cluster, Node, Schedule},
     name::{Atom, Name, ServiceName, Slot},
-    placement::{Load, Reservation, View},
+    placement::{Load, Reservation, Unfit, View},
     plan::{Draft, Inputs, PlanCache, follow_up, plan},
     report::{ClusterFacts, InstanceId, Phase, Report, Tier},
     table::{self, RemoteRefs, Revision, Table},
@@ -138,6 +139,8 @@ pub(crate) struct World {
     pub(crate) step_ms: u64,
     pub(crate) agents: BTreeMap<Name, Agent>,
     pub(crate) inputs: Inputs,
+    /// The figures that the leader plans with.
+    pub(crate) measured: Measurements,
     /// Flows that every node sees to draining backends.
     pub(crate) flows: u64,
     /// Whether nodes acknowledge their tables.
@@ -296,6 +299,7 @@ impl World {
             step_ms: 1000,
             agents: BTreeMap::new(),
             inputs: Inputs::default(),
+            measured: Measurements::default(),
             flows: 0,
             acknowledge: true,
             registry: Registry::default(),
@@ -409,7 +413,12 @@ impl World {
         if self.kb.migrating(slot).is_some() && clusters.any(|it| !it.drained_nodes.is_empty()) {
             return;
         }
-        let refusals = |view: View<'_>| view.refusals(slot, cluster, Reservation::New);
+        let refusals = |view: View<'_>| {
+            let mut refusals = view.refusals(slot, cluster, Reservation::New);
+            // Only the planner keeps bandwidth.
+            refusals.retain(|it| !matches!(it, Unfit::Bandwidth { .. }));
+            refusals
+        };
         let whole = refusals(View::new(&self.kb, self.now_ms));
         let around = View::around(&self.kb, self.now_ms, slot, cluster);
         assert_eq!(refusals(around), whole, "{slot} in {cluster}");
@@ -435,8 +444,8 @@ impl World {
         }
     }
 
-    /// One step: agents act and report, the leader plans.
-    pub(crate) fn step(&mut self) -> Vec<Command> {
+    /// The first half of a step: agents act and report.
+    pub(crate) fn report(&mut self) {
         self.now_ms += self.step_ms;
         let clusters: Vec<Name> = self.agents.keys().cloned().collect();
         for cluster in &clusters {
@@ -451,8 +460,15 @@ impl World {
                     .insert(cluster.clone(), (session, report, unsettled));
             }
         }
-        let commands = plan(&self.kb, &self.inputs, self.now_ms);
-        assert_eq!(self.drafted(), commands);
+    }
+
+    /// One step: agents act and report, the leader plans.
+    pub(crate) fn step(&mut self) -> Vec<Command> {
+        self.report();
+        let commands = self.drafted();
+        if self.measured.is_empty() {
+            assert_eq!(commands, plan(&self.kb, &self.inputs, self.now_ms));
+        }
         if !commands.is_empty() {
             let outcomes = self.entry(commands.clone());
             for (command, outcome) in commands.iter().zip(outcomes) {
@@ -505,7 +521,8 @@ impl World {
     fn drafted(&mut self) -> Vec<Command> {
         let (kb, inputs, now_ms) = (&self.kb, &self.inputs, self.now_ms);
         let mut commands = follow_up(kb, inputs, now_ms);
-        let part = Draft::of((kb, inputs, now_ms), &self.tried, None).place(|| false);
+        let draft = Draft::measured((kb, inputs, now_ms), &self.measured, &self.tried, None);
+        let part = draft.place(|| false);
         assert_eq!(part.next, None);
         self.tried.extend(part.tried, now_ms);
         commands.extend(part.commands);
@@ -520,11 +537,18 @@ impl World {
 
     /// Steps until nothing is planned for a while; panics after two minutes.
     pub(crate) fn settle(&mut self) {
-        let mut quiet = 0;
+        self.settled();
+    }
+
+    /// The same, returning all that was planned.
+    pub(crate) fn settled(&mut self) -> Vec<Command> {
+        let (mut quiet, mut all) = (0, Vec::new());
         for _ in 0..120 {
-            quiet = if self.step().is_empty() { quiet + 1 } else { 0 };
+            let commands = self.step();
+            quiet = if commands.is_empty() { quiet + 1 } else { 0 };
+            all.extend(commands);
             if quiet == 5 {
-                return;
+                return all;
             }
         }
         panic!("still busy: {:?}", self.step());

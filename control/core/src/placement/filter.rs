@@ -3,7 +3,7 @@
 use super::{ReportAge, Site, View, hosts::Usable};
 use crate::{
     feature::Feature,
-    goal::{self, Bytes, Cpu, Latency, PolicyName, Spread},
+    goal::{self, Bandwidth, Bytes, Cpu, Latency, PolicyName, Spread},
     name::{Atom, Name, ServiceName, Slot},
     report::{PathCause, Phase, Tier},
     text::listed,
@@ -31,6 +31,8 @@ pub enum Unfit {
     Lost,
     #[error("cluster: drained by its operator")]
     Drained,
+    #[error("partition: the cluster is outside the application's partition")]
+    Partition,
     /// It has not reported in this session.
     #[error("stale report: none yet in this session")]
     Unreported,
@@ -131,6 +133,15 @@ pub enum Unfit {
         need: Latency,
         between: String,
     },
+    /// An uplink cannot carry the slot's share of its links.
+    #[error("bandwidth: link {links} needs {needs}, the uplink of {cluster} has {free} free of {of}")]
+    Bandwidth {
+        links: String,
+        needs: Bandwidth,
+        cluster: Name,
+        free: Bandwidth,
+        of: Bandwidth,
+    },
 }
 
 fn tier_name(tier: Tier) -> &'static str {
@@ -189,6 +200,7 @@ impl View<'_> {
         reasons.extend(self.breaks(slot, name));
         reasons.extend(self.stranded_users(slot, name));
         self.latency(slot, name, &mut reasons);
+        reasons.extend(self.bandwidth(slot, name));
         reasons
     }
 
@@ -226,6 +238,9 @@ impl View<'_> {
         let mut reasons = Vec::new();
         if site.is_drained {
             reasons.push(Unfit::Drained);
+        }
+        if self.is_outside_partition(name) {
+            reasons.push(Unfit::Partition);
         }
         if held == Reservation::New {
             match site.report {

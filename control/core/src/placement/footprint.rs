@@ -1,26 +1,56 @@
-//! An instance in money, carbon and time: the quantities behind the objective, without weights.
+//! An instance in money, carbon, power and time: the quantities behind the objective, without weights.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Explanation, Verdict,
+    Explanation, Verdict, View,
     layout::Layout,
-    objective::{carbon_ug_h, rent_ueur_h},
-    problem::Distances,
+    objective::entering_egress_ueur_h,
+    problem::{Distances, Problem},
 };
-use crate::name::Name;
+use crate::name::{AppName, Name, Slot};
 
-/// An instance in one cluster, by its requests and the declared traffic, with everything else where it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An instance in one cluster, with everything else where it is. Traffic and CPU use are measured, or else declared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint {
-    /// Rent of processor and memory, and egress of the calls that it makes, micro-EUR per hour.
+    /// Rent of processor and memory, and egress of its own calls and of entering ones, micro-EUR per hour.
     pub cost_ueur_h: u64,
     /// Milligrams of CO2e per hour.
     pub carbon_mg_h: u64,
+    /// The power of the CPU that it uses, milliwatt.
+    #[serde(default)]
+    pub power_mw: u64,
     /// Mean round trip of its calls in both directions, by their rates, microseconds; `None` without a measured one.
     pub rtt_us: Option<u64>,
+}
+
+/// The effect of a move on the instance, as it was expected when the move was decided.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gain {
+    pub before: Footprint,
+    pub after: Footprint,
+}
+
+impl View<'_> {
+    /// The footprint of each placed slot of an application, including trials. Their sum has each link's egress once.
+    #[must_use]
+    pub fn footprints(&self, app: &AppName) -> BTreeMap<Slot, Footprint> {
+        let problem = Problem::of(self, app);
+        let layout = problem.layout();
+        let mut all = BTreeMap::new();
+        for (number, service) in problem.services.iter().enumerate() {
+            let clusters = layout.spread(number).iter().map(|(cluster, _)| *cluster);
+            let known: BTreeMap<&Name, Footprint> = clusters
+                .filter_map(|it| Some((problem.name(it), of(&layout, (number, it))?)))
+                .collect();
+            all.extend(self.slots_of(&service.name).filter_map(|(instance, cluster)| {
+                Some((service.name.slot(instance), *known.get(cluster)?))
+            }));
+        }
+        all
+    }
 }
 
 /// Fills in the footprints of one application's slots, for their current and their eligible clusters.
@@ -48,9 +78,11 @@ pub(super) fn fill(layout: &Layout<'_>, slots: &mut [Explanation]) {
     }
 }
 
-fn of(layout: &Layout<'_>, (service, cluster): (usize, usize)) -> Option<Footprint> {
+/// `None` for a service of another application, or a cluster that the grounds do not know.
+pub(super) fn of(layout: &Layout<'_>, (service, cluster): (usize, usize)) -> Option<Footprint> {
     let problem = layout.problem;
-    let (goal, site) = (problem.services[service].goal?, problem.sites.get(cluster)?);
+    let demand = problem.services[service].demand.as_ref()?;
+    let site = problem.sites.get(cluster)?;
     let here = [(cluster, 1)];
     let measured = |service| -> Vec<_> {
         let spread = layout.spread(service).iter().copied();
@@ -77,15 +109,18 @@ fn of(layout: &Layout<'_>, (service, cluster): (usize, usize)) -> Option<Footpri
             calls.extend(link.traffic.calls(&measured(link.from), &here, problem));
         }
     }
-    calls.extend(goal.ingress.iter().filter_map(|users| {
-        let rtt_us = problem.view.rtt_us(&users.cluster, problem.name(cluster))?;
-        Some((u128::from(users.rate).max(1), u128::from(rtt_us)))
+    calls.extend(demand.entering.iter().filter_map(|(from, flow)| {
+        let rtt_us = problem.view.rtt_us(from, problem.name(cluster))?;
+        Some((flow.milli_calls_s.max(1), u128::from(rtt_us)))
     }));
     let waiting: u128 = calls.iter().map(|(rate, rtt_us)| rate * rtt_us).sum();
     let narrow = |value| u64::try_from(value).unwrap_or(u64::MAX);
+    let egress = egress / u128::from(demand.goal.replicas.max(1))
+        + entering_egress_ueur_h(demand, cluster, problem);
     Some(Footprint {
-        cost_ueur_h: narrow(rent_ueur_h(goal, site) + egress / u128::from(goal.replicas.max(1))),
-        carbon_mg_h: narrow(carbon_ug_h(goal, site) / 1_000),
+        cost_ueur_h: narrow(demand.rent_ueur_h(site) + egress),
+        carbon_mg_h: narrow(demand.carbon_ug_h(site) / 1_000),
+        power_mw: narrow(demand.power_uw(site) / 1_000),
         rtt_us: waiting
             .checked_div(calls.iter().map(|(rate, _)| rate).sum())
             .map(narrow),

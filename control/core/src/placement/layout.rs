@@ -6,9 +6,10 @@ use super::{
     Lost, NEAREST, Parts, Reservation, Verdict, View,
     breaks::{LinkEnd, Origin, Role},
     grounds::Load,
-    objective::{PathTotals, crowded},
+    objective::{PathTotals, crowded, entering_score},
     problem::{Call, Distances, Fit, Link, Problem, SlotNumber},
     reach::Reach,
+    uplinks::{Bookings, book},
 };
 use crate::name::{Name, Slot};
 
@@ -18,6 +19,8 @@ pub(super) struct Layout<'p> {
     pub(super) problem: &'p Problem<'p>,
     /// Reserved capacity per cluster.
     booked: Vec<Load>,
+    /// Booked bandwidth per cluster; empty unless one of the application's links books any.
+    booked_bps: Vec<u64>,
     /// The cluster of each slot, indexed by service and instance.
     at: Vec<Vec<Option<usize>>>,
     /// Per service: sorted pairs of cluster and slot count.
@@ -35,6 +38,7 @@ impl<'p> Layout<'p> {
             booked: clusters
                 .map(|it| problem.view.booked(problem.name(it)))
                 .collect(),
+            booked_bps: Vec::new(),
             at: vec![Vec::new(); problem.services.len()],
             spread: vec![Vec::new(); problem.services.len()],
             initial: Rc::default(),
@@ -45,6 +49,11 @@ impl<'p> Layout<'p> {
                     layout.put(SlotNumber { service, instance }, cluster);
                 }
             }
+        }
+        if problem.links.iter().any(|link| link.pair_bps > 0) {
+            let booked = problem.view.uplink_bookings();
+            let clusters = 0..problem.sites.len();
+            layout.booked_bps = clusters.map(|it| booked(problem.name(it))).collect();
         }
         layout.initial = layout.spread.as_slice().into();
         layout
@@ -66,6 +75,7 @@ impl<'p> Layout<'p> {
 
     /// Puts an unplaced slot into a cluster and reserves its resources.
     pub(super) fn place(&mut self, slot: SlotNumber, cluster: usize) {
+        self.rebook(slot.service, cluster, u64::saturating_add);
         self.put(slot, cluster);
         if let Some(booked) = self.booked.get_mut(cluster) {
             *booked = booked.plus(self.problem.load(slot, cluster));
@@ -86,7 +96,46 @@ impl<'p> Layout<'p> {
         if let Some(booked) = self.booked.get_mut(cluster) {
             *booked = booked.minus(self.problem.load(slot, cluster));
         }
+        self.rebook(slot.service, cluster, u64::saturating_sub);
         Some(cluster)
+    }
+
+    /// The bandwidth that an unplaced slot of the service would book from a cluster.
+    fn bookings(&self, service: usize, cluster: usize) -> Bookings<usize> {
+        let (problem, mut bookings) = (self.problem, Bookings::new());
+        let links = problem.services[service].links.iter();
+        let links = links.map(|link| &problem.links[*link]);
+        for link in links.filter(|link| link.pair_bps > 0 && problem.is_there(cluster)) {
+            let ends = [(link.from, link.to), (link.to, link.from)].into_iter();
+            let others = ends.filter(|(own, _)| *own == service);
+            for (at, count) in others.flat_map(|(_, other)| &self.spread[other]) {
+                if problem.is_there(*at) {
+                    let bps = link.pair_bps.saturating_mul(u64::from(*count));
+                    book(&mut bookings, [cluster, *at], bps);
+                }
+            }
+        }
+        bookings
+    }
+
+    fn rebook(&mut self, service: usize, cluster: usize, change: fn(u64, u64) -> u64) {
+        if self.booked_bps.is_empty() {
+            return;
+        }
+        for (end, bps) in self.bookings(service, cluster) {
+            if let Some(booked) = self.booked_bps.get_mut(end) {
+                *booked = change(*booked, bps);
+            }
+        }
+    }
+
+    /// Whether the uplinks at both ends can carry an unplaced slot's links, as far as their other ends are placed.
+    fn has_bandwidth(&self, service: usize, cluster: usize) -> bool {
+        let carries = |(end, bps): (usize, u64)| {
+            let uplink_bps = self.problem.sites.get(end).and_then(|it| it.uplink_bps);
+            uplink_bps.is_none_or(|it| bps <= it.saturating_sub(self.booked_bps[end]))
+        };
+        self.booked_bps.is_empty() || self.bookings(service, cluster).into_iter().all(carries)
     }
 
     /// Whether an unplaced slot may go, or return, to a cluster. [`View::refusals`] is the same check with reasons.
@@ -101,6 +150,7 @@ impl<'p> Layout<'p> {
             && self.is_apart(slot.service, cluster, held)
             && self.is_near(slot, cluster)
             && self.is_connected(slot, cluster)
+            && self.has_bandwidth(slot.service, cluster)
     }
 
     /// True if no break keeps the slot out of the cluster, as far as the other ends of its links are placed.
@@ -214,9 +264,10 @@ impl<'p> Layout<'p> {
         if others < count(&self.initial[service], cluster) {
             return Parts::default();
         }
-        let each = self.problem.services[service].joining;
+        let it = &self.problem.services[service];
+        let others = others.saturating_sub(it.added);
         Parts {
-            performance: each.saturating_mul(others.into()),
+            performance: it.joining.saturating_mul(others.into()),
             ..Parts::default()
         }
     }
@@ -245,10 +296,11 @@ impl<'p> Layout<'p> {
         let it = &problem.services[service];
         let booked = self.booked[cluster].plus(more).cpu_milli;
         let room = (booked, site.capacity.cpu_milli);
-        Parts {
-            performance: crowded(it.needs.cpu_milli, room, others, &problem.rates),
-            ..it.alone[cluster]
-        }
+        let others = others.saturating_sub(it.added);
+        let mut parts = it.alone[cluster];
+        let crowded = crowded(it.needs.cpu_milli, room, others, &problem.rates);
+        parts.performance = parts.performance.saturating_add(crowded);
+        parts
     }
 
     fn ways(&self, link: &Link) -> PathTotals {
@@ -286,7 +338,7 @@ impl<'p> Layout<'p> {
     }
 
     /// The objective of the application: each slot once, each link once.
-    pub(super) fn objective(&self) -> u64 {
+    pub(super) fn objective(&self) -> Parts {
         let mut sum = Parts::default();
         for (slot, cluster) in self.wanted() {
             sum = sum.plus(self.own(slot.service, cluster));
@@ -300,7 +352,28 @@ impl<'p> Layout<'p> {
         for link in &self.problem.links {
             sum = sum.plus(link.traffic.parts(self.ways(link), &self.problem.rates));
         }
-        sum.total()
+        sum
+    }
+
+    /// The score of each measured link and entering flow, in an order that does not depend on the layout.
+    pub(super) fn measured_scores(&self) -> impl Iterator<Item = u64> {
+        let problem = self.problem;
+        let mut scores = Vec::new();
+        for link in problem.links.iter().filter(|it| it.traffic.flow.is_measured) {
+            scores.push(link.traffic.parts(self.ways(link), &problem.rates).total());
+        }
+        for (service, spread) in problem.services.iter().zip(&self.spread) {
+            let Some(demand) = &service.demand else {
+                continue;
+            };
+            for flow in demand.entering.iter().filter(|it| it.1.is_measured) {
+                let each = spread.iter().map(|(cluster, count)| {
+                    entering_score(demand, flow, *cluster, problem).saturating_mul(u64::from(*count))
+                });
+                scores.push(each.fold(0, u64::saturating_add));
+            }
+        }
+        scores.into_iter()
     }
 
     /// A lower bound for the placed slots: each in its cheapest cluster that meets the static constraints, sharing it
@@ -424,9 +497,13 @@ impl UnplacedSlot<'_> {
         let [callers, called] = [link.from, link.to].map(|service| &layout.spread[service]);
         let ways = |callers, called| link.traffic.ways(callers, called, layout.problem);
         let is_to_itself = link.from == link.to;
-        if link.to != self.service {
+        if link.to != self.service && link.traffic.callers_add_up() {
             without.plus(ways(&one, called))
-        } else if link.traffic.adds_up() && !is_to_itself {
+        } else if link.to != self.service {
+            let mut callers = callers.clone();
+            add(&mut callers, cluster);
+            link.traffic.ways(&callers, called, layout.problem)
+        } else if link.traffic.callees_add_up() && !is_to_itself {
             without.plus(ways(callers, &one))
         } else {
             let mut called = called.clone();

@@ -16,11 +16,14 @@ use std::{
 use super::{
     Parts, Reservation, View,
     breaks::{Origin, Role, Users},
+    demand::Demand,
     grounds::{Grounds, Load, Site},
     hosts::Usable,
     layout::Layout,
-    objective::{Rates, Traffic, alone, joining},
+    objective::{Rates, Traffic, alone, entering_egress_ueur_h, joining},
+    payoff::{doubted_until_ms, move_price},
     reach::Reach,
+    uplinks::pair_bps,
 };
 use crate::{
     feature::Feature,
@@ -53,7 +56,14 @@ pub(super) struct Service<'v> {
     pub(super) name: ServiceName,
     /// `None` for one of another application: its slots stay where they are.
     pub(super) goal: Option<&'v goal::Service>,
+    pub(super) demand: Option<Demand<'v>>,
     pub(super) needs: Load,
+    /// The price of moving one slot.
+    pub(super) move_price: u64,
+    /// The end of the doubt about its traffic that follows a move.
+    pub(super) doubted_until_ms: Option<u64>,
+    /// The replicas that the autoscaler added. They add capacity and not redundancy, so they may share a cluster.
+    pub(super) added: u32,
     /// The penalty of a new slot for each other one in its cluster.
     pub(super) joining: u64,
     /// The links from it and to it.
@@ -97,6 +107,8 @@ pub(super) struct Link {
     /// The replicas for which the limit must hold.
     pub(super) reach: Reach,
     pub(super) traffic: Traffic,
+    /// The bandwidth that each pair of instances books; 0 if no cluster states an uplink.
+    pub(super) pair_bps: u64,
 }
 
 /// A [`super::Call`] by numbers, as one of its ends sees it.
@@ -194,6 +206,7 @@ impl<'v> Problem<'v> {
             let service = problem.own(app.service(name), goal);
             problem.services.push(service);
         }
+        let has_uplinks = problem.sites.iter().any(|it| it.uplink_bps.is_some());
         for link in &state.spec.links {
             let caller = app.service(&link.from);
             let from = problem.service(&caller);
@@ -208,7 +221,11 @@ impl<'v> Problem<'v> {
                 to,
                 limit_us: link.max_latency.map(goal::Latency::as_us),
                 reach: Reach::of_limit(view.kb, link),
-                traffic: Traffic::of(link, Reach::of_traffic(view.kb, link)),
+                traffic: Traffic::of(view.kb, link, view.measured(app)),
+                pair_bps: match has_uplinks {
+                    true => pair_bps(view.kb, app, link),
+                    false => 0,
+                },
             });
         }
         for service in 0..state.spec.services.len() {
@@ -269,9 +286,15 @@ impl<'v> Problem<'v> {
                 true => Fit::Right,
             }
         };
-        let count = |(cluster, site): (&&Name, &&Site)| {
-            let rtt_us = |from: &Name| self.view.rtt_us(from, cluster);
-            alone(goal, site, &self.rates, rtt_us)
+        let view = self.view;
+        let demand = Demand::of(goal, &name.service, view.measured(&name.app()));
+        let count = |(cluster, site): (usize, &&Site)| {
+            let rtt_us = |from: &Name| view.rtt_us(from, self.names[cluster]);
+            let egress_ueur_h = entering_egress_ueur_h(&demand, cluster, self);
+            alone(&demand, site, &self.rates, rtt_us).plus(Parts {
+                cost: self.rates.cost(egress_ueur_h),
+                ..Parts::default()
+            })
         };
         let needs = Load::of(&goal.requests);
         let homes = |(slot, _): (&Slot, _)| {
@@ -298,6 +321,11 @@ impl<'v> Problem<'v> {
             drained: drained.collect(),
             homes: kb.volumes.range(name.slots()).map(homes).collect(),
             needs,
+            move_price: move_price(kb, needs),
+            doubted_until_ms: doubted_until_ms(kb, &name, view.now_ms),
+            added: goal
+                .autoscale
+                .map_or(0, |it| goal.replicas.saturating_sub(it.min)),
             joining: match kb.supports(Feature::Spread) {
                 true => joining(needs, &self.rates),
                 false => 0,
@@ -307,7 +335,8 @@ impl<'v> Problem<'v> {
             origins: Vec::new(),
             users: Users::default(),
             fits: self.names.iter().map(fit).collect(),
-            alone: self.names.iter().zip(&self.sites).map(count).collect(),
+            alone: self.sites.iter().enumerate().map(count).collect(),
+            demand: Some(demand),
             name,
         }
     }
@@ -320,7 +349,11 @@ impl<'v> Problem<'v> {
             self.services.push(Service {
                 name: name.clone(),
                 goal: None,
+                demand: None,
                 needs: Load::default(),
+                move_price: 0,
+                doubted_until_ms: None,
+                added: 0,
                 joining: 0,
                 links: Vec::new(),
                 calls: Vec::new(),

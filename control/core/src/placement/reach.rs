@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use ebpf_common::addr::Policy;
 
-use super::{Unfit, View};
+use super::{Unfit, View, demand::measurement};
 use crate::{
     base::KnowledgeBase,
     feature::Feature,
     goal::{Latency, Link, PolicyName},
+    measured::AppMeasurements,
     name::{Name, ServiceName, Slot},
 };
 
@@ -31,9 +32,19 @@ impl Reach {
         }
     }
 
-    /// The replicas over which the link's round trip and egress are averaged.
-    pub(super) fn of_traffic(kb: &KnowledgeBase, link: &Link) -> Self {
-        if kb.supports(Feature::LinkPolicies) {
+    /// The replicas over which the link's round trip and egress are averaged: by the policy that callers use most, if
+    /// that is measured.
+    pub(super) fn of_traffic(
+        kb: &KnowledgeBase,
+        link: &Link,
+        measured: Option<&AppMeasurements>,
+    ) -> Self {
+        if let Some(it) = measurement(link, measured) {
+            match it.policy == CLOSEST {
+                true => Self::Nearest,
+                false => Self::Every,
+            }
+        } else if kb.supports(Feature::LinkPolicies) {
             Self::of_limit(kb, link)
         } else if offers(kb, &link.to, CLOSEST) {
             Self::Nearest
@@ -56,14 +67,14 @@ fn offers(kb: &KnowledgeBase, service: &ServiceName, policy: PolicyName) -> bool
 }
 
 impl View<'_> {
-    /// The links from or to the slot's service that have a limit or a policy.
-    fn links(&self, slot: &Slot) -> impl Iterator<Item = &Link> {
+    /// The links from or to the slot's service that have a limit, a bandwidth or a policy.
+    pub(super) fn links(&self, slot: &Slot) -> impl Iterator<Item = &Link> {
         let service = &slot.service;
         let state = self.kb.applications.get(&service.app());
         let all = state.map_or(&[][..], |state| &state.spec.links);
         let constrains = |at: &usize| {
             let link = &all[*at];
-            (link.max_latency.is_some() || link.policy.is_some())
+            (link.max_latency.is_some() || link.bandwidth.is_some() || link.policy.is_some())
                 && (link.from == service.service || link.to == *service)
         };
         let mut known = self.constraints.borrow_mut();

@@ -9,9 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    Decision, FEW, Lost, Reservation, Verdict, View,
+    Decision, FEW, Gain, Lost, Reservation, Verdict, View,
     breaks::Origin,
+    footprint,
     layout::{Layout, UnplacedSlot},
+    payoff::{Hurdle, Payoff},
     problem::{Fit, Problem, SlotNumber},
 };
 use crate::{
@@ -20,10 +22,6 @@ use crate::{
     name::{AppName, Name, Slot},
 };
 
-/// The cost of a move (start-up, two copies for a while): a typical vCPU for three minutes, micro-EUR.
-const MOVE_UEUR: u64 = 2_000;
-/// The minimum gain of a move, relative to the current cost of the moved slots.
-const GAIN_PERCENT: u64 = 10;
 /// The limit on all-in-one-cluster starts; the cheapest clusters are tried.
 const STARTS: usize = 16;
 /// The budget of slot-cluster pairs for one pass of all such starts. A start makes several passes, and takes 0.1 s for
@@ -37,6 +35,8 @@ pub struct Task {
     pub pending: BTreeSet<Slot>,
     /// Bound slots that may move.
     pub movable: BTreeSet<Slot>,
+    /// Bound slots that move only for a large gain.
+    pub resting: BTreeSet<Slot>,
     /// Bound slots that move only where they may not stay.
     pub settled: BTreeSet<Slot>,
     /// Clusters that a slot must not go to, or stay in.
@@ -73,11 +73,13 @@ struct NumberedTask {
 impl NumberedTask {
     /// Ignores slots that the application does not have. A bound slot that its volumes allow nowhere else is not
     /// movable, even if it should leave, so the others are placed around it.
-    fn of(task: &Task, problem: &Problem<'_>) -> Self {
+    fn of(task: &Task, problem: &Problem<'_>, hurdle: Hurdle) -> Self {
         let view = problem.view;
         let evicted = task.settled.iter();
         let evicted = evicted.filter(|slot| !view.fits_where_it_is(slot));
-        let movable = task.movable.iter().chain(evicted).filter_map(|slot| {
+        let resting = task.resting.iter().filter(|_| hurdle == Hurdle::Large);
+        let movable = task.movable.iter().chain(evicted).chain(resting);
+        let movable = movable.filter_map(|slot| {
             let number = problem.number(slot)?;
             let bound = view.bound(slot).and_then(|name| problem.cluster(name));
             let has_other = |homes: &[usize]| homes.iter().any(|home| Some(*home) != bound);
@@ -100,7 +102,8 @@ impl NumberedTask {
         let bound = self.movable.get(&slot);
         let moving = bound.is_some_and(|bound| *bound != Some(cluster));
         let parts = loose.parts(cluster).total();
-        let cost = parts.saturating_add(if moving { MOVE_UEUR } else { 0 });
+        let price = loose.layout.problem.services[slot.service].move_price;
+        let cost = parts.saturating_add(if moving { price } else { 0 });
         (self.cuts(loose.layout, slot, cluster), cost)
     }
 
@@ -141,11 +144,28 @@ struct TrialLayout<'p> {
     unplaced: BTreeSet<SlotNumber>,
     misplaced: usize,
     cuts: u32,
-    moves: u64,
+    /// The price of its moves; 0 only if it has none.
+    price: u64,
     objective: u64,
 }
 
-impl TrialLayout<'_> {
+impl<'p> TrialLayout<'p> {
+    fn of(layout: Layout<'p>, task: &NumberedTask, unplaced: BTreeSet<SlotNumber>) -> Self {
+        let moves = task.movable.iter();
+        let moves = moves.filter(|(slot, bound)| layout.at(**slot) != **bound);
+        let prices = moves.map(|(slot, _)| layout.problem.services[slot.service].move_price);
+        let slots = task.pending.iter().chain(task.movable.keys());
+        let cuts = |slot: &SlotNumber| Some(task.cuts(&layout, *slot, layout.at(*slot)?));
+        Self {
+            cuts: slots.filter_map(cuts).sum(),
+            price: prices.fold(0, u64::saturating_add),
+            objective: layout.objective().total(),
+            misplaced: misplaced(&layout, task),
+            layout,
+            unplaced,
+        }
+    }
+
     /// The smaller the better. A service without any instance is worse than any number of missing replicas.
     fn rank(&self) -> (usize, usize, u32, u64) {
         let services = self.unplaced.iter().map(|slot| slot.service);
@@ -154,13 +174,12 @@ impl TrialLayout<'_> {
             true => absent.collect::<BTreeSet<_>>().len() + self.misplaced,
             false => 0,
         };
-        let moving = self.moves.saturating_mul(MOVE_UEUR);
         let stuck = self.unplaced.len() + self.misplaced;
         (
             broken,
             stuck,
             self.cuts,
-            self.objective.saturating_add(moving),
+            self.objective.saturating_add(self.price),
         )
     }
 }
@@ -173,7 +192,7 @@ pub fn place(view: &View<'_>, app: &AppName, task: &Task) -> Answer {
         now.forget(slot);
     }
     let problem = Problem::of(&now, app);
-    let numbered = NumberedTask::of(task, &problem);
+    let numbered = NumberedTask::of(task, &problem, Hurdle::Usual);
     let is_misplaced = |slot: &SlotNumber| task.must_leave(&now, &problem.slot(*slot));
     let movable = numbered.movable.iter();
     let misplaced = movable.filter(|(slot, _)| is_misplaced(slot));
@@ -185,21 +204,64 @@ pub fn place(view: &View<'_>, app: &AppName, task: &Task) -> Answer {
     let start = problem.layout();
     // First place only pending and misplaced slots, so that nothing else moves if possible.
     let stay = search(&start, &must);
-    let chosen = if numbered.movable.len() == must.movable.len() {
-        stay
-    } else {
-        let go = search(&start, &numbered);
-        if worth_it(&numbered, &stay, &go) {
-            go
-        } else {
-            stay
-        }
+    let chosen = match numbered.movable.len() == must.movable.len() {
+        true => stay,
+        false => improve(&start, &numbered, &stay, Hurdle::Usual).unwrap_or(stay),
     };
-    answer(&problem, task, &numbered, &chosen)
+    if !task.resting.is_empty() && task.pending.is_empty() && chosen.price == 0 {
+        let all = NumberedTask::of(task, &problem, Hurdle::Large);
+        if let Some(better) = improve(&start, &all, &chosen, Hurdle::Large) {
+            return answer(&start, task, &all, &better);
+        }
+    }
+    answer(&start, task, &numbered, &chosen)
+}
+
+/// A layout whose moves pay, compared with `stay`.
+fn improve<'p>(
+    start: &Layout<'p>,
+    task: &NumberedTask,
+    stay: &TrialLayout<'p>,
+    hurdle: Hurdle,
+) -> Option<TrialLayout<'p>> {
+    let go = search(start, task);
+    if worth_it(task, stay, &go, hurdle) {
+        return Some(go);
+    }
+    // Marginal moves raise the hurdle of the whole set. They must not hold back one that pays by itself.
+    let is_alone = task.pending.is_empty() && stay.price == 0 && go.price > 0;
+    if !is_alone || !start.problem.view.kb.supports(Feature::Measurements) {
+        return None;
+    }
+    let (mut layout, mut tried) = (stay.layout.clone(), BTreeSet::new());
+    for slot in task.movable.keys().copied() {
+        // Slots of one service in one cluster fare alike.
+        let Some(from) = layout.at(slot).filter(|it| tried.insert((slot.service, *it))) else {
+            continue;
+        };
+        layout.unplace(slot);
+        if let Some(to) = layout.best(slot, task, None).filter(|to| *to != from) {
+            layout.place(slot, to);
+            if Payoff::of(&stay.layout, &layout, &[slot]).clears(hurdle) {
+                let single = TrialLayout::of(layout.clone(), task, BTreeSet::new());
+                if worth_it(task, stay, &single, hurdle) {
+                    return Some(single);
+                }
+            }
+            layout.unplace(slot);
+        }
+        layout.place(slot, from);
+    }
+    None
 }
 
 /// Whether the moves of `go` gain enough over `stay`, or are needed.
-fn worth_it(task: &NumberedTask, stay: &TrialLayout<'_>, go: &TrialLayout<'_>) -> bool {
+fn worth_it(
+    task: &NumberedTask,
+    stay: &TrialLayout<'_>,
+    go: &TrialLayout<'_>,
+    hurdle: Hurdle,
+) -> bool {
     let [stuck, left] = [stay, go].map(|it| it.unplaced.len() + misplaced(&it.layout, task));
     if left != stuck {
         return left < stuck;
@@ -210,14 +272,7 @@ fn worth_it(task: &NumberedTask, stay: &TrialLayout<'_>, go: &TrialLayout<'_>) -
     let moved = task.movable.keys();
     let moved = moved.filter(|slot| go.layout.at(**slot) != stay.layout.at(**slot));
     let moved: Vec<SlotNumber> = moved.copied().collect();
-    let counted = moved
-        .iter()
-        .map(|slot| stay.layout.parts(*slot).total())
-        .fold(0, u64::saturating_add);
-    let needed = (counted / 100)
-        .saturating_mul(GAIN_PERCENT)
-        .saturating_add((moved.len() as u64).saturating_mul(MOVE_UEUR));
-    !moved.is_empty() && stay.objective.saturating_sub(go.objective) >= needed.max(1)
+    !moved.is_empty() && Payoff::of(&stay.layout, &go.layout, &moved).clears(hurdle)
 }
 
 /// Counts the slots that violate a constraint.
@@ -370,25 +425,16 @@ fn finish<'p>(
             break;
         }
     }
-    let moves = task.movable.iter();
-    let moves = moves.filter(|(slot, bound)| layout.at(**slot) != **bound);
-    let cuts = |slot: &SlotNumber| Some(task.cuts(&layout, *slot, layout.at(*slot)?));
-    TrialLayout {
-        cuts: order.iter().filter_map(cuts).sum(),
-        moves: moves.count() as u64,
-        objective: layout.objective(),
-        misplaced: misplaced(&layout, task),
-        layout,
-        unplaced,
-    }
+    TrialLayout::of(layout, task, unplaced)
 }
 
 fn answer(
-    problem: &Problem<'_>,
+    start: &Layout<'_>,
     task: &Task,
     numbered: &NumberedTask,
     chosen: &TrialLayout<'_>,
 ) -> Answer {
+    let problem = start.problem;
     let now = problem.view;
     let layout = &chosen.layout;
     let lower_bound = layout.lower_bound();
@@ -431,6 +477,7 @@ fn answer(
                 objective: chosen.objective,
                 lower_bound,
                 grounds: None,
+                gain: None,
             }
         };
         if task.pending.contains(&slot) {
@@ -441,11 +488,26 @@ fn answer(
             } else {
                 Reason::Goal
             };
-            answer.moves.push((slot.clone(), reason, decide()));
+            let decision = Decision {
+                gain: gain(start, layout, number).map(Box::new),
+                ..decide()
+            };
+            answer.moves.push((slot.clone(), reason, decision));
         }
     }
     answer.binds = in_turn(&mut now.clone(), answer.binds);
     answer
+}
+
+/// A moved slot's footprints in both layouts. Older leads would drop them from their state.
+fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gain> {
+    if !before.problem.view.kb.supports(Feature::Measurements) {
+        return None;
+    }
+    Some(Gain {
+        before: footprint::of(before, (slot.service, before.at(slot)?))?,
+        after: footprint::of(after, (slot.service, after.at(slot)?))?,
+    })
 }
 
 /// The reasons why other clusters lost; of many, only the runners-up. `view` is `layout` by name.

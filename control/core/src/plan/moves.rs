@@ -232,6 +232,7 @@ impl<'o> CommandBuilder<'o, '_> {
             objective: 0,
             lower_bound: 0,
             grounds: None,
+            gain: None,
         };
         self.bind(slot.clone(), decision, false);
         true
@@ -259,7 +260,8 @@ impl<'o> CommandBuilder<'o, '_> {
 
     fn decide(&self, app: &AppName, wants: &PlacementNeeds) -> FeasiblePlan {
         let task = &wants.task;
-        if task.pending.is_empty() && task.movable.is_empty() && task.settled.is_empty() {
+        let slots = [&task.pending, &task.movable, &task.resting, &task.settled];
+        if slots.iter().all(|it| it.is_empty()) {
             return FeasiblePlan::default();
         }
         let mut found = self.find(app, task);
@@ -290,6 +292,7 @@ impl<'o> CommandBuilder<'o, '_> {
             Task {
                 pending: only(&task.pending),
                 movable: only(&task.movable),
+                resting: BTreeSet::new(),
                 settled: only(&task.settled),
                 avoid: avoid
                     .map(|(slot, it)| (slot.clone(), it.clone()))

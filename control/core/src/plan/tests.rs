@@ -8,6 +8,7 @@ use crate::{
     world::{SHOP, World, facts, name, service, slot},
 };
 
+mod calm;
 mod data;
 mod drains;
 mod footprint;
@@ -16,14 +17,18 @@ mod images;
 mod jobs;
 mod limits;
 mod lost;
+mod measured;
 mod moves;
+mod partitions;
 mod parts;
 mod paths;
+mod rescue;
 mod seeded;
 mod spread;
 mod stays;
 mod together;
 mod updates;
+mod uplinks;
 mod volumes;
 
 /// A goal file with one service, `default/app/a`, that costs least in the cloud.
@@ -74,6 +79,27 @@ fn refused(verdict: &Verdict) -> String {
         Verdict::Refused(reasons) => reasons.join(", "),
         Verdict::Eligible(_) => String::new(),
     }
+}
+
+/// The first slot of a service as `weft explain` gets it.
+fn outlook(world: &World, name: &str, now_ms: u64) -> placement::Explanation {
+    let name = service(name);
+    let outlook = placement::Outlook::of(&world.kb, &name.app(), now_ms, &world.measured);
+    let mut slots = outlook.explain([name], |_, evaluate| Some(evaluate()));
+    slots.remove(0)
+}
+
+/// The reason why the first slot of a service is not in its best cluster, and its end.
+fn wait(world: &World, name: &str) -> Option<(placement::WaitCause, Option<u64>)> {
+    let rationale = outlook(world, name, world.now_ms).rationale.unwrap();
+    rationale.wait.map(|it| (it.cause, it.until_ms))
+}
+
+/// Lets time pass, and then settles. Returns the number of instances that were started.
+fn pass(world: &mut World, time_ms: u64) -> usize {
+    world.now_ms += time_ms;
+    let starts = |it: &&Command| matches!(it, Command::Bind(_) | Command::StartMigration(_));
+    world.settled().iter().filter(starts).count()
 }
 
 fn shop() -> World {

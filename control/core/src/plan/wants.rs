@@ -2,10 +2,12 @@
 
 use std::{cell::LazyCell, collections::BTreeSet};
 
+pub(crate) use self::waits::Waits;
 use super::{COOL_DOWN_MS, Inputs, STARTING_MS, faults::Exposure, is_given_up};
 use crate::{
     base::{AppState, Binding, KnowledgeBase},
     command::Reason,
+    feature::Feature,
     goal::{Application, Writers},
     migration::{Migration, PARTNER_FAILED, State},
     name::{AppName, Name, ServiceName, Slot},
@@ -13,6 +15,8 @@ use crate::{
     report::Phase,
     update::Pace,
 };
+
+mod waits;
 
 /// The allowed location for a failed binding's replacement.
 enum RebindScope {
@@ -52,7 +56,7 @@ impl PlacementNeeds {
     /// The number of slots to consider.
     pub(super) fn len(&self) -> usize {
         let task = &self.task;
-        let task = task.pending.len() + task.movable.len() + task.settled.len();
+        let task = task.pending.len() + task.movable.len() + task.resting.len() + task.settled.len();
         task + self.outdated.len()
             + self.evicted.len()
             + self.planned.len()
@@ -81,7 +85,7 @@ pub(super) fn wants(
         true => now_ms,
         false => u64::MAX,
     };
-    let joined = joined(&state.spec);
+    let joined = joined(kb, &state.spec);
     let exposure = Exposure::of(kb, (app, state));
     for (name, goal) in &state.spec.services {
         let service = app.service(name);
@@ -134,6 +138,9 @@ pub(super) fn wants(
         let leaves = |slot: &Slot| kb.live(slot).is_some_and(|(_, it)| is_drained(kb, it));
         wants.task.movable.retain(leaves);
     }
+    if wants.is_planned || !wants.moving.is_empty() {
+        wants.task.resting.clear();
+    }
     if wants.task.pending.is_empty() && !wants.must_move {
         wants.neighbours.clear();
     }
@@ -158,8 +165,7 @@ impl PlacementNeeds {
             self.outdated.push(slot.clone());
         }
         let rested = now_ms >= rests_until_ms((kb, inputs), &slot, binding);
-        let goal_is_newer =
-            binding.since_ms < state.changed_ms || binding.generation < state.generation;
+        let goal_is_newer = is_goal_newer(state, binding);
         let stays = placement::stay(kb, &slot).is_some();
         let has_one_writer = binding.template.writers == Writers::One;
         // A job runs to its end where it is.
@@ -183,6 +189,11 @@ impl PlacementNeeds {
             self.task.movable.insert(slot);
             return;
         }
+        let may_end_rest = kb.supports(Feature::Measurements)
+            && now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
+        if may_end_rest && !has_one_writer && !stays && !exposure.is_unsteady {
+            self.task.resting.insert(slot.clone());
+        }
         // Its latency limit may fail only for the moment.
         if exposure.is_unsteady && is_joined && !is_cut {
             return;
@@ -197,9 +208,17 @@ impl PlacementNeeds {
     }
 }
 
-/// The services of an application that a latency limit joins with others of it.
-fn joined(spec: &Application) -> BTreeSet<&Name> {
-    let links = spec.links.iter().filter(|link| link.max_latency.is_some());
+/// Whether the application's goal has changed since the slot was bound.
+fn is_goal_newer(state: &AppState, binding: &Binding) -> bool {
+    binding.since_ms < state.changed_ms || binding.generation < state.generation
+}
+
+/// The services of an application that a latency limit, or bandwidth on limited uplinks, joins with others of it.
+fn joined<'a>(kb: &KnowledgeBase, spec: &'a Application) -> BTreeSet<&'a Name> {
+    let has_uplinks = LazyCell::new(|| placement::has_uplinks(kb));
+    let links = spec.links.iter();
+    let links =
+        links.filter(|link| link.max_latency.is_some() || link.bandwidth.is_some() && *has_uplinks);
     links
         .flat_map(|link| [&link.from, &link.to.service])
         .collect()
@@ -316,14 +335,17 @@ fn calm_until(
     let migration = kb.migrations.get(slot);
     let rolled_back = migration.filter(|it| it.state == State::RolledBack);
     let tried_again_ms = rolled_back.map(|it| it.state_since_ms.saturating_add(COOL_DOWN_MS));
+    // From then on a large gain ends its rest.
+    let large_gain_ms = binding.since_ms.saturating_add(inputs.rest_ms);
+    let large_gain_ms = (binding.phase == Phase::Ready && end_ms < u64::MAX).then_some(large_gain_ms);
     // Past deadlines no longer matter.
-    let ends = [Some(end_ms), tried_again_ms].into_iter().flatten();
+    let ends = [Some(end_ms), large_gain_ms, tried_again_ms].into_iter().flatten();
     ends.filter(|end_ms| *end_ms > now_ms)
         .min()
         .unwrap_or(u64::MAX)
 }
 
-/// The earliest time for an optimising move.
+/// The earliest time for an optimising move without a large gain.
 fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding: &Binding) -> u64 {
     let migration = kb.migrations.get(slot);
     let has_moved =
