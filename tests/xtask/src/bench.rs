@@ -53,6 +53,9 @@ pub(crate) struct BenchArgs {
     /// Programs for `containers` to measure, instead of a release build.
     #[arg(long, value_name = "DIR")]
     pub(crate) binaries: Option<PathBuf>,
+    /// Recorded series for `placement` to replay; docs/benchmarks.md names the files.
+    #[arg(long, value_name = "DIR")]
+    series: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -77,6 +80,8 @@ enum Bench {
     Kubernetes,
     /// The start and memory of a container against the same server as a process; the memory of an idle host.
     Containers,
+    /// The planner against best fit and Borda ranking; a pass and a failover with 10,000 services on 1,000 clusters.
+    Placement,
 }
 
 /// Builds the product and the benchmark, and runs it.
@@ -92,6 +97,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Soak => "soak",
         Bench::Kubernetes => return crate::kubernetes::bench(args),
         Bench::Containers => return crate::software::footprint::bench(args),
+        Bench::Placement => return placement(args),
     };
     host::check(match args.name {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,
@@ -133,6 +139,23 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         .status()
         .context("failed to start weft-bench")?;
     ensure!(status.success(), "weft-bench {name}: {status}");
+    Ok(())
+}
+
+/// Runs the planner's benchmark, which needs only the pure core.
+fn placement(args: &BenchArgs) -> Result<()> {
+    const PROGRAM: &str = "weft-bench-placement";
+    let built = build::executables(&[PROGRAM])?;
+    let mut command = Command::new(built.get(PROGRAM).context("cargo built no benchmark")?);
+    if let Some(series) = &args.series {
+        command.arg("--series").arg(series);
+    }
+    let status = command
+        .args(args.json.then_some("--json"))
+        .args(args.gate.then_some("--gate"))
+        .status()
+        .context("failed to start the benchmark")?;
+    ensure!(status.success(), "{PROGRAM}: {status}");
     Ok(())
 }
 
