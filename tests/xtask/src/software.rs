@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers` has a lab to itself, and `images` and `hosts` follow each other in one with a registry. The others share a third,
+//! `servers` and `measured` each have a lab to themselves, and `images` and `hosts` follow each other in one with a registry. The others share a third,
 //! and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -22,6 +22,7 @@ mod image_lab;
 mod journal;
 mod kills;
 mod ledger;
+mod measured;
 mod outages;
 mod postgres;
 mod reaching;
@@ -80,6 +81,8 @@ enum Story {
     Etcd,
     /// The cases of `trust` that drain a cluster or switch one off.
     Outages,
+    /// Bookinfo and a redis client move by their measured traffic; a service scales up and down.
+    Measured,
 }
 
 impl SoftwareArgs {
@@ -112,6 +115,18 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
             }
             Ok(())
         }));
+    }
+    if args.has(Story::Measured) {
+        result = result.and(demo::in_a_lab(
+            &args.lab,
+            &binaries,
+            &LAB,
+            |mesh, report| {
+                mesh.round_trips_measured(START)?;
+                Stage { mesh, report }.together(measured::CASES);
+                Ok(())
+            },
+        ));
     }
     let sharing = [Story::Trust, Story::Postgres, Story::Etcd, Story::Outages];
     if sharing.into_iter().any(|story| args.has(story)) {

@@ -98,7 +98,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         plain("kubernetes stories", slow_kubernetes.clone()),
         plain("kubernetes conformance", slow_kubernetes),
         plain("demo", slow.clone().filter(|_| !args.demo)),
-        plain("software --only servers,outages", slow.clone()),
+        plain("software --only servers,outages,measured", slow.clone()),
         Suite {
             skip: slow.clone(),
             ..special("package --test --page install-manual", || {

@@ -2,6 +2,7 @@
 
 mod annotated;
 mod attachments;
+mod autoscale;
 mod autoscaler;
 mod bpffs;
 mod chart;
@@ -68,6 +69,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("slow-requests", slow_requests::show),
     ("drains", drains::show),
     ("exec", exec::show),
+    ("autoscale", autoscale::show),
     ("autoscaler", autoscaler::show),
     ("primary-address", primary_address::show),
     ("renewal", renewal::show),

@@ -5,7 +5,10 @@ mod placing;
 pub(super) mod updates;
 mod volumes;
 
-use super::stage::Case;
+use super::{
+    measured::{self, Until},
+    stage::Case,
+};
 
 pub(super) const CASES: &[Case] = &[
     ("one copy", volumes::one_copy),
@@ -19,4 +22,7 @@ pub(super) const CASES: &[Case] = &[
     ("spread", placing::spread),
     ("names", placing::link_wins),
     ("latency", placing::latency_limit),
+    ("autoscale", |stage| {
+        measured::autoscale(stage, Until::ScaledUp)
+    }),
 ];
