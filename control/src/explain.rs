@@ -28,6 +28,8 @@ impl Explain {
         let path = format!("/v1/explain/{}", self.subject);
         let text = |answer: &Explained| show::explained(answer, detail);
         let shown = self.common.answer(&ApiRequest::get(&path), text);
-        shown.map_err(lacking("explaining a whole application (it explains one service)"))
+        shown.map_err(lacking(
+            "explaining a whole application (it explains one service)",
+        ))
     }
 }

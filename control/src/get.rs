@@ -72,7 +72,9 @@ impl Get {
             Kind::Volumes => self.list::<control_api::volume::Volume>("volumes"),
             Kind::Links if self.watch => bail!("links cannot be watched: leave --watch out"),
             Kind::Links => self.list::<http::Link>("links"),
-            Kind::Partitions if self.watch => bail!("partitions cannot be watched: leave --watch out"),
+            Kind::Partitions if self.watch => {
+                bail!("partitions cannot be watched: leave --watch out")
+            }
             Kind::Partitions => self.partitions(),
         }
     }
@@ -102,7 +104,10 @@ impl Get {
         if found.items.is_empty() {
             return self.write(found);
         }
-        let loads = self.common.leads.ask::<List<http::ServiceLoad>>(&ApiRequest::get("/v1/loads"));
+        let loads = self
+            .common
+            .leads
+            .ask::<List<http::ServiceLoad>>(&ApiRequest::get("/v1/loads"));
         match loads.map_err(lacking("measurements")) {
             Ok(loads) => {
                 let by_name = loads.items.into_iter().map(|it| (it.service.clone(), it));
@@ -112,7 +117,9 @@ impl Get {
                 }
                 found.warnings.extend(loads.warnings);
             }
-            Err(error) => found.warnings.push(format!("the load is missing: {error:#}")),
+            Err(error) => found
+                .warnings
+                .push(format!("the load is missing: {error:#}")),
         }
         self.write(found)
     }
@@ -123,7 +130,8 @@ impl Get {
         while !found.warnings.is_empty()
             && let Some(last) = found.items.last()
         {
-            let rest = self.fetch::<http::Partition>("partitions", &format!("&after={}", last.application))?;
+            let rest = self
+                .fetch::<http::Partition>("partitions", &format!("&after={}", last.application))?;
             if rest.items.is_empty() {
                 break;
             }
@@ -145,7 +153,10 @@ impl Get {
         found.map_err(lacking(&format!("weft get {kind}")))
     }
 
-    fn write<T: Rows + Serialize + DeserializeOwned>(&self, mut found: List<T>) -> anyhow::Result<()> {
+    fn write<T: Rows + Serialize + DeserializeOwned>(
+        &self,
+        mut found: List<T>,
+    ) -> anyhow::Result<()> {
         if let Some(within) = self.prefix() {
             let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
             found.items.retain(is_within);

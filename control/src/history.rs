@@ -34,10 +34,12 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match &self.subject {
-            Subject::Application(application) => {
-                self.common.write(&self.moves(application)?, show::list::<Move>)
+            Subject::Application(application) => self
+                .common
+                .write(&self.moves(application)?, show::list::<Move>),
+            Subject::Service(service) => {
+                self.common.write(&self.of(service)?, ServiceHistory::text)
             }
-            Subject::Service(service) => self.common.write(&self.of(service)?, ServiceHistory::text),
         }
     }
 
@@ -59,7 +61,9 @@ impl History {
                 Some(moves.items)
             }
             Err(error) => {
-                versions.warnings.push(format!("the moves are missing: {error:#}"));
+                versions
+                    .warnings
+                    .push(format!("the moves are missing: {error:#}"));
                 None
             }
         };

@@ -70,9 +70,17 @@ impl Report {
                 show::moment(to)
             );
         }
-        let last = self.last.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-        let fields = [("from_ms", self.from), ("to_ms", self.to), ("last_ms", last)];
-        let fields = fields.iter().filter_map(|(name, ms)| Some(format!("{name}={}", (*ms)?)));
+        let last = self
+            .last
+            .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+        let fields = [
+            ("from_ms", self.from),
+            ("to_ms", self.to),
+            ("last_ms", last),
+        ];
+        let fields = fields
+            .iter()
+            .filter_map(|(name, ms)| Some(format!("{name}={}", (*ms)?)));
         let query = fields.collect::<Vec<_>>().join("&");
         Ok(format!("/v1/report?{query}"))
     }
@@ -89,11 +97,16 @@ fn unix_ms(text: &str) -> anyhow::Result<u64> {
         let date = Date::from_calendar_date(year.parse().ok()?, month, day.parse().ok()?).ok()?;
         let (hour, rest) = clock.split_once(':')?;
         let (minute, second) = rest.split_once(':').unwrap_or((rest, "00"));
-        let at = date.with_hms(hour.parse().ok()?, minute.parse().ok()?, second.parse().ok()?);
+        let at = date.with_hms(
+            hour.parse().ok()?,
+            minute.parse().ok()?,
+            second.parse().ok()?,
+        );
         u64::try_from(at.ok()?.assume_utc().unix_timestamp()).ok()
     };
-    let seconds = read()
-        .context("it is not a date since 1970 in UTC: write it as 2026-03-01 or 2026-03-01T08:00")?;
+    let seconds = read().context(
+        "it is not a date since 1970 in UTC: write it as 2026-03-01 or 2026-03-01T08:00",
+    )?;
     Ok(seconds * 1_000)
 }
 
@@ -104,7 +117,11 @@ mod tests {
     #[test]
     fn a_date_is_read_in_utc_and_an_offset_is_refused() {
         assert_eq!(unix_ms("1970-01-02").unwrap(), 86_400_000);
-        for text in ["2026-03-01T08:05", "2026-03-01T08:05:00Z", "2026-03-01 08:05:00"] {
+        for text in [
+            "2026-03-01T08:05",
+            "2026-03-01T08:05:00Z",
+            "2026-03-01 08:05:00",
+        ] {
             assert_eq!(show::moment(unix_ms(text).unwrap()), "2026-03-01 08:05:00");
         }
         for bad in [

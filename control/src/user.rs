@@ -35,9 +35,7 @@ impl Format {
         let text = match self {
             Self::Json => terminal::json(answer)?,
             Self::Yaml => terminal::yaml(answer)?,
-            Self::Table | Self::Wide => {
-                text(&terminal::for_display(&serde_json::to_vec(answer)?)?)
-            }
+            Self::Table | Self::Wide => text(&terminal::for_display(&serde_json::to_vec(answer)?)?),
         };
         terminal::write(&format!("{text}\n")).map(drop)
     }

@@ -70,7 +70,9 @@ impl TrafficMeter {
         else {
             return Vec::new();
         };
-        let idle = totals.iter().filter(|&(key, it)| before.get(key) == Some(it));
+        let idle = totals
+            .iter()
+            .filter(|&(key, it)| before.get(key) == Some(it));
         idle.map(|(key, _)| *key).collect()
     }
 

@@ -156,7 +156,10 @@ fn a_fragmented_datagram_is_one_call_with_the_bytes_of_all_its_pieces() {
     for family in Family::BOTH {
         for backend in BACKENDS {
             let mut flow = Conversation::open(Sizes::default(), backend, datagram(family, CLIENT));
-            let ends = [(flow.backend, flow.seen.mirrored()), (CLIENT, flow.first.clone())];
+            let ends = [
+                (flow.backend, flow.seen.mirrored()),
+                (CLIENT, flow.first.clone()),
+            ];
             for (sender, mut packet) in ends {
                 packet.payload = vec![7; 2_000];
                 for piece in fragments(&packet.bytes(), 800, 1) {
@@ -184,7 +187,11 @@ fn each_caller_and_vip_has_its_own_count_and_echoes_and_refusals_have_none() {
         stage.service(Policy::Balanced, 7, &[]);
         let to = |policy, service| {
             let from = (endpoint_address(family, NODE, CLIENT), 40_000 + service);
-            Packet::udp(from, (vip_address(family, policy, service), PORT), b"question")
+            Packet::udp(
+                from,
+                (vip_address(family, policy, service), PORT),
+                b"question",
+            )
         };
         let ask = to(Policy::Balanced, SERVICE);
         stage.deliver(CLIENT, &Packet::echo(ask.src, ask.dst, 1));

@@ -280,7 +280,10 @@ impl Config {
     fn check(&self, text: &str) -> Result<(), GoalErrors> {
         collect_problems(text, |report| {
             report("cluster", label_problem(&self.cluster));
-            report("facts.uplink", self.facts.uplink_bps.and_then(uplink_problem));
+            report(
+                "facts.uplink",
+                self.facts.uplink_bps.and_then(uplink_problem),
+            );
             for (field, problem) in self.sources.problems() {
                 report(&field, Some(problem));
             }

@@ -178,7 +178,10 @@ impl Autoscaler {
             let Some(autoscale) = goal.autoscale.filter(|_| goal.replicas > 0) else {
                 continue;
             };
-            let (Some(demand), Some(state)) = (demands.0.get(&service), inventory.applications.get(&service.app())) else {
+            let (Some(demand), Some(state)) = (
+                demands.0.get(&service),
+                inventory.applications.get(&service.app()),
+            ) else {
                 continue;
             };
             let (mut scaler, mut period) = known.remove(&service).unwrap_or_default();

@@ -17,7 +17,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::check::image::is_digest;
-use self::{check::Check, document::Document};
 pub use self::{
     autoscale::Autoscale,
     errors::{ErrorList, GoalError, GoalErrors},
@@ -27,6 +26,7 @@ pub use self::{
     update::{Portion, UpdatePolicy},
     yaml::{commas::split_arguments, decode},
 };
+use self::{check::Check, document::Document};
 use crate::{
     assignment::ProgramSource,
     command::Refusal,

@@ -175,7 +175,9 @@ impl Ledger {
     #[must_use]
     pub fn report(&self, period: Span, now_ms: u64) -> Report {
         // The time since the last entry is not booked yet, and no gap.
-        let end_ms = self.end_ms(now_ms).filter(|it| it.abs_diff(now_ms) <= MAX_PAUSE_MS);
+        let end_ms = self
+            .end_ms(now_ms)
+            .filter(|it| it.abs_diff(now_ms) <= MAX_PAUSE_MS);
         let from_ms = period.from_ms - period.from_ms % HOUR_MS;
         let to_ms = period.to_ms.div_ceil(HOUR_MS).saturating_mul(HOUR_MS);
         let to_ms = to_ms.min(end_ms.unwrap_or(now_ms)).max(from_ms);
@@ -201,14 +203,19 @@ impl Ledger {
                 *report.applications.entry(app.clone()).or_default() += *account;
             }
         }
-        skip_to(Span { from_ms: to_ms, to_ms });
+        skip_to(Span {
+            from_ms: to_ms,
+            to_ms,
+        });
         report
     }
 
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         let hours = self.hours.iter();
-        hours.map(|(number, hour)| (*number, hour.covered_ms())).collect()
+        hours
+            .map(|(number, hour)| (*number, hour.covered_ms()))
+            .collect()
     }
 
     /// The hours that would improve a copy with `coverage`: the newest, until they hold `accounts` accounts.

@@ -286,7 +286,9 @@ fn explained(
     if !kb.clusters.is_empty() {
         footprint::fill(&layout, &mut all);
         let waits = LazyCell::new(|| crate::plan::Waits::of(kb, app, now_ms));
-        rationale::fill(&layout, app, &mut all, |slot, prospect| waits.obstacle(slot, prospect));
+        rationale::fill(&layout, app, &mut all, |slot, prospect| {
+            waits.obstacle(slot, prospect)
+        });
     }
     for it in &mut all {
         if let Some(completion) = kb.completion(&it.slot) {

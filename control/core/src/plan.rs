@@ -16,6 +16,7 @@ use crate::{
     update::{Hold, Pace, Way},
 };
 
+pub(crate) use self::wants::Waits;
 pub use self::{
     backlog::lost_slots,
     cache::PlanCache,
@@ -27,7 +28,6 @@ pub use self::{
     preview::{preview, preview_measured},
     updates::{Delay, update_delay},
 };
-pub(crate) use self::wants::Waits;
 use self::{
     backlog::{Limits, PlanBacklog},
     wants::{drained_since, start_limit_ms},

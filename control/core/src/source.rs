@@ -190,7 +190,12 @@ mod tests {
     use super::*;
     use crate::report::Tier;
 
-    fn facts(carbon: u64, source: &str, read_ms: Option<u64>, problem: Option<&str>) -> ClusterFacts {
+    fn facts(
+        carbon: u64,
+        source: &str,
+        read_ms: Option<u64>,
+        problem: Option<&str>,
+    ) -> ClusterFacts {
         let status = SourceStatus {
             source: source.to_owned(),
             read_ms,
@@ -221,7 +226,10 @@ mod tests {
         let mut bare = whole.clone();
         let details = bare.take_details();
         let json = serde_json::to_string(&bare).unwrap();
-        assert!(!json.contains("uplink") && !json.contains("sources"), "{json}");
+        assert!(
+            !json.contains("uplink") && !json.contains("sources"),
+            "{json}"
+        );
         assert_eq!(bare.carbon_g_kwh, 40);
         bare.set_details(details);
         assert_eq!(bare, whole);
@@ -236,7 +244,10 @@ mod tests {
         assert_eq!(with(MAX_UPLINK_BPS).details_problem(), None);
         let long = "x".repeat(MAX_TEXT_BYTES + 1);
         for (facts, begin) in [
-            (with(1_000_000_000_000), "facts.uplink: 1000Gbps is more than 800Gbps"),
+            (
+                with(1_000_000_000_000),
+                "facts.uplink: 1000Gbps is more than 800Gbps",
+            ),
             (with(0), "facts.uplink: 0bps carries nothing"),
             (facts(1, "file", None, Some(&long)), "sources.carbon_g_kwh"),
         ] {

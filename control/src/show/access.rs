@@ -2,7 +2,10 @@
 
 use control_api::http::{AuditEntry, Quota, Revocation, Secret, Token};
 
-use super::{table::{Rows, or_dash}, units::moment};
+use super::{
+    table::{Rows, or_dash},
+    units::moment,
+};
 
 impl Rows for Token {
     const HEADER: &'static [&'static str] = &["TOKEN", "ACCESS", "CREATED", "EXPIRES"];

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use control_api::http::{ApplyResponse, ApplyResult};
 
-use super::{scores::{footprint, others, parts, term_names}, table::table};
+use super::{
+    scores::{footprint, others, parts, term_names},
+    table::table,
+};
 
 /// Slots that are shown, of all applications together.
 const MAX_ROWS: usize = 100;

@@ -3,7 +3,11 @@
 use control_api::http::{Cluster, ClusterFigure, Node};
 use control_core::source::Figure;
 
-use super::{paths, table::{Rows, or_dash}, units::{bandwidth, exact, moment, rounded, span}};
+use super::{
+    paths,
+    table::{Rows, or_dash},
+    units::{bandwidth, exact, moment, rounded, span},
+};
 
 impl Rows for Cluster {
     const HEADER: &'static [&'static str] = &[
@@ -37,12 +41,15 @@ impl Rows for Cluster {
         ]
     }
 
-    const WIDE_HEADER: &'static [&'static str] = &["UPLINK", "AVAILABLE", "PRICE", "POWER", "CARBON"];
+    const WIDE_HEADER: &'static [&'static str] =
+        &["UPLINK", "AVAILABLE", "PRICE", "POWER", "CARBON"];
 
     fn wide_row(&self) -> Vec<String> {
         let figure = |figure: Figure, places: u32, unit: &str| {
             let found = self.figures.iter().find(|it| it.name == figure.as_str());
-            or_dash(found.map(|it| format!("{} {unit} ({})", rounded(it.value, places), origin(it))))
+            or_dash(
+                found.map(|it| format!("{} {unit} ({})", rounded(it.value, places), origin(it))),
+            )
         };
         vec![
             or_dash(self.uplink_bps.map(bandwidth)),
@@ -55,12 +62,20 @@ impl Rows for Cluster {
 
     fn wide_notes(all: &[Self]) -> Vec<String> {
         if !all.is_empty() && all.iter().all(|it| it.figures.is_empty()) {
-            return vec!["the lead is too old to show uplinks, availability and figures: upgrade the leads".to_owned()];
+            return vec![
+                "the lead is too old to show uplinks, availability and figures: upgrade the leads"
+                    .to_owned(),
+            ];
         }
-        let figures = all.iter().flat_map(|it| it.figures.iter().map(move |figure| (it, figure)));
+        let figures = all
+            .iter()
+            .flat_map(|it| it.figures.iter().map(move |figure| (it, figure)));
         let note = |(cluster, figure): (&Self, &ClusterFigure)| {
             let problem = figure.problem.as_ref()?;
-            Some(format!("{}: {} does not follow {}: {problem}", cluster.name, figure.name, figure.source))
+            Some(format!(
+                "{}: {} does not follow {}: {problem}",
+                cluster.name, figure.name, figure.source
+            ))
         };
         figures.filter_map(note).collect()
     }
@@ -157,7 +172,10 @@ mod tests {
                 "142 g/kWh (great_britain, 25 min old)",
             ]
         );
-        assert_eq!(Cluster::wide_notes(&all), ["edge: cpu_power_mw does not follow kepler: it is stale"]);
+        assert_eq!(
+            Cluster::wide_notes(&all),
+            ["edge: cpu_power_mw does not follow kepler: it is stale"]
+        );
         let carbon = &mut all[0].figures[2];
         (carbon.read_ms, carbon.age_ms) = (None, None);
         assert_eq!(origin(carbon), "declared; waiting for great_britain");

@@ -32,7 +32,10 @@ pub(crate) fn explained(answer: &Explained, detail: Detail) -> String {
             None => format!("{} is pending", slot.slot),
         };
         let lines = body(answer, slot, detail);
-        let body: String = lines.iter().flat_map(|line| ["\n  ", line.as_str()]).collect();
+        let body: String = lines
+            .iter()
+            .flat_map(|line| ["\n  ", line.as_str()])
+            .collect();
         let key = (&slot.slot.service, &slot.bound, body.clone());
         let like = *first.entry(key).or_insert(slot.slot.instance);
         blocks.push(match like == slot.slot.instance || body.is_empty() {
@@ -48,7 +51,10 @@ pub(crate) fn explained(answer: &Explained, detail: Detail) -> String {
         blocks.push("warning: the lead is too old to say why an instance stays and what would move it: upgrade the leads".to_owned());
     }
     if answer.stale {
-        blocks.push(format!("({}: newer changes may be missing)", age(answer.age_ms)));
+        blocks.push(format!(
+            "({}: newer changes may be missing)",
+            age(answer.age_ms)
+        ));
     }
     blocks.join("\n\n")
 }
@@ -73,12 +79,22 @@ fn overview(answer: &Explained) -> Option<String> {
         placed += 1;
         waiting += usize::from(rationale.wait.is_some());
     }
-    let mut text = format!("{} has {}", answer.service, counted(placed, "placed instance"));
+    let mut text = format!(
+        "{} has {}",
+        answer.service,
+        counted(placed, "placed instance")
+    );
     if placed > 0 {
-        text += &format!(" in {}: together {}", listed(clusters.into_iter()), amounts(&sum));
+        text += &format!(
+            " in {}: together {}",
+            listed(clusters.into_iter()),
+            amounts(&sum)
+        );
     }
     let pending = answer.slots.iter().filter(|it| it.bound.is_none()).count();
-    Some(format!("{text}.\nPending: {pending}. Not in their best cluster: {waiting}."))
+    Some(format!(
+        "{text}.\nPending: {pending}. Not in their best cluster: {waiting}."
+    ))
 }
 
 fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
@@ -90,7 +106,10 @@ fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
         _ => lines.extend(slot.stay.map(|it| it.to_string())),
     }
     if slot.is_skipped {
-        lines.push("the clusters were not evaluated for it: the answer is at its limit of size or time".to_owned());
+        lines.push(
+            "the clusters were not evaluated for it: the answer is at its limit of size or time"
+                .to_owned(),
+        );
     } else if slot.now.is_empty() {
         lines.push("there is no cluster: weft get clusters".to_owned());
     }
@@ -109,17 +128,25 @@ fn other_clusters(slot: &Explanation) -> Vec<String> {
         match verdict {
             Verdict::Eligible(_) => eligible.push(cluster.as_str()),
             // The sentences have this one.
-            Verdict::Refused(_) if slot.rationale.is_some() && slot.bound.as_ref() == Some(cluster) => {}
+            Verdict::Refused(_)
+                if slot.rationale.is_some() && slot.bound.as_ref() == Some(cluster) => {}
             Verdict::Refused(reasons) => refused.push((cluster.as_str(), reasons.as_slice())),
         }
     }
     let mut lines = Vec::new();
     if slot.bound.is_none() && !eligible.is_empty() {
-        lines.push(format!("Its constraints hold in {}.", listed(eligible.into_iter())));
+        lines.push(format!(
+            "Its constraints hold in {}.",
+            listed(eligible.into_iter())
+        ));
     }
     if !refused.is_empty() {
         lines.push("It cannot run in:".to_owned());
-        lines.extend(refusals::lines(refused.into_iter()).iter().map(|it| format!("  {it}")));
+        lines.extend(
+            refusals::lines(refused.into_iter())
+                .iter()
+                .map(|it| format!("  {it}")),
+        );
     }
     lines
 }

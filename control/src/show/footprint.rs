@@ -28,7 +28,10 @@ pub(super) fn gain(Gain { before, after }: &Gain) -> String {
     let side = |(verb, wanted): (&str, Ordering)| {
         let changes = figures.iter().filter_map(|(places, unit, pair)| {
             let (before, after) = pair.filter(|(before, after)| after.cmp(before) == wanted)?;
-            Some(format!("{} {unit}", rounded(before.abs_diff(after), *places)))
+            Some(format!(
+                "{} {unit}",
+                rounded(before.abs_diff(after), *places)
+            ))
         });
         let changes: Vec<_> = changes.collect();
         (!changes.is_empty()).then(|| format!("{verb} {}", series(&changes)))
@@ -53,9 +56,21 @@ impl Differences {
     pub(super) fn between(here: &Footprint, there: &Footprint) -> Self {
         let mut found = Self::default();
         for ((verb, places, unit), (less, more), figures) in [
-            (("cost", 6, "EUR/h"), ("less", "more"), Some((here.cost_ueur_h, there.cost_ueur_h))),
-            (("emit", 3, "gCO2e/h"), ("less", "more"), Some((here.carbon_mg_h, there.carbon_mg_h))),
-            (("wait", 3, "ms a call"), ("less", "longer"), here.rtt_us.zip(there.rtt_us)),
+            (
+                ("cost", 6, "EUR/h"),
+                ("less", "more"),
+                Some((here.cost_ueur_h, there.cost_ueur_h)),
+            ),
+            (
+                ("emit", 3, "gCO2e/h"),
+                ("less", "more"),
+                Some((here.carbon_mg_h, there.carbon_mg_h)),
+            ),
+            (
+                ("wait", 3, "ms a call"),
+                ("less", "longer"),
+                here.rtt_us.zip(there.rtt_us),
+            ),
         ] {
             let Some((here, there)) = figures.filter(|(here, there)| here != there) else {
                 continue;

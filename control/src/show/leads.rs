@@ -5,7 +5,11 @@ use std::fmt::Write;
 use control_api::http::{Lead, LeadAdded, LeadDisk, LeadState, Status};
 use control_core::goal::Bytes;
 
-use super::{paths, table::{Rows, age, or_dash}, units::{moment, rtt}};
+use super::{
+    paths,
+    table::{Rows, age, or_dash},
+    units::{moment, rtt},
+};
 
 impl Rows for Lead {
     const HEADER: &'static [&'static str] = &[

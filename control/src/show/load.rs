@@ -9,7 +9,14 @@ use super::{
 };
 
 impl Rows for Link {
-    const HEADER: &'static [&'static str] = &["FROM", "TO", "DECLARED", "MEASURED", "POLICY", "PLANNED WITH"];
+    const HEADER: &'static [&'static str] = &[
+        "FROM",
+        "TO",
+        "DECLARED",
+        "MEASURED",
+        "POLICY",
+        "PLANNED WITH",
+    ];
     const IS_NAMESPACED: bool = true;
 
     fn row(&self) -> Vec<String> {
@@ -17,7 +24,10 @@ impl Rows for Link {
             let bandwidth = it.bandwidth_bps.map(|bps| format!(", {}", bandwidth(bps)));
             format!("{} calls/s{}", it.calls_s, bandwidth.unwrap_or_default())
         });
-        let policy = [&self.measured, &self.planned].into_iter().flatten().find_map(|it| it.policy.as_ref());
+        let policy = [&self.measured, &self.planned]
+            .into_iter()
+            .flatten()
+            .find_map(|it| it.policy.as_ref());
         let planned = self.planned.as_ref().map(traffic);
         let planned = planned.or_else(|| declared.as_ref().map(|_| "declared".to_owned()));
         vec![
@@ -47,7 +57,11 @@ fn calls(milli_calls_s: u64) -> String {
 }
 
 fn traffic(it: &Traffic) -> String {
-    format!("{}, {}", calls(it.milli_calls_s), bandwidth(it.bytes_s.saturating_mul(8)))
+    format!(
+        "{}, {}",
+        calls(it.milli_calls_s),
+        bandwidth(it.bytes_s.saturating_mul(8))
+    )
 }
 
 /// A service of `GET /v1/services` with its entry of `GET /v1/loads`.
@@ -62,7 +76,13 @@ pub(crate) struct LoadedService {
 impl Rows for LoadedService {
     // Scripts count the columns of a service from the left, so the load comes last.
     const HEADER: &'static [&'static str] = &[
-        "SERVICE", "READY", "CLUSTERS", "PORTS", "VIPS", "LOAD", "AUTOSCALE",
+        "SERVICE",
+        "READY",
+        "CLUSTERS",
+        "PORTS",
+        "VIPS",
+        "LOAD",
+        "AUTOSCALE",
     ];
     const IS_NAMESPACED: bool = true;
 
@@ -70,7 +90,9 @@ impl Rows for LoadedService {
         let load = self.load.as_ref();
         let mut row = self.service.row();
         row.push(or_dash(load.and_then(load_cell)));
-        row.push(or_dash(load.and_then(|it| it.autoscaler.as_ref()).map(autoscaler)));
+        row.push(or_dash(
+            load.and_then(|it| it.autoscaler.as_ref()).map(autoscaler),
+        ));
         row
     }
 
@@ -80,13 +102,22 @@ impl Rows for LoadedService {
             return notes;
         };
         let name = &self.service.name;
-        notes.extend(load.saturation.iter().map(|it| format!("{name} is saturated: {}", it.text)));
+        notes.extend(
+            load.saturation
+                .iter()
+                .map(|it| format!("{name} is saturated: {}", it.text)),
+        );
         let Some(scaler) = &load.autoscaler else {
             return notes;
         };
         let reason = scaler.reason.iter().filter(|it| it.code != "on_target");
         notes.extend(reason.map(|it| format!("{name} autoscales: {}", it.text)));
-        notes.extend(scaler.forecast.iter().map(|it| format!("{name} {}", forecast(it))));
+        notes.extend(
+            scaler
+                .forecast
+                .iter()
+                .map(|it| format!("{name} {}", forecast(it))),
+        );
         notes
     }
 }
@@ -105,9 +136,19 @@ fn load_cell(load: &ServiceLoad) -> Option<String> {
 /// As in `2 => 4 of 1..8, 190% of target`.
 fn autoscaler(it: &Autoscaler) -> String {
     let desired = it.desired.filter(|desired| *desired != it.current);
-    let desired = desired.map(|count| format!(" => {count}")).unwrap_or_default();
-    let load = it.load_percent.map(|percent| format!(", {percent}% of target"));
-    format!("{}{desired} of {}..{}{}", it.current, it.min, it.max, load.unwrap_or_default())
+    let desired = desired
+        .map(|count| format!(" => {count}"))
+        .unwrap_or_default();
+    let load = it
+        .load_percent
+        .map(|percent| format!(", {percent}% of target"));
+    format!(
+        "{}{desired} of {}..{}{}",
+        it.current,
+        it.min,
+        it.max,
+        load.unwrap_or_default()
+    )
 }
 
 fn forecast(it: &Forecast) -> String {
@@ -116,7 +157,11 @@ fn forecast(it: &Forecast) -> String {
     }
     format!(
         "{} its forecast: over {} forecasts it was off by {}%, and plain reaction by {}%",
-        if it.is_used { "follows" } else { "does not follow" },
+        if it.is_used {
+            "follows"
+        } else {
+            "does not follow"
+        },
         it.scored,
         rounded(it.error_permille, 1),
         rounded(it.reaction_error_permille, 1),
@@ -137,9 +182,18 @@ mod tests {
         let idle = json!({ "milli_calls_s": 0, "bytes_s": 0 });
         let busy_text = "212 calls/s, 12kbps";
         for (mut link, cells) in [
-            (json!({ "declared": declared }), ["10 calls/s, 5Mbps", "-", "-", "declared"]),
-            (json!({ "measured": busy }), ["-", busy_text, "closest", "-"]),
-            (json!({ "measured": idle, "planned": busy }), ["-", "0 calls/s, 0bps", "closest", busy_text]),
+            (
+                json!({ "declared": declared }),
+                ["10 calls/s, 5Mbps", "-", "-", "declared"],
+            ),
+            (
+                json!({ "measured": busy }),
+                ["-", busy_text, "closest", "-"],
+            ),
+            (
+                json!({ "measured": idle, "planned": busy }),
+                ["-", "0 calls/s, 0bps", "closest", busy_text],
+            ),
         ] {
             (link["from"], link["to"]) = (json!("a/b/c"), json!("a/b/d"));
             let link: Link = serde_json::from_value(link).unwrap();
@@ -167,7 +221,10 @@ mod tests {
         assert_eq!(it.row()[..5], it.service.row());
         assert_eq!(
             it.row()[5..],
-            ["cpu 133%, 50 calls/s, saturated", "2 => 4 of 1..8, 190% of target"]
+            [
+                "cpu 133%, 50 calls/s, saturated",
+                "2 => 4 of 1..8, 190% of target"
+            ]
         );
         assert_eq!(
             it.notes(),

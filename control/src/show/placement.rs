@@ -27,7 +27,13 @@ impl Rows for Move {
     }
 
     fn notes(&self) -> Vec<String> {
-        let note = |failure| format!("the move of {} failed at {}: {failure}", self.slot, moment(self.at_ms));
+        let note = |failure| {
+            format!(
+                "the move of {} failed at {}: {failure}",
+                self.slot,
+                moment(self.at_ms)
+            )
+        };
         self.failure.iter().map(note).collect()
     }
 }
@@ -37,7 +43,8 @@ fn names(clusters: &[String]) -> String {
 }
 
 impl Rows for Partition {
-    const HEADER: &'static [&'static str] = &["APPLICATION", "SOURCE", "SIZE", "CLUSTERS", "LABELS"];
+    const HEADER: &'static [&'static str] =
+        &["APPLICATION", "SOURCE", "SIZE", "CLUSTERS", "LABELS"];
     const IS_NAMESPACED: bool = true;
 
     fn row(&self) -> Vec<String> {
@@ -46,7 +53,11 @@ impl Rows for Partition {
             PartitionSource::Named => "named",
             PartitionSource::Derived => "derived",
         };
-        let labels: Vec<_> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let labels: Vec<_> = self
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
         let cell = |text: String| or_dash(Some(text).filter(|it| !it.is_empty()));
         vec![
             self.application.clone(),
@@ -61,10 +72,15 @@ impl Rows for Partition {
         let application = &self.application;
         let mut notes = Vec::new();
         if self.source == PartitionSource::Named && self.clusters.is_empty() {
-            notes.push(format!("no cluster has the labels of the partition of {application}"));
+            notes.push(format!(
+                "no cluster has the labels of the partition of {application}"
+            ));
         }
         if !self.outside.is_empty() {
-            notes.push(format!("{application} also runs outside its partition, in {}", names(&self.outside)));
+            notes.push(format!(
+                "{application} also runs outside its partition, in {}",
+                names(&self.outside)
+            ));
         }
         notes
     }

@@ -49,7 +49,11 @@ fn application(it: &PlannedApplication) -> Vec<String> {
         let slot = change.slot.strip_prefix(&within).unwrap_or(&change.slot);
         lines.push(instance(slot, change));
         let refused = change.refusals.iter().map(|(name, why)| (&**name, &**why));
-        lines.extend(refusals::lines(refused).iter().map(|it| format!("      {it}")));
+        lines.extend(
+            refusals::lines(refused)
+                .iter()
+                .map(|it| format!("      {it}")),
+        );
     }
     lines
 }
@@ -124,10 +128,18 @@ fn summary(plan: &Plan) -> String {
         let all = plan.applications.iter().flat_map(|it| &it.instances);
         all.filter(|it| it.action == action).count()
     };
-    let unchanged: u64 = plan.applications.iter().map(|it| u64::from(it.unchanged)).sum();
+    let unchanged: u64 = plan
+        .applications
+        .iter()
+        .map(|it| u64::from(it.unchanged))
+        .sum();
     format!(
         "{}: {} to start, {} to move, {} to replace, {} to stop, {} pending, {unchanged} unchanged. Nothing was changed.",
-        if plan.is_complete { "Plan" } else { "Incomplete plan" },
+        if plan.is_complete {
+            "Plan"
+        } else {
+            "Incomplete plan"
+        },
         count(InstanceAction::Start),
         count(InstanceAction::Move),
         count(InstanceAction::Replace),
@@ -205,6 +217,9 @@ mod tests {
         assert!(planned(&quiet).contains("the time ran out"));
         quiet.pending = 2;
         let text = planned(&quiet);
-        assert!(text.contains("Incomplete plan") && text.contains("2 pending"), "{text}");
+        assert!(
+            text.contains("Incomplete plan") && text.contains("2 pending"),
+            "{text}"
+        );
     }
 }

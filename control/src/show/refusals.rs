@@ -16,7 +16,11 @@ pub(super) fn lines<'a>(clusters: impl Iterator<Item = (&'a str, &'a [String])>)
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by(|a, b| a.1.cmp(&b.1));
     let line = |(reasons, clusters): &(&[String], Vec<&str>)| {
-        format!("{}: {}", listed(clusters.iter().copied()), reasons.join(", "))
+        format!(
+            "{}: {}",
+            listed(clusters.iter().copied()),
+            reasons.join(", ")
+        )
     };
     let mut lines: Vec<_> = groups.iter().take(MAX_LINES).map(line).collect();
     let hidden: usize = groups.iter().skip(MAX_LINES).map(|it| it.1.len()).sum();

@@ -13,7 +13,18 @@ const PLACES: u32 = 6;
 const CSV_HEADER: &str = "application,from,to,cost_eur,energy_kwh,carbon_kg,\
     staying_put_cost_eur,staying_put_energy_kwh,staying_put_carbon_kg\n";
 const MONTHS: [&str; 12] = [
-    "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december",
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
 ];
 
 fn amounts(it: &Consumption) -> [u64; 3] {
@@ -45,7 +56,9 @@ pub(crate) fn report(report: &Report) -> String {
         let (actual, staying_put) = (amounts(&report.actual), amounts(&report.staying_put));
         let [cost, energy, carbon] =
             [0, 1, 2].map(|n| signed(i128::from(actual[n]) - i128::from(staying_put[n]), PLACES));
-        lines.push(format!("Against staying put: {cost} EUR, {energy} kWh, {carbon} kgCO2e."));
+        lines.push(format!(
+            "Against staying put: {cost} EUR, {energy} kWh, {carbon} kgCO2e."
+        ));
     }
     lines.extend(report_gaps(report));
     lines.join("\n")
@@ -65,7 +78,11 @@ pub(crate) fn report_csv(report: &Report) -> String {
     for it in &report.applications {
         let figures = [amounts(&it.actual), amounts(&it.staying_put)].concat();
         let figures: Vec<_> = figures.into_iter().map(|it| exact(it, PLACES)).collect();
-        text += &format!("{},{from},{to},{}\n", text_cell(&it.name), figures.join(","));
+        text += &format!(
+            "{},{from},{to},{}\n",
+            text_cell(&it.name),
+            figures.join(",")
+        );
     }
     text
 }
@@ -95,7 +112,10 @@ mod tests {
             energy_mwh,
             carbon_mg,
         };
-        let (actual, staying_put) = (used(1_234_567, 60_000, 8_520), used(1_000_000, 60_000, 10_620));
+        let (actual, staying_put) = (
+            used(1_234_567, 60_000, 8_520),
+            used(1_000_000, 60_000, 10_620),
+        );
         let until = |to_ms| Period { from_ms: 0, to_ms };
         Report {
             period: until(86_400_000),
@@ -116,9 +136,20 @@ mod tests {
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "1970-01-01 00:00:00 to 1970-01-02 00:00:00 UTC");
         let row: Vec<_> = lines[2].split_whitespace().collect();
-        assert_eq!(row, ["shop/one", "1.2346", "1.0000", "0.0600", "0.0600", "0.0085", "0.0106"]);
-        assert_eq!(lines[4], "Against staying put: +0.235 EUR, 0 kWh, -0.0021 kgCO2e.");
-        assert!(lines[5].ends_with("for 1970-01-01 00:00:00 to 1970-01-01 01:00:00"), "{text}");
+        assert_eq!(
+            row,
+            [
+                "shop/one", "1.2346", "1.0000", "0.0600", "0.0600", "0.0085", "0.0106"
+            ]
+        );
+        assert_eq!(
+            lines[4],
+            "Against staying put: +0.235 EUR, 0 kWh, -0.0021 kgCO2e."
+        );
+        assert!(
+            lines[5].ends_with("for 1970-01-01 00:00:00 to 1970-01-01 01:00:00"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use control_core::placement::{Decision, Footprint, Lost, Parts};
 
-use super::{table::or_dash, units::{eur, exact, rtt}};
+use super::{
+    table::or_dash,
+    units::{eur, exact, rtt},
+};
 
 /// EUR per hour, grams per hour and milliseconds.
 pub(super) fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
@@ -31,7 +34,6 @@ pub(super) fn others(decision: &Decision) -> String {
     });
     lost.collect::<Vec<_>>().join("\n")
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -58,7 +58,9 @@ pub(crate) fn list<T: Rows>(list: &List<T>) -> String {
 
 pub(crate) fn wide_list<T: Rows>(list: &List<T>) -> String {
     let header = [T::HEADER, T::WIDE_HEADER].concat();
-    let mut lines = vec![rows_with(&list.items, &header, |it| [it.row(), it.wide_row()].concat())];
+    let mut lines = vec![rows_with(&list.items, &header, |it| {
+        [it.row(), it.wide_row()].concat()
+    })];
     lines.extend(T::wide_notes(&list.items));
     with_caveats(lines.join("\n"), list)
 }

@@ -21,11 +21,11 @@ pub(crate) fn moment(ms: u64) -> String {
 /// A time in its two largest units, as in `1 h 5 min`.
 pub(super) fn span(ms: u64) -> String {
     let seconds = ms.div_ceil(1_000);
-    let two = |(large, large_s): (&str, u64), (small, small_s): (&str, u64)| {
-        match seconds % large_s / small_s {
-            0 => format!("{} {large}", seconds / large_s),
-            rest => format!("{} {large} {rest} {small}", seconds / large_s),
-        }
+    let two = |(large, large_s): (&str, u64), (small, small_s): (&str, u64)| match seconds % large_s
+        / small_s
+    {
+        0 => format!("{} {large}", seconds / large_s),
+        rest => format!("{} {large} {rest} {small}", seconds / large_s),
     };
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -52,7 +52,10 @@ pub(super) fn rounded(value: impl Into<i128>, places: u32) -> String {
     let digits = value.unsigned_abs().checked_ilog10().map_or(0, |it| it + 1);
     let dropped = digits.saturating_sub(DIGITS).min(places);
     let step = 10_i128.pow(dropped);
-    let text = exact((value + value.signum() * (step / 2)) / step, places - dropped);
+    let text = exact(
+        (value + value.signum() * (step / 2)) / step,
+        places - dropped,
+    );
     match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text,
@@ -129,7 +132,10 @@ mod tests {
         ] {
             assert_eq!(rounded(value, places), text);
         }
-        assert_eq!([1_500, 0, -1_500].map(|it| signed(it, 3)), ["+1.5", "0", "-1.5"]);
+        assert_eq!(
+            [1_500, 0, -1_500].map(|it| signed(it, 3)),
+            ["+1.5", "0", "-1.5"]
+        );
     }
 
     #[test]

@@ -190,7 +190,8 @@ pub(super) fn scripted_cluster(
             .ok_or(level.to_string())
     });
     cert(leads.dir.path(), "agent", cluster);
-    let credentials = Credentials::load(&leads.dir.path().join(format!("agent-{cluster}"))).unwrap();
+    let credentials =
+        Credentials::load(&leads.dir.path().join(format!("agent-{cluster}"))).unwrap();
     let lead = leads.addresses[0];
     let runtime = Runtime::new().unwrap();
     runtime.spawn(async move {
@@ -198,7 +199,13 @@ pub(super) fn scripted_cluster(
         loop {
             // A new leader ends the stream.
             let channel = weft_lead::dial::dial(&credentials, lead, |_| true).unwrap();
-            let ended = follow(LeadDoorClient::new(channel), (cluster, &facts), &mut session, &mut report).await;
+            let ended = follow(
+                LeadDoorClient::new(channel),
+                (cluster, &facts),
+                &mut session,
+                &mut report,
+            )
+            .await;
             println!("the agent's stream ended: {ended:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

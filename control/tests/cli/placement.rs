@@ -68,7 +68,10 @@ impl Mesh {
         let lead = self.leads.addresses[0];
         let command = format!("{command} --lead {lead} --credentials user-ann");
         eventually(|| {
-            let output = weft(self.leads.dir.path(), &command.split(' ').collect::<Vec<_>>());
+            let output = weft(
+                self.leads.dir.path(),
+                &command.split(' ').collect::<Vec<_>>(),
+            );
             let shown = text(&output.stdout) + text(&output.stderr).as_str();
             let shown = shown.split_whitespace().collect::<Vec<_>>().join(" ");
             match output.status.code() == Some(code) && parts.iter().all(|it| shown.contains(it)) {
@@ -84,26 +87,57 @@ fn a_plan_follows_its_assumptions_changes_nothing_and_exits_with_3_if_something_
     let mesh = Mesh::start();
     mesh.goal("one", "");
     mesh.goal("two", "");
-    let created = ["+ shop/one would be created", "web#0 starts in edge", "EUR/h 0 0.005 +0.005"];
+    let created = [
+        "+ shop/one would be created",
+        "web#0 starts in edge",
+        "EUR/h 0 0.005 +0.005",
+    ];
     mesh.shows("plan -f one.yaml", 0, &created);
-    mesh.shows("plan -f one.yaml -f two.yaml", 0, &["+ shop/two", "Plan: 2 to start"]);
+    mesh.shows(
+        "plan -f one.yaml -f two.yaml",
+        0,
+        &["+ shop/two", "Plan: 2 to start"],
+    );
     for assumption in ["--set edge.carbon=900", "--weights energy=0", "--lose edge"] {
-        mesh.shows(&format!("plan -f one.yaml {assumption}"), 0, &["web#0 starts in cloud"]);
+        mesh.shows(
+            &format!("plan -f one.yaml {assumption}"),
+            0,
+            &["web#0 starts in cloud"],
+        );
     }
-    assert_eq!(mesh.leads.answer(&["get", "applications"])["items"], json!([]));
+    assert_eq!(
+        mesh.leads.answer(&["get", "applications"])["items"],
+        json!([])
+    );
 
     mesh.leads.answer(&["apply", "-f", "one.yaml", "--wait"]);
     mesh.shows("plan -f one.yaml", 0, &["No changes"]);
     mesh.shows("plan --lose edge", 0, &["web#0 moves from edge to cloud"]);
-    mesh.goal("one", "    - { name: big, command: [big], requests: { cpu: 64 } }\n");
-    let pending = ["~ shop/one", "+ services.big", "big#0 stays pending", "cpu", "error: 1 instance would stay pending"];
+    mesh.goal(
+        "one",
+        "    - { name: big, command: [big], requests: { cpu: 64 } }\n",
+    );
+    let pending = [
+        "~ shop/one",
+        "+ services.big",
+        "big#0 stays pending",
+        "cpu",
+        "error: 1 instance would stay pending",
+    ];
     mesh.shows("plan -f one.yaml", 3, &pending);
     mesh.shows("plan -f one.yaml -o json", 3, &[r#""pending": 1"#]);
     let bindings = mesh.leads.answer(&["get", "bindings"])["items"].take();
-    assert_eq!((&bindings[0]["cluster"], bindings.get(1)), (&json!("edge"), None));
+    assert_eq!(
+        (&bindings[0]["cluster"], bindings.get(1)),
+        (&json!("edge"), None)
+    );
 
     mesh.goal("two", "      replicas: many\n");
-    mesh.shows("plan -f one.yaml -f two.yaml", 1, &["two.yaml cannot be planned: line 10:"]);
+    mesh.shows(
+        "plan -f one.yaml -f two.yaml",
+        1,
+        &["two.yaml cannot be planned: line 10:"],
+    );
     mesh.shows("plan --lose egde", 1, &["egde"]);
     mesh.shows("plan --set edge.carbon=much", 1, &["much"]);
     mesh.shows("plan --set edge.carbon", 2, &["--set"]);
@@ -112,7 +146,10 @@ fn a_plan_follows_its_assumptions_changes_nothing_and_exits_with_3_if_something_
 #[test]
 fn explain_and_history_give_reasons_in_real_units() {
     let mesh = Mesh::start();
-    mesh.goal("one", "    - { name: bad, command: [bad], requests: { cpu: 100m } }\n");
+    mesh.goal(
+        "one",
+        "    - { name: bad, command: [bad], requests: { cpu: 100m } }\n",
+    );
     mesh.leads.answer(&["apply", "-f", "one.yaml"]);
     let sentences = [
         "shop/one/web#0 is bound to edge There it takes 0.005 EUR/h, 0.02 gCO2e/h and 1 W.",
@@ -120,9 +157,20 @@ fn explain_and_history_give_reasons_in_real_units() {
         "the carbon intensity in edge rose from 20 to",
     ];
     let shown = mesh.shows("explain shop/one/web", 0, &sentences);
-    assert!(!shown.contains("score") && !shown.contains("too old"), "{shown}");
-    mesh.shows("explain shop/one/web -o wide", 0, &["decided for edge at score"]);
-    let whole = ["shop/one has 2 placed instances in cloud, edge", "bad#0 is bound to cloud", r"no\u{1b}[2J"];
+    assert!(
+        !shown.contains("score") && !shown.contains("too old"),
+        "{shown}"
+    );
+    mesh.shows(
+        "explain shop/one/web -o wide",
+        0,
+        &["decided for edge at score"],
+    );
+    let whole = [
+        "shop/one has 2 placed instances in cloud, edge",
+        "bad#0 is bound to cloud",
+        r"no\u{1b}[2J",
+    ];
     mesh.shows("explain shop/one", 0, &whole);
 
     let moved = "shop/one/bad#0 edge cloud its cluster refused it";
@@ -140,7 +188,11 @@ fn the_lists_and_the_report_show_declared_figures_until_there_are_measured_ones(
   links: [{ from: web, to: db, rate: 25 }]\n";
     mesh.goal("one", more);
     mesh.leads.answer(&["apply", "-f", "one.yaml"]);
-    mesh.shows("get links", 0, &["shop/one/web shop/one/db 25 calls/s - - declared"]);
+    mesh.shows(
+        "get links",
+        0,
+        &["shop/one/web shop/one/db 25 calls/s - - declared"],
+    );
     mesh.shows("get links -n bank", 0, &["nothing there"]);
     mesh.shows("get links --watch", 1, &["leave --watch out"]);
     mesh.shows("get partitions", 0, &["shop/one mesh"]);
@@ -148,7 +200,15 @@ fn the_lists_and_the_report_show_declared_figures_until_there_are_measured_ones(
     let figures = "100% 0.05 EUR/h (declared) 10 W (declared) 20 g/kWh (declared)";
     mesh.shows("get clusters -o wide", 0, &[figures]);
 
-    mesh.shows("report --last 2h -o csv", 0, &["application,from,to,cost_eur,"]);
+    mesh.shows(
+        "report --last 2h -o csv",
+        0,
+        &["application,from,to,cost_eur,"],
+    );
     mesh.shows("report", 0, &["UTC", "the leads have no data"]);
-    mesh.shows("report --from 2026-03-02 --to 2026-03-01", 1, &["is not before --to"]);
+    mesh.shows(
+        "report --from 2026-03-02 --to 2026-03-01",
+        1,
+        &["is not before --to"],
+    );
 }

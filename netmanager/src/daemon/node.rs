@@ -22,7 +22,9 @@ use super::{
 };
 use crate::{
     attachments::{AttachError, Attachments},
-    datapath::{BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts},
+    datapath::{
+        BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts,
+    },
     follow::{Outbox, chain},
     guard,
     install::Chainer,

@@ -46,7 +46,9 @@ impl TrafficCounts {
         };
         self.map
             .iter()
-            .map(|entry| entry.map(|(key, each)| (key.0, each.iter().fold(Traffic::default(), add))))
+            .map(|entry| {
+                entry.map(|(key, each)| (key.0, each.iter().fold(Traffic::default(), add)))
+            })
             .collect::<Result<_, MapError>>()
             .map_err(|source| map_error(TRAFFIC, "be read", source))
     }

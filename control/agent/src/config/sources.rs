@@ -159,7 +159,10 @@ impl SourceConfig {
 
     fn problem(&self, figure: Figure) -> Option<(&'static str, String)> {
         let is_zone = |zone: &str| {
-            (1..=32).contains(&zone.len()) && zone.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
+            (1..=32).contains(&zone.len())
+                && zone
+                    .bytes()
+                    .all(|it| it.is_ascii_alphanumeric() || it == b'-')
         };
         Some(match self {
             Self::Kepler(KeplerConfig { cpus: 0, .. }) => (
@@ -168,19 +171,29 @@ impl SourceConfig {
             ),
             Self::ElectricityMaps(it) if !is_zone(&it.zone) => (
                 "zone",
-                format!("{:?} is not a zone: write it as in DE or US-CAL-CISO", it.zone),
+                format!(
+                    "{:?} is not a zone: write it as in DE or US-CAL-CISO",
+                    it.zone
+                ),
             ),
             Self::ElectricityMaps(it) if !it.url.is_tls && !it.url.is_loopback() => (
                 "url",
                 format!("{} would get the token in clear text: use https", it.url),
             ),
-            Self::ElectricityMaps(it) if it.included_eur_mwh != 0 && figure != Figure::CpuPrice => (
-                "included_eur_mwh",
-                format!("{} has no effect here: move it to {}", it.included_eur_mwh, Figure::CpuPrice),
-            ),
-            Self::GreatBritain(GreatBritainConfig { region: Some(region), .. })
-                if !(1..=LAST_REGION).contains(region) =>
-            {
+            Self::ElectricityMaps(it) if it.included_eur_mwh != 0 && figure != Figure::CpuPrice => {
+                (
+                    "included_eur_mwh",
+                    format!(
+                        "{} has no effect here: move it to {}",
+                        it.included_eur_mwh,
+                        Figure::CpuPrice
+                    ),
+                )
+            }
+            Self::GreatBritain(GreatBritainConfig {
+                region: Some(region),
+                ..
+            }) if !(1..=LAST_REGION).contains(region) => {
                 let way_out = format!("use 1 to {LAST_REGION}, or leave it out for the whole grid");
                 ("region", format!("{region} is not a region: {way_out}"))
             }
@@ -213,7 +226,9 @@ mod tests {
     #[test]
     fn the_examples_of_the_page_parse_and_show_every_source() {
         let page = include_str!("../../../../docs/telemetry.md");
-        let blocks = page.split("```yaml\n").filter(|it| it.starts_with("sources:"));
+        let blocks = page
+            .split("```yaml\n")
+            .filter(|it| it.starts_with("sources:"));
         let mut names = Vec::new();
         for block in blocks {
             let config = parse(block.split_once("```").unwrap().0).unwrap();
@@ -226,15 +241,44 @@ mod tests {
 
     #[test]
     fn a_wrong_source_is_refused_with_field_value_and_way_out() {
-        let maps = |rest| format!("carbon_g_kwh: {{ electricity_maps: {{ token_file: /t, {rest} }} }}");
+        let maps =
+            |rest| format!("carbon_g_kwh: {{ electricity_maps: {{ token_file: /t, {rest} }} }}");
         let cases: [(String, _, _); 7] = [
-            ("carbon_g_kwh: { rapl: {} }".into(), "carbon_g_kwh: rapl", "use electricity_maps"),
-            ("carbon_g_kwh: { great_britain: { region: 18 } }".into(), "great_britain.region: 18", "1 to 17"),
-            ("cpu_power_mw: { kepler: { url: \"http://k/metrics\", cpus: 0 } }".into(), "kepler.cpus: 0", "nproc"),
-            ("cpu_power_mw: { file: { path: /f, max_age: 0s } }".into(), "\"0s\" makes", "such as 2h"),
-            (maps("zone: \"D E\""), "electricity_maps.zone: \"D E\"", "US-CAL-CISO"),
-            (maps("zone: DE, url: \"http://example.com\""), "url: http://example.com", "use https"),
-            (maps("zone: DE, included_eur_mwh: 90"), "included_eur_mwh: 90", "cpu_price_ueur_h"),
+            (
+                "carbon_g_kwh: { rapl: {} }".into(),
+                "carbon_g_kwh: rapl",
+                "use electricity_maps",
+            ),
+            (
+                "carbon_g_kwh: { great_britain: { region: 18 } }".into(),
+                "great_britain.region: 18",
+                "1 to 17",
+            ),
+            (
+                "cpu_power_mw: { kepler: { url: \"http://k/metrics\", cpus: 0 } }".into(),
+                "kepler.cpus: 0",
+                "nproc",
+            ),
+            (
+                "cpu_power_mw: { file: { path: /f, max_age: 0s } }".into(),
+                "\"0s\" makes",
+                "such as 2h",
+            ),
+            (
+                maps("zone: \"D E\""),
+                "electricity_maps.zone: \"D E\"",
+                "US-CAL-CISO",
+            ),
+            (
+                maps("zone: DE, url: \"http://example.com\""),
+                "url: http://example.com",
+                "use https",
+            ),
+            (
+                maps("zone: DE, included_eur_mwh: 90"),
+                "included_eur_mwh: 90",
+                "cpu_price_ueur_h",
+            ),
         ];
         for (source, what, way_out) in cases {
             let error = parse(&format!("sources: {{ {source} }}")).unwrap_err();

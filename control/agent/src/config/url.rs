@@ -32,7 +32,8 @@ impl FromStr for Url {
         if text.contains(['@', '?', '#']) {
             return Err("the URL has a user, a query or a fragment: leave them out".to_owned());
         }
-        let form = || format!("{text:?} is not a URL: write it as in https://example.com:8443/path");
+        let form =
+            || format!("{text:?} is not a URL: write it as in https://example.com:8443/path");
         let uri: Uri = text.parse().map_err(|_| form())?;
         let (is_tls, port) = match uri.scheme_str() {
             Some("https") => (true, 443),
@@ -76,7 +77,11 @@ mod tests {
     fn a_url_has_the_port_of_its_scheme_unless_it_names_one() {
         for (text, target, path) in [
             ("https://example.com/", "example.com:443", ""),
-            ("http://kepler.kepler.svc:28282/metrics", "kepler.kepler.svc:28282", "/metrics"),
+            (
+                "http://kepler.kepler.svc:28282/metrics",
+                "kepler.kepler.svc:28282",
+                "/metrics",
+            ),
             ("http://[::1]/a/", "[::1]:80", "/a"),
         ] {
             let url: Url = text.parse().unwrap();

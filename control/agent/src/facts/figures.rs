@@ -58,7 +58,10 @@ impl Figures {
             standing: Standing::Pending,
         };
         let mut figures = Self {
-            sources: config.each().map(|(figure, it)| (figure, source(it))).collect(),
+            sources: config
+                .each()
+                .map(|(figure, it)| (figure, source(it)))
+                .collect(),
             published: declared.clone(),
             declared,
             published_ms: 0,
@@ -81,7 +84,9 @@ impl Figures {
     /// Takes the result of a poll. After a failure, the last reading holds until it is stale.
     pub(super) fn take(&mut self, figure: Figure, polled: Polled, now_ms: u64) {
         if let Some(source) = self.sources.get_mut(&figure) {
-            if let (Err(reason), None, Standing::Followed) = (&polled, &source.error, source.standing) {
+            if let (Err(reason), None, Standing::Followed) =
+                (&polled, &source.error, source.standing)
+            {
                 let source = source.config.name();
                 tracing::warn!(%figure, source, reason, "a poll failed; the last reading holds until it is stale");
             }
@@ -105,7 +110,10 @@ impl Figures {
                 Err((standing, problem)) => (*standing, Some(bounded(problem))),
             };
             if let Ok(Some(value)) = judged {
-                let (last, new) = (self.published.figure(figure), source.figure(figure, value, &facts));
+                let (last, new) = (
+                    self.published.figure(figure),
+                    source.figure(figure, value, &facts),
+                );
                 let is_held = source.standing == Standing::Followed && holds(figure, last, new);
                 facts.set_figure(figure, if is_held { last } else { new });
             }
@@ -114,7 +122,9 @@ impl Figures {
                 (source.standing, has_new_standing) = (standing, true);
                 let value = facts.figure(figure);
                 match &problem {
-                    Some(problem) => tracing::warn!(%figure, source = name, value, problem, "using the declared figure"),
+                    Some(problem) => {
+                        tracing::warn!(%figure, source = name, value, problem, "using the declared figure")
+                    }
                     None if standing == Standing::Followed => {
                         tracing::info!(%figure, source = name, value, "following a source");
                     }
@@ -129,7 +139,8 @@ impl Figures {
             facts.sources.insert(figure, status);
         }
         let is_first = self.published.sources.len() != facts.sources.len();
-        let is_due = now_ms.abs_diff(self.published_ms) >= REFRESH_INTERVAL_MS && facts != self.published;
+        let is_due =
+            now_ms.abs_diff(self.published_ms) >= REFRESH_INTERVAL_MS && facts != self.published;
         if is_first || is_due || has_new_standing || !facts.decides_like(&self.published) {
             (self.published, self.published_ms) = (facts, now_ms);
         }
@@ -147,9 +158,14 @@ impl Source {
         };
         let (time, max_age) = (format_time(at_ms), self.max_age());
         if Duration::from_millis(now_ms.saturating_sub(at_ms)) > max_age {
-            let cause = self.error.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+            let cause = self
+                .error
+                .as_ref()
+                .map(|it| format!("; {it}"))
+                .unwrap_or_default();
             let minutes = max_age.as_secs() / 60;
-            let problem = format!("stale: the last reading is of {time}, more than {minutes} min ago{cause}");
+            let problem =
+                format!("stale: the last reading is of {time}, more than {minutes} min ago{cause}");
             return Err((Standing::Stale, problem));
         }
         let (limits, unit) = self.limits(figure);
@@ -157,8 +173,16 @@ impl Source {
         let why = if at_ms > now_ms + MAX_SKEW_MS {
             format!("the reading is of {time}, which is in the future: check the clocks")
         } else if !limits.contains(&value) {
-            format!("{value} {unit} is not between {} and {}", limits.start(), limits.end())
-        } else if is_price && matches!(self.config, SourceConfig::File(_)) && value > 0.0 && value < 1.0 {
+            format!(
+                "{value} {unit} is not between {} and {}",
+                limits.start(),
+                limits.end()
+            )
+        } else if is_price
+            && matches!(self.config, SourceConfig::File(_))
+            && value > 0.0
+            && value < 1.0
+        {
             format!("{value} {unit} looks like a price in EUR: multiply it by 1000000")
         } else {
             return Ok(Some(value));
@@ -180,7 +204,9 @@ impl Source {
         let is_maps = matches!(self.config, SourceConfig::ElectricityMaps(_));
         match figure {
             Figure::CpuPrice if is_maps => (-1000.0..=10_000.0, "EUR/MWh"),
-            Figure::CpuPrice | Figure::MemoryPrice | Figure::EgressPrice => (0.0..=1e8, "micro-EUR"),
+            Figure::CpuPrice | Figure::MemoryPrice | Figure::EgressPrice => {
+                (0.0..=1e8, "micro-EUR")
+            }
             Figure::Power => (50.0..=100_000.0, "mW"),
             // No plant is free of emissions over its life cycle. Great Britain counts direct ones, and does reach 0.
             Figure::Carbon if is_maps => (1.0..=2000.0, "g/kWh"),
@@ -194,7 +220,8 @@ impl Source {
             SourceConfig::ElectricityMaps(config) if figure == Figure::CpuPrice => {
                 let surcharge_eur_mwh = value - f64::from(config.included_eur_mwh);
                 // An hour of 1 mW at 1 EUR/MWh costs a thousandth of a micro-EUR.
-                facts.cpu_price_ueur_h as f64 + facts.cpu_power_mw as f64 * surcharge_eur_mwh / 1000.0
+                facts.cpu_price_ueur_h as f64
+                    + facts.cpu_power_mw as f64 * surcharge_eur_mwh / 1000.0
             }
             _ => value,
         };

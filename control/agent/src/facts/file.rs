@@ -17,22 +17,30 @@ pub(super) async fn read(path: &Path, figure: Figure) -> Result<Reading, String>
     let unreadable = |error: std::io::Error| format!("failed to read {name}: {error}");
     let metadata = tokio::fs::metadata(path).await.map_err(unreadable)?;
     if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-        return Err(format!("{name} is not a regular file of at most {MAX_FILE_BYTES} bytes"));
+        return Err(format!(
+            "{name} is not a regular file of at most {MAX_FILE_BYTES} bytes"
+        ));
     }
     let bytes = tokio::fs::read(path).await.map_err(unreadable)?;
     // The parser's message is dropped: it quotes the file, which by mistake may be that of a token.
     let text = yaml::decode(&bytes).ok();
     let fields = text.and_then(|text| yaml::document::<BTreeMap<String, Numeral>>(&text).ok());
     let way_out = format!("write a line such as `{figure}: 212.5`, without a unit");
-    let fields = fields.ok_or_else(|| format!("{name} does not map names to numbers: {way_out}"))?;
-    let value = fields.get(figure.as_str()).and_then(|it| it.0.parse::<f64>().ok());
+    let fields =
+        fields.ok_or_else(|| format!("{name} does not map names to numbers: {way_out}"))?;
+    let value = fields
+        .get(figure.as_str())
+        .and_then(|it| it.0.parse::<f64>().ok());
     let value = value.ok_or_else(|| format!("{name} has no number for {figure}: {way_out}"))?;
     let at_ms = match fields.get("time") {
-        Some(Numeral(time)) => parse_time(time)
-            .ok_or_else(|| format!("{name} has an invalid time: write it as in 2027-01-15T08:00:00Z"))?,
+        Some(Numeral(time)) => parse_time(time).ok_or_else(|| {
+            format!("{name} has an invalid time: write it as in 2027-01-15T08:00:00Z")
+        })?,
         None => {
             let modified = metadata.modified().map_err(unreadable)?;
-            modified.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_millis() as u64)
+            modified
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |it| it.as_millis() as u64)
         }
     };
     Ok(Reading { value, at_ms })
@@ -56,10 +64,22 @@ mod tests {
     async fn a_reading_is_of_the_files_own_time_or_else_of_its_modification() {
         for (content, at_ms) in [
             ("carbon_g_kwh: 212.5\ncpu_power_mw: 9000", 1_000_000),
-            ("time: 2027-01-15T08:00:00Z\ncarbon_g_kwh: 212.5", 1_800_000_000_000),
-            (r#"{"carbon_g_kwh": 212.5, "time": "2027-01-15T08:00Z"}"#, 1_800_000_000_000),
+            (
+                "time: 2027-01-15T08:00:00Z\ncarbon_g_kwh: 212.5",
+                1_800_000_000_000,
+            ),
+            (
+                r#"{"carbon_g_kwh": 212.5, "time": "2027-01-15T08:00Z"}"#,
+                1_800_000_000_000,
+            ),
         ] {
-            assert_eq!(carbon(content).await, Ok(Reading { value: 212.5, at_ms }));
+            assert_eq!(
+                carbon(content).await,
+                Ok(Reading {
+                    value: 212.5,
+                    at_ms
+                })
+            );
         }
     }
 
@@ -73,7 +93,10 @@ mod tests {
             (&*"MARKER".repeat(20_000), "at most 65536 bytes"),
         ] {
             let error = carbon(content).await.unwrap_err();
-            assert!(error.contains(problem) && !error.contains("MARKER"), "{error}");
+            assert!(
+                error.contains(problem) && !error.contains("MARKER"),
+                "{error}"
+            );
         }
     }
 }

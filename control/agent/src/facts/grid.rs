@@ -14,7 +14,10 @@ use crate::config::{ElectricityMapsConfig, GreatBritainConfig};
 const HOUR_MS: u64 = 3_600_000;
 
 /// The carbon intensity of a zone of Electricity Maps, over the life cycle of its plants.
-pub(super) async fn zone_carbon(client: &HttpClient, config: &ElectricityMapsConfig) -> Result<Reading, String> {
+pub(super) async fn zone_carbon(
+    client: &HttpClient,
+    config: &ElectricityMapsConfig,
+) -> Result<Reading, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Latest {
@@ -49,15 +52,26 @@ pub(super) async fn zone_price(
     }
 
     let hour_ms = now_ms - now_ms % HOUR_MS;
-    let (start, end) = (format_time(hour_ms.saturating_sub(2 * HOUR_MS)), format_time(hour_ms + HOUR_MS));
+    let (start, end) = (
+        format_time(hour_ms.saturating_sub(2 * HOUR_MS)),
+        format_time(hour_ms + HOUR_MS),
+    );
     let path = format!("/v4/price-day-ahead/actual?start={start}&end={end}");
     let prices: Prices = ask_zone(client, config, &path).await?;
     check_zone(config, prices.zone.as_ref().unwrap_or(&config.zone))?;
     if prices.data.iter().any(|it| it.unit != "EUR/MWh") {
-        return Err(format!("zone {} has no prices in EUR/MWh: convert them into a file", config.zone));
+        return Err(format!(
+            "zone {} has no prices in EUR/MWh: convert them into a file",
+            config.zone
+        ));
     }
-    let readings = prices.data.iter().filter_map(|it| reading(it.value, &it.datetime).ok());
-    let current = readings.filter(|it| it.at_ms <= now_ms).max_by_key(|it| it.at_ms);
+    let readings = prices
+        .data
+        .iter()
+        .filter_map(|it| reading(it.value, &it.datetime).ok());
+    let current = readings
+        .filter(|it| it.at_ms <= now_ms)
+        .max_by_key(|it| it.at_ms);
     current.ok_or_else(|| format!("zone {} has no price for this hour", config.zone))
 }
 
@@ -75,7 +89,10 @@ async fn ask_zone<T: DeserializeOwned>(
 fn check_zone(config: &ElectricityMapsConfig, answered: &str) -> Result<(), String> {
     match answered.eq_ignore_ascii_case(&config.zone) {
         true => Ok(()),
-        false => Err(format!("the answer is for another zone than {}: check its spelling", config.zone)),
+        false => Err(format!(
+            "the answer is for another zone than {}: check its spelling",
+            config.zone
+        )),
     }
 }
 
@@ -83,14 +100,24 @@ fn check_zone(config: &ElectricityMapsConfig, answered: &str) -> Result<(), Stri
 async fn token(file: &Path) -> Result<HeaderValue, String> {
     let text = tokio::fs::read_to_string(file).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
-    let token = HeaderValue::from_str(text.trim()).ok().filter(|it| !it.is_empty());
-    let mut token = token.ok_or_else(|| format!("{} holds no token: write it there, on one line", file.display()))?;
+    let token = HeaderValue::from_str(text.trim())
+        .ok()
+        .filter(|it| !it.is_empty());
+    let mut token = token.ok_or_else(|| {
+        format!(
+            "{} holds no token: write it there, on one line",
+            file.display()
+        )
+    })?;
     token.set_sensitive(true);
     Ok(token)
 }
 
 /// Great Britain's carbon intensity in this half-hour: the forecast, until the actual figure is known.
-pub(super) async fn british_carbon(client: &HttpClient, config: &GreatBritainConfig) -> Result<Reading, String> {
+pub(super) async fn british_carbon(
+    client: &HttpClient,
+    config: &GreatBritainConfig,
+) -> Result<Reading, String> {
     #[derive(Deserialize)]
     struct List<T> {
         data: Vec<T>,
@@ -126,7 +153,8 @@ pub(super) async fn british_carbon(client: &HttpClient, config: &GreatBritainCon
 
 /// The parser's own message is dropped, because it quotes the answer.
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|_| "the answer is not the JSON of this API: check url".to_owned())
+    serde_json::from_slice(body)
+        .map_err(|_| "the answer is not the JSON of this API: check url".to_owned())
 }
 
 fn reading(value: Option<f64>, time: &str) -> Result<Reading, String> {

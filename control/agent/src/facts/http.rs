@@ -37,11 +37,19 @@ pub(super) struct HttpClient {
 
 impl HttpClient {
     /// The body at `url` followed by `rest`. `token` is sent as Electricity Maps takes it. Only HTTPS uses the proxy.
-    pub(super) async fn get(&self, url: &Url, rest: &str, token: Option<HeaderValue>) -> Result<Bytes, String> {
+    pub(super) async fn get(
+        &self,
+        url: &Url,
+        rest: &str,
+        token: Option<HeaderValue>,
+    ) -> Result<Bytes, String> {
         let path = format!("{}{rest}", url.path);
         let mut request = Request::get(if path.is_empty() { "/" } else { path.as_str() })
             .header(header::HOST, url.authority.as_str())
-            .header(header::USER_AGENT, concat!("weft/", env!("CARGO_PKG_VERSION")));
+            .header(
+                header::USER_AGENT,
+                concat!("weft/", env!("CARGO_PKG_VERSION")),
+            );
         if let Some(token) = token {
             request = request.header("auth-token", token);
         }
@@ -49,7 +57,11 @@ impl HttpClient {
         let request = request.map_err(|error| format!("failed to get {url}: {error}"))?;
         let answer = timeout(REQUEST_TIMEOUT, self.send(url, request)).await;
         answer
-            .unwrap_or_else(|_| Err(io::Error::other(format!("no answer within {REQUEST_TIMEOUT:?}"))))
+            .unwrap_or_else(|_| {
+                Err(io::Error::other(format!(
+                    "no answer within {REQUEST_TIMEOUT:?}"
+                )))
+            })
             .map_err(|error| format!("failed to get {url}: {}", chain(&error)))
     }
 
@@ -78,7 +90,9 @@ fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     let authorities = match ca_file {
         Some(file) => CertificateDer::pem_file_iter(file)
             .and_then(Iterator::collect)
-            .map_err(|error| io::Error::other(format!("failed to read {}: {error}", file.display())))?,
+            .map_err(|error| {
+                io::Error::other(format!("failed to read {}: {error}", file.display()))
+            })?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
@@ -86,7 +100,9 @@ fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     if known == 0 {
         return Err(io::Error::other(match ca_file {
             Some(file) => format!("{} holds no certificate (PEM)", file.display()),
-            None => "no authority is known: install ca-certificates, or set sources.ca_file".to_owned(),
+            None => {
+                "no authority is known: install ca-certificates, or set sources.ca_file".to_owned()
+            }
         }));
     }
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
@@ -105,7 +121,10 @@ where
     let (mut sender, connection) = handshake.map_err(io::Error::other)?;
     // The connection ends when this drops the sender. Its errors reach the response.
     let response = async move {
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?;
         check(response.status())?;
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         match body.collect().await {

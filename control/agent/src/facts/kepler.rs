@@ -70,7 +70,10 @@ kepler_node_cpu_usage_ratio{node_name="n1"} 0.25
     #[test]
     fn old_federated_and_impossible_metrics_are_refused() {
         for (metrics, problem) in [
-            ("kepler_node_package_joules_total{package=\"0\"} 5".to_owned(), "0.10 or later"),
+            (
+                "kepler_node_package_joules_total{package=\"0\"} 5".to_owned(),
+                "0.10 or later",
+            ),
             (METRICS.repeat(2), "exactly one node"),
             (METRICS.replace("4.5e+01", "NaN"), "impossible"),
             (METRICS.replace("0.25", "25"), "impossible"),

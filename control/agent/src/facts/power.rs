@@ -62,7 +62,9 @@ impl PowerFit {
             }
         }
         if (load_load / self.samples.len() as f64).sqrt() < MIN_SPREAD {
-            return Err("the load has varied too little to show the power of one more vCPU".to_owned());
+            return Err(
+                "the load has varied too little to show the power of one more vCPU".to_owned(),
+            );
         }
         if load_power * load_power < MIN_R_SQUARED * load_load * power_power {
             return Err("the measured power does not follow the load".to_owned());
@@ -76,7 +78,10 @@ mod tests {
     use super::*;
 
     /// The fit of `count` samples, each given as node, load and watts.
-    fn fit(count: usize, sample: impl Fn(u32) -> (&'static str, u32, u32)) -> Result<Option<f64>, String> {
+    fn fit(
+        count: usize,
+        sample: impl Fn(u32) -> (&'static str, u32, u32),
+    ) -> Result<Option<f64>, String> {
         let mut fit = PowerFit::default();
         for (node, load, watts) in (0..count as u32).map(sample) {
             fit.add(Sample {

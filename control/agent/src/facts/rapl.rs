@@ -60,7 +60,11 @@ impl Rapl {
 fn between(last: &Counters, now: &Counters) -> Option<Sample> {
     let used = |(domain, uj): (&PathBuf, &u64)| uj.checked_sub(*last.energy_uj.get(domain)?);
     let used_uj: u64 = now.energy_uj.iter().map(used).sum::<Option<u64>>()?;
-    let all = now.ticks.all.checked_sub(last.ticks.all).filter(|it| *it > 0)?;
+    let all = now
+        .ticks
+        .all
+        .checked_sub(last.ticks.all)
+        .filter(|it| *it > 0)?;
     let busy = now.ticks.busy.checked_sub(last.ticks.busy)?;
     let elapsed_ticks = all as f64 / now.ticks.cpus as f64;
     Some(Sample {
@@ -73,19 +77,27 @@ fn between(last: &Counters, now: &Counters) -> Option<Sample> {
 async fn energy(powercap: &Path) -> Result<BTreeMap<PathBuf, u64>, String> {
     let absent = |why: &str| {
         let path = powercap.display();
-        format!("{path} {why}: most virtual machines and ARM boards have no RAPL; use a file or the declared figure")
+        format!(
+            "{path} {why}: most virtual machines and ARM boards have no RAPL; use a file or the declared figure"
+        )
     };
     let unlisted = |error: io::Error| absent(&format!("cannot be listed ({error})"));
     let mut entries = fs::read_dir(powercap).await.map_err(unlisted)?;
     let mut energy_uj = BTreeMap::new();
     while let Some(entry) = entries.next_entry().await.map_err(unlisted)? {
         // AMD's domains have this prefix too. Those of `intel-rapl-mmio` are duplicates.
-        let is_domain = entry.file_name().to_string_lossy().starts_with("intel-rapl:");
+        let is_domain = entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with("intel-rapl:");
         let domain = entry.path();
         if is_domain && is_counted(read(&domain.join("name")).await?.trim()) {
             let file = domain.join("energy_uj");
             let uj = read(&file).await?.trim().parse::<u64>();
-            energy_uj.insert(domain, uj.map_err(|_| format!("{} holds no number", file.display()))?);
+            energy_uj.insert(
+                domain,
+                uj.map_err(|_| format!("{} holds no number", file.display()))?,
+            );
         }
     }
     match energy_uj.is_empty() {
@@ -106,13 +118,21 @@ async fn read(file: &Path) -> Result<String, String> {
 
 /// The columns are those of proc_stat(5). The two for guests are left out, since `user` and `nice` include them.
 fn ticks(stat: &str) -> Option<Ticks> {
-    let columns = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace();
+    let columns = stat
+        .lines()
+        .next()?
+        .strip_prefix("cpu ")?
+        .split_whitespace();
     let columns: Vec<u64> = columns.map(|it| it.parse().ok()).collect::<Option<_>>()?;
     let [user, nice, system, idle, iowait, irq, softirq, steal, ..] = columns[..] else {
         return None;
     };
     let busy = user + nice + system + irq + softirq;
-    let cpus = stat.lines().skip(1).filter(|it| it.starts_with("cpu")).count();
+    let cpus = stat
+        .lines()
+        .skip(1)
+        .filter(|it| it.starts_with("cpu"))
+        .count();
     (cpus > 0).then_some(Ticks {
         busy,
         all: busy + idle + iowait + steal,
@@ -139,7 +159,11 @@ mod tests {
             let folder = root.join(folder);
             fs::create_dir_all(&folder).unwrap();
             fs::write(folder.join("name"), format!("{name}\n")).unwrap();
-            fs::write(folder.join("energy_uj"), format!("{}\n", joules * 1_000_000)).unwrap();
+            fs::write(
+                folder.join("energy_uj"),
+                format!("{}\n", joules * 1_000_000),
+            )
+            .unwrap();
         }
         let (busy, idle) = (100 * busy_seconds, 100 * (2 * seconds - busy_seconds));
         let stat = format!("cpu  {busy} 0 0 {idle} 0 0 0 0 {busy} 0\ncpu0 1\ncpu1 1\nintr 7\n");
@@ -159,7 +183,11 @@ mod tests {
         ] {
             write_machine(dir.path(), seconds, busy_seconds, joules);
             let sample = rapl.sample().await.unwrap();
-            assert_eq!(sample.map(|it| (it.busy_vcpus, it.watts)), expected, "{seconds}");
+            assert_eq!(
+                sample.map(|it| (it.busy_vcpus, it.watts)),
+                expected,
+                "{seconds}"
+            );
         }
     }
 

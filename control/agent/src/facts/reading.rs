@@ -19,8 +19,12 @@ pub(super) fn parse_time(text: &str) -> Option<u64> {
         let whole = format!("{}:00Z", text.strip_suffix('Z')?);
         OffsetDateTime::parse(&whole, &Rfc3339).ok()
     };
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok().or_else(with_seconds)?;
-    u64::try_from(time.unix_timestamp()).ok().map(|it| it * 1000)
+    let time = OffsetDateTime::parse(text, &Rfc3339)
+        .ok()
+        .or_else(with_seconds)?;
+    u64::try_from(time.unix_timestamp())
+        .ok()
+        .map(|it| it * 1000)
 }
 
 /// RFC 3339 in UTC, to the second.
@@ -38,10 +42,20 @@ mod tests {
     fn a_time_may_lack_seconds_but_not_its_zone() {
         let eight = 1_800_000_000_000;
         assert_eq!(format_time(eight + 999), "2027-01-15T08:00:00Z");
-        for text in ["2027-01-15T08:00:00.000Z", "2027-01-15T08:00Z", "2027-01-15T09:00:00+01:00"] {
+        for text in [
+            "2027-01-15T08:00:00.000Z",
+            "2027-01-15T08:00Z",
+            "2027-01-15T09:00:00+01:00",
+        ] {
             assert_eq!(parse_time(text), Some(eight), "{text}");
         }
-        for text in ["2027-01-15T08:00:00", "2027-01-15", "1969-01-01T00:00Z", "Z", ""] {
+        for text in [
+            "2027-01-15T08:00:00",
+            "2027-01-15",
+            "1969-01-01T00:00Z",
+            "Z",
+            "",
+        ] {
             assert_eq!(parse_time(text), None, "{text}");
         }
     }

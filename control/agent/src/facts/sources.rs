@@ -33,13 +33,18 @@ const FILE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn follow_sources(
     mut declared: watch::Receiver<ClusterFacts>,
     config: SourcesConfig,
-) -> (watch::Receiver<ClusterFacts>, impl Future<Output = ()> + Send) {
+) -> (
+    watch::Receiver<ClusterFacts>,
+    impl Future<Output = ()> + Send,
+) {
     let mut figures = Figures::new(declared.borrow_and_update().clone(), &config);
     let (sender, facts) = watch::channel(figures.facts().clone());
     let client = HttpClient {
         ca_file: config.ca_file.clone(),
     };
-    let pollers = config.each().map(|(figure, source)| Poller::new(figure, source.clone(), client.clone()));
+    let pollers = config
+        .each()
+        .map(|(figure, source)| Poller::new(figure, source.clone(), client.clone()));
     let mut results = stream::select_all(pollers.map(Poller::results));
     let task = async move {
         loop {
@@ -87,11 +92,14 @@ impl Poller {
             SourceConfig::ElectricityMaps(_) | SourceConfig::GreatBritain(_) => GRID_INTERVAL,
             SourceConfig::File(_) => FILE_INTERVAL,
         };
-        let polls = stream::unfold((self, Duration::ZERO), move |(mut poller, pause)| async move {
-            sleep(pause).await;
-            let polled = poller.poll(unix_ms()).await;
-            Some(((poller.figure, polled), (poller, interval)))
-        });
+        let polls = stream::unfold(
+            (self, Duration::ZERO),
+            move |(mut poller, pause)| async move {
+                sleep(pause).await;
+                let polled = poller.poll(unix_ms()).await;
+                Some(((poller.figure, polled), (poller, interval)))
+            },
+        );
         polls.boxed()
     }
 
@@ -99,17 +107,23 @@ impl Poller {
         let client = &self.client;
         let sample = match &self.source {
             SourceConfig::File(it) => return file::read(&it.path, self.figure).await.map(Some),
-            SourceConfig::GreatBritain(it) => return grid::british_carbon(client, it).await.map(Some),
+            SourceConfig::GreatBritain(it) => {
+                return grid::british_carbon(client, it).await.map(Some);
+            }
             SourceConfig::ElectricityMaps(it) if self.figure == Figure::Carbon => {
                 return grid::zone_carbon(client, it).await.map(Some);
             }
-            SourceConfig::ElectricityMaps(it) => return grid::zone_price(client, it, now_ms).await.map(Some),
+            SourceConfig::ElectricityMaps(it) => {
+                return grid::zone_price(client, it, now_ms).await.map(Some);
+            }
             SourceConfig::Kepler(it) => {
                 let metrics = client.get(&it.url, "", None).await?;
                 Some(kepler::sample(&String::from_utf8_lossy(&metrics), it.cpus)?)
             }
             SourceConfig::Rapl(it) => {
-                let rapl = self.rapl.get_or_insert_with(|| Rapl::new(it.path.clone(), "/proc/stat".into()));
+                let rapl = self
+                    .rapl
+                    .get_or_insert_with(|| Rapl::new(it.path.clone(), "/proc/stat".into()));
                 rapl.sample().await?
             }
         };
@@ -118,7 +132,10 @@ impl Poller {
         };
         self.fit.add(sample);
         let marginal_mw = self.fit.marginal_mw()?;
-        Ok(marginal_mw.map(|value| Reading { value, at_ms: now_ms }))
+        Ok(marginal_mw.map(|value| Reading {
+            value,
+            at_ms: now_ms,
+        }))
     }
 }
 

@@ -26,13 +26,15 @@ fn rate(calls_s: u64) -> Rate {
 
 /// Traffic of (endpoint, service number, policy, calls per second).
 fn traffic(rows: &[(u32, u32, &str, u64)]) -> NodeTraffic {
-    let callers = rows.iter().map(|&(endpoint, service, name, calls_s)| CallerTraffic {
-        endpoint,
-        service,
-        policy: policy(name),
-        milli_calls_s: rate(calls_s).milli_calls_s,
-        bytes_s: rate(calls_s).bytes_s,
-    });
+    let callers = rows
+        .iter()
+        .map(|&(endpoint, service, name, calls_s)| CallerTraffic {
+            endpoint,
+            service,
+            policy: policy(name),
+            milli_calls_s: rate(calls_s).milli_calls_s,
+            bytes_s: rate(calls_s).bytes_s,
+        });
     NodeTraffic {
         callers: callers.collect(),
         is_partial: false,
@@ -153,7 +155,10 @@ fn a_silent_nodes_rates_are_dropped_and_it_is_missed_only_while_its_instances_ma
     let silent = node(Some(traffic(&[(2, 5, "closest", 10)])), start);
     for (after, counts_traffic) in [(SILENCE, false), (SILENCE + DETACHED_GRACE, true)] {
         let usage = usage_of([silent.clone()], start + after);
-        assert_eq!((usage.links.len(), usage.counts_traffic), (0, counts_traffic));
+        assert_eq!(
+            (usage.links.len(), usage.counts_traffic),
+            (0, counts_traffic)
+        );
     }
     let unused = Node::new(Requests::default(), LastNodeState::default(), start);
     assert!(usage_of([unused], start).counts_traffic);

@@ -62,7 +62,10 @@ async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
     let (link, instance) = (&usage.links[0], &usage.instances[0]);
     assert_eq!(link.from.to_string(), id(1).service);
     assert_eq!(link.to.to_string(), CALLEE);
-    assert_eq!((link.policy, link.rate.milli_calls_s), (calls.policy, 100_000));
+    assert_eq!(
+        (link.policy, link.rate.milli_calls_s),
+        (calls.policy, 100_000)
+    );
     assert_eq!(instance.id, id(1));
     // The fake driver's instances use half a processor.
     assert!((300..=700).contains(&instance.cpu_milli), "{usage:?}");

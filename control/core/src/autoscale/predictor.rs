@@ -73,16 +73,22 @@ impl Predictor {
     /// Scores the forecast for a period that has ended, then learns its mean load. Use a fine unit, such as thousandths.
     pub fn record(&mut self, period: u64, load: u64) {
         let load = load.min(MAX_LOAD);
-        let reaction = self.last.filter(|(last, _)| last.checked_add(1) == Some(period));
+        let reaction = self
+            .last
+            .filter(|(last, _)| last.checked_add(1) == Some(period));
         if let (Some(forecast), Some((_, reaction))) = (self.forecast(period), reaction) {
-            let add = |sum: &mut u64, value: u64| *sum = *sum - *sum / PERIODS_PER_DAY + value * ONE;
+            let add =
+                |sum: &mut u64, value: u64| *sum = *sum - *sum / PERIODS_PER_DAY + value * ONE;
             add(&mut self.forecast_error, forecast.abs_diff(load));
             add(&mut self.reaction_error, reaction.abs_diff(load));
             add(&mut self.load, load);
             self.forecasts = self.forecasts.saturating_add(1);
         }
         let (sample, deviation) = (load as i64, self.deviation_at(period));
-        let (mean, days) = self.means.entry(period % PERIODS_PER_DAY).or_insert((sample, 0));
+        let (mean, days) = self
+            .means
+            .entry(period % PERIODS_PER_DAY)
+            .or_insert((sample, 0));
         self.deviation = deviation + (sample - *mean - deviation) / DEVIATION_PERIODS as i64;
         *days = DAYS.min(*days + 1);
         *mean += (sample - *mean) / *days;
@@ -120,7 +126,11 @@ mod tests {
         [10_000, 90_000][(period / 12 % 2) as usize]
     }
 
-    fn taught(mut predictor: Predictor, periods: Range<u64>, load: impl Fn(u64) -> u64) -> Predictor {
+    fn taught(
+        mut predictor: Predictor,
+        periods: Range<u64>,
+        load: impl Fn(u64) -> u64,
+    ) -> Predictor {
         for period in periods {
             predictor.record(period, load(period));
         }
@@ -129,12 +139,18 @@ mod tests {
 
     #[test]
     fn a_daily_pattern_is_used_after_a_day_and_six_hours() {
-        assert_eq!(taught(Predictor::default(), 0..100, shifts).forecast(100), None);
+        assert_eq!(
+            taught(Predictor::default(), 0..100, shifts).forecast(100),
+            None
+        );
         let early = taught(Predictor::default(), 0..DAY + 71, shifts);
         assert!(!early.score().wins);
         let ready = taught(early, DAY + 71..DAY + 84, shifts);
         let score = ready.score();
-        assert!(score.wins && score.reaction_error_permille > 100, "{score:?}");
+        assert!(
+            score.wins && score.reaction_error_permille > 100,
+            "{score:?}"
+        );
         assert_eq!(score.forecast_error_permille, 0);
         assert_eq!(ready.forecast(DAY + 84), Some(90_000));
     }
@@ -143,12 +159,20 @@ mod tests {
     fn a_pattern_that_ends_stops_winning_within_hours() {
         let learnt = taught(Predictor::default(), 0..3 * DAY, shifts);
         assert!(learnt.score().wins);
-        assert!(!taught(learnt, 3 * DAY..3 * DAY + 72, |_| 50_000).score().wins);
+        assert!(
+            !taught(learnt, 3 * DAY..3 * DAY + 72, |_| 50_000)
+                .score()
+                .wins
+        );
     }
 
     #[test]
     fn a_constant_load_is_no_win() {
-        assert!(!taught(Predictor::default(), 0..3 * DAY, |_| 50_000).score().wins);
+        assert!(
+            !taught(Predictor::default(), 0..3 * DAY, |_| 50_000)
+                .score()
+                .wins
+        );
     }
 
     #[test]

@@ -48,20 +48,26 @@ pub(super) struct Signal {
 impl Signal {
     /// The signals of a service's targets. Calls come first: unlike CPU use, no limit caps them, so they predict better.
     pub(super) fn all(goal: &goal::Service, demand: &Demand) -> Vec<Self> {
-        let calls = goal.autoscale.and_then(|it| it.calls_per_instance).map(|target| Self {
-            metric: Metric::Calls,
-            total: demand.milli_calls_s,
-            instances: goal.replicas,
-            hundred_targets: u128::from(target) * 100_000,
-            is_complete: !demand.lacks_calls,
-        });
-        let cpu = goal.autoscale.and_then(|it| it.cpu_percent).map(|percent| Self {
-            metric: Metric::Cpu,
-            total: demand.cpu_milli.values().sum(),
-            instances: u32::try_from(demand.cpu_milli.len()).unwrap_or(u32::MAX),
-            hundred_targets: u128::from(percent) * u128::from(goal.requests.cpu.as_milli()),
-            is_complete: !demand.lacks_cpu && !demand.cpu_milli.is_empty(),
-        });
+        let calls = goal
+            .autoscale
+            .and_then(|it| it.calls_per_instance)
+            .map(|target| Self {
+                metric: Metric::Calls,
+                total: demand.milli_calls_s,
+                instances: goal.replicas,
+                hundred_targets: u128::from(target) * 100_000,
+                is_complete: !demand.lacks_calls,
+            });
+        let cpu = goal
+            .autoscale
+            .and_then(|it| it.cpu_percent)
+            .map(|percent| Self {
+                metric: Metric::Cpu,
+                total: demand.cpu_milli.values().sum(),
+                instances: u32::try_from(demand.cpu_milli.len()).unwrap_or(u32::MAX),
+                hundred_targets: u128::from(percent) * u128::from(goal.requests.cpu.as_milli()),
+                is_complete: !demand.lacks_cpu && !demand.cpu_milli.is_empty(),
+            });
         let signals = calls.into_iter().chain(cpu);
         signals.filter(|it| it.hundred_targets > 0).collect()
     }
@@ -78,7 +84,9 @@ impl Signal {
         let capacity = |instances: u32| self.hundred_targets * u128::from(instances);
         if load * 100 > capacity(self.instances.max(current)) * (100 + TOLERANCE_PERCENT) {
             needed
-        } else if self.is_complete && load * 100 < capacity(self.instances) * (100 - TOLERANCE_PERCENT) {
+        } else if self.is_complete
+            && load * 100 < capacity(self.instances) * (100 - TOLERANCE_PERCENT)
+        {
             needed.min(current)
         } else {
             current
@@ -104,7 +112,8 @@ struct Window(VecDeque<(u64, u32)>);
 impl Window {
     /// Adds a count, and returns those of the last `length_ms`.
     fn push(&mut self, now_ms: u64, count: u32, length_ms: u64) -> impl Iterator<Item = u32> {
-        self.0.retain(|(at_ms, _)| now_ms.saturating_sub(*at_ms) < length_ms);
+        self.0
+            .retain(|(at_ms, _)| now_ms.saturating_sub(*at_ms) < length_ms);
         self.0.push_back((now_ms, count));
         self.0.iter().map(|(_, count)| *count)
     }
@@ -127,7 +136,9 @@ impl Scaler {
     ) -> Status {
         let needed = signals.iter().map(|it| it.replicas(current)).max();
         let needed = needed.unwrap_or(current);
-        let forecast = prediction.filter(|it| it.score.wins).and_then(|it| it.replicas);
+        let forecast = prediction
+            .filter(|it| it.score.wins)
+            .and_then(|it| it.replicas);
         let wanted = needed.max(forecast.unwrap_or(0));
         let bounded = wanted.min(goal.max).max(goal.min);
 
@@ -138,7 +149,10 @@ impl Scaler {
         }
         let recent = self.recommended.push(now_ms, bounded, STABILISATION_MS);
         let floor = recent.fold(bounded, u32::max).min(current);
-        let base = self.seen.push(now_ms, current, UP_PERIOD_MS).fold(current, u32::min);
+        let base = self
+            .seen
+            .push(now_ms, current, UP_PERIOD_MS)
+            .fold(current, u32::min);
         let ceiling = base.saturating_add(base.max(UP_REPLICAS)).max(current);
         let desired = bounded.clamp(floor, ceiling).min(goal.max).max(goal.min);
 
@@ -222,7 +236,13 @@ mod tests {
             (1_101, 10, 10, 12, "just above it"),
             (900, 10, 10, 10, "the lower tolerance"),
             (899, 10, 10, 9, "just below it"),
-            (400, 1, 4, 4, "the three that are starting will take the load"),
+            (
+                400,
+                1,
+                4,
+                4,
+                "the three that are starting will take the load",
+            ),
             (600, 1, 4, 6, "they will not be enough"),
             (100, 2, 4, 1, "unready instances do not hold the count up"),
             (400, 6, 3, 3, "a low load never adds replicas"),
@@ -253,14 +273,22 @@ mod tests {
     fn a_pause_is_no_proof_of_low_load() {
         let mut scaler = Scaler::default();
         for now_ms in [0, 2 * STABILISATION_MS] {
-            assert_eq!(scaler.decide(GOAL, 9, &[signal(0, 9)], None, now_ms).desired, 9);
+            assert_eq!(
+                scaler
+                    .decide(GOAL, 9, &[signal(0, 9)], None, now_ms)
+                    .desired,
+                9
+            );
         }
     }
 
     #[test]
     fn incomplete_data_scales_up_and_never_down() {
         let last = run(10, [(0, false); 200])[199];
-        assert_eq!((last.desired, last.reason, last.load_percent), (10, Reason::MissingData, None));
+        assert_eq!(
+            (last.desired, last.reason, last.load_percent),
+            (10, Reason::MissingData, None)
+        );
         assert_eq!(run(10, [(1_500, false)])[0].desired, 15);
     }
 

@@ -28,8 +28,12 @@ impl Bench {
         let mut last = Decisions::default();
         for _ in 0..steps {
             let inventory = inventory(&self.world);
-            self.demands = self.demands.next(&inventory, &reports(&inventory).read(&inventory));
-            last = self.autoscaler.step(&inventory, &self.demands, at(self.world.now_ms));
+            self.demands = self
+                .demands
+                .next(&inventory, &reports(&inventory).read(&inventory));
+            last = self
+                .autoscaler
+                .step(&inventory, &self.demands, at(self.world.now_ms));
             for command in &last.commands {
                 self.world.one(command.clone()).unwrap();
             }
@@ -57,12 +61,18 @@ fn status(decisions: &Decisions) -> Status {
 #[test]
 fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it() {
     let mut bench = Bench::new(plain_shop());
-    assert_eq!(status(&bench.run(3, |_| Reports::calling(95))).reason, Reason::OnTarget);
+    assert_eq!(
+        status(&bench.run(3, |_| Reports::calling(95))).reason,
+        Reason::OnTarget
+    );
     bench.run(1, |_| Reports::calling(360));
     assert_eq!(bench.replicas(), 3);
     bench.run(10, |_| Reports::calling(360));
     assert_eq!(bench.replicas(), 4);
-    assert_eq!(status(&bench.run(59, |_| Reports::calling(80))).reason, Reason::Stabilising);
+    assert_eq!(
+        status(&bench.run(59, |_| Reports::calling(80))).reason,
+        Reason::Stabilising
+    );
     assert_eq!(bench.replicas(), 4);
     bench.run(10, |_| Reports::calling(80));
     assert_eq!(bench.replicas(), 1);
@@ -82,10 +92,19 @@ fn silence_never_scales_down() {
     for target in ["cpu: 50%", "callsPerInstance: 100"] {
         let mut world = shop(&format!("{{ max: 8, {target} }}"));
         let service = of_shop("front");
-        world.one(Command::Scale { service, replicas: 3 }).unwrap();
+        world
+            .one(Command::Scale {
+                service,
+                replicas: 3,
+            })
+            .unwrap();
         let mut bench = Bench::new(world);
         let last = status(&bench.run(70, |_| Reports(Vec::new())));
-        assert_eq!((last.desired, last.reason), (3, Reason::MissingData), "{target}");
+        assert_eq!(
+            (last.desired, last.reason),
+            (3, Reason::MissingData),
+            "{target}"
+        );
     }
 }
 
@@ -93,7 +112,12 @@ fn silence_never_scales_down() {
 fn a_service_that_its_owner_stopped_stays_stopped() {
     let mut world = plain_shop();
     let service = of_shop("front");
-    world.one(Command::Scale { service, replicas: 0 }).unwrap();
+    world
+        .one(Command::Scale {
+            service,
+            replicas: 0,
+        })
+        .unwrap();
     let mut bench = Bench::new(world);
     assert!(bench.run(2, |_| Reports::calling(500)).statuses.is_empty());
     assert_eq!(bench.replicas(), 0);

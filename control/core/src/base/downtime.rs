@@ -94,9 +94,9 @@ impl KnowledgeBase {
         }
         let lease_ms = self.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
         let first_ms = self.log_time_ms.saturating_sub(lease_ms);
-        let recent = self.clusters.iter().filter(|(_, it)| {
-            matches!(it.state, ClusterState::Lost { since_ms } if since_ms >= first_ms)
-        });
+        let recent = self.clusters.iter().filter(
+            |(_, it)| matches!(it.state, ClusterState::Lost { since_ms } if since_ms >= first_ms),
+        );
         let recent: Vec<Name> = recent.map(|(name, _)| name.clone()).collect();
         if recent.len() < 2 || recent.len() * 3 <= self.clusters.len() {
             return;

@@ -49,7 +49,9 @@ impl KnowledgeBase {
     #[must_use]
     pub fn may_preempt(&self, by: &AppName, victim: &AppName) -> bool {
         let priority = |app: &AppName| self.applications.get(app).map(|it| it.spec.priority);
-        let is_higher = priority(by).zip(priority(victim)).is_some_and(|(a, b)| a > b);
+        let is_higher = priority(by)
+            .zip(priority(victim))
+            .is_some_and(|(a, b)| a > b);
         is_higher && (by.namespace == victim.namespace || !self.quotas.contains_key(&by.namespace))
     }
 

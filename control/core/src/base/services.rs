@@ -42,7 +42,9 @@ impl KnowledgeBase {
         let known = known.map_or(&[][..], |it| &it.spec.links[..]);
         let is_known = |link: &goal::Link| {
             let key = (&link.from, &link.to, link.bandwidth);
-            known.iter().any(|it| (&it.from, &it.to, it.bandwidth) == key)
+            known
+                .iter()
+                .any(|it| (&it.from, &it.to, it.bandwidth) == key)
         };
         let mut excessive = spec.excessive_bandwidths();
         match excessive.find(|(link, ..)| !is_known(link)) {
@@ -143,7 +145,11 @@ impl KnowledgeBase {
     }
 
     /// Gives an existing service the numbers and records for its replicas in `spec`, and changes nothing else of it.
-    pub(super) fn renumber(&mut self, name: &ServiceName, spec: &Application) -> Result<(), Refusal> {
+    pub(super) fn renumber(
+        &mut self,
+        name: &ServiceName,
+        spec: &Application,
+    ) -> Result<(), Refusal> {
         let (Some(known), Some(goal)) = (self.services.get(name), spec.services.get(&name.service))
         else {
             return Err(Refusal::UnknownService(name.clone()));

@@ -43,7 +43,8 @@ impl Service {
         let (min, max, replicas) = (it.min, it.max, self.replicas);
         let targets = [it.cpu_percent, it.calls_per_instance];
         let (field, problem) = if !self.runtime.restart.is_always() {
-            let problem = "a job runs to its end and cannot scale by load: leave out autoscale or restart";
+            let problem =
+                "a job runs to its end and cannot scale by load: leave out autoscale or restart";
             ("autoscale", problem.to_owned())
         } else if self.writers == Writers::One {
             let problem = "writers: one allows only one replica: leave out autoscale or writers";
@@ -52,7 +53,8 @@ impl Service {
             let problem = "0 leaves no instance whose load could be measured: use 1 or more";
             ("autoscale.min", problem.to_owned())
         } else if !(min..=MAX_REPLICAS).contains(&max) {
-            let problem = format!("{max} is out of range with min: {min}: use {min} to {MAX_REPLICAS}");
+            let problem =
+                format!("{max} is out of range with min: {min}: use {min} to {MAX_REPLICAS}");
             ("autoscale.max", problem)
         } else if targets == [None; 2] || targets.contains(&Some(0)) {
             let problem = "has no target: add cpu: 70% or callsPerInstance: 100";

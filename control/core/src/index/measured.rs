@@ -118,7 +118,9 @@ fn seek<'a, V: 'a>(
     name: &Name,
 ) -> Option<&'a V> {
     while entries.next_if(|(it, _)| *it < name).is_some() {}
-    entries.next_if(|(it, _)| *it == name).map(|(_, value)| value)
+    entries
+        .next_if(|(it, _)| *it == name)
+        .map(|(_, value)| value)
 }
 
 /// Keeps the minimum.

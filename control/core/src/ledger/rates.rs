@@ -33,7 +33,8 @@ impl Origins {
     pub fn update(&mut self, inventory: &Inventory) {
         self.0.retain(|slot, origin| {
             let goal = inventory.goal(&slot.service);
-            goal.is_some_and(|it| slot.instance < it.replicas) && inventory.prices.contains_key(&origin.home)
+            goal.is_some_and(|it| slot.instance < it.replicas)
+                && inventory.prices.contains_key(&origin.home)
         });
         for (service, _) in inventory.services() {
             for instance in counted(inventory, &service) {
@@ -51,7 +52,10 @@ impl Origins {
     }
 }
 
-fn counted<'a>(inventory: &'a Inventory, service: &ServiceName) -> impl Iterator<Item = &'a Instance> {
+fn counted<'a>(
+    inventory: &'a Inventory,
+    service: &ServiceName,
+) -> impl Iterator<Item = &'a Instance> {
     let instances = inventory.instances(service).iter();
     instances.filter(|it| !matches!(it.health, Health::Unknown | Health::Inactive))
 }
@@ -89,7 +93,8 @@ impl Totals {
     fn add(&mut self, goal: &goal::Service, used_milli: u64, prices: &Prices) {
         let product = |a: u64, b: u64| u128::from(a) * u128::from(b);
         let cpu = product(goal.requests.cpu.as_milli(), prices.cpu_ueur_h);
-        let memory = product(goal.requests.memory.get(), prices.memory_ueur_h).saturating_mul(1000) >> 30;
+        let memory =
+            product(goal.requests.memory.get(), prices.memory_ueur_h).saturating_mul(1000) >> 30;
         let microwatt = product(used_milli, prices.cpu_power_mw);
         self.nano_eur_h = self.nano_eur_h.saturating_add(cpu).saturating_add(memory);
         self.microwatt = self.microwatt.saturating_add(microwatt);
@@ -120,9 +125,15 @@ fn hourly(inventory: &Inventory, loads: &Loads, origins: &Origins) -> BTreeMap<A
             let Some(prices) = inventory.prices.get(cluster) else {
                 continue;
             };
-            totals.entry(service.app()).or_default().add(goal, used_milli, prices);
+            totals
+                .entry(service.app())
+                .or_default()
+                .add(goal, used_milli, prices);
             let spread = spreads.entry(service.clone()).or_default();
-            spread.entry(cluster).or_insert((0, prices.egress_ueur_gib.into())).0 += 1;
+            spread
+                .entry(cluster)
+                .or_insert((0, prices.egress_ueur_gib.into()))
+                .0 += 1;
         }
     }
     for (from, link) in inventory.links() {
@@ -132,7 +143,9 @@ fn hourly(inventory: &Inventory, loads: &Loads, origins: &Origins) -> BTreeMap<A
         let load = loads.link(&from, &link.to);
         let declared = link.bandwidth.map_or(0, |it| it.as_bps() / 8);
         let bytes_h = u128::from(load.map_or(declared, |it| it.rate.bytes_s)) * 3600;
-        let policy = load.and_then(|it| it.policy).or_else(|| declared_policy(inventory, link));
+        let policy = load
+            .and_then(|it| it.policy)
+            .or_else(|| declared_policy(inventory, link));
         let nano_eur_h = bytes_h.saturating_mul(egress_neur_gib(callers, callees, policy)) >> 30;
         let total = totals.entry(from.app()).or_default();
         total.nano_eur_h = total.nano_eur_h.saturating_add(nano_eur_h);
@@ -142,7 +155,8 @@ fn hourly(inventory: &Inventory, loads: &Loads, origins: &Origins) -> BTreeMap<A
 }
 
 fn declared_policy(inventory: &Inventory, link: &Link) -> Option<PolicyName> {
-    link.policy.or_else(|| inventory.goal(&link.to)?.policies.first().copied())
+    link.policy
+        .or_else(|| inventory.goal(&link.to)?.policies.first().copied())
 }
 
 /// The mean price of a link's bytes, nano-EUR per GiB. Between two clusters it is the mean of both prices.

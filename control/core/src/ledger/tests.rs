@@ -67,7 +67,10 @@ fn an_election_is_bridged_and_an_outage_is_a_gap() {
     let outage = span(90 * MINUTE_MS, 200 * MINUTE_MS - 1);
     let report = |now_ms| ledger.report(span(HOUR_MS, u64::MAX), now_ms);
     let current = report(210 * MINUTE_MS + 3_000);
-    assert_eq!((current.to_ms, current.gaps), (210 * MINUTE_MS, vec![before, outage]));
+    assert_eq!(
+        (current.to_ms, current.gaps),
+        (210 * MINUTE_MS, vec![before, outage])
+    );
     let since = span(210 * MINUTE_MS, 300 * MINUTE_MS);
     assert_eq!(report(300 * MINUTE_MS).gaps, [before, outage, since]);
 }

@@ -46,13 +46,19 @@ impl Demands {
             let mut demand = Demand::default();
             for instance in inventory.instances(&service) {
                 demand.ready += u32::from(instance.health.serves());
-                demand.lacks_calls |= instance.health == Health::Unknown || is_silent(&instance.cluster);
+                demand.lacks_calls |=
+                    instance.health == Health::Unknown || is_silent(&instance.cluster);
                 match readings.cpu_milli.get(&instance.epoch) {
                     Some(milli) => {
                         let before = before.and_then(|it| it.cpu_milli.get(&instance.epoch));
-                        demand.cpu_milli.insert(instance.epoch, blend(before.copied(), *milli));
+                        demand
+                            .cpu_milli
+                            .insert(instance.epoch, blend(before.copied(), *milli));
                     }
-                    None => demand.lacks_cpu |= matches!(instance.health, Health::Ready | Health::Unknown),
+                    None => {
+                        demand.lacks_cpu |=
+                            matches!(instance.health, Health::Ready | Health::Unknown)
+                    }
                 }
             }
             demand.lacks_calls |= demand.ready == 0;
@@ -64,7 +70,9 @@ impl Demands {
         }
         for (to, link) in readings.links.values().flatten() {
             if let Some(demand) = demands.get_mut(to) {
-                demand.milli_calls_s = demand.milli_calls_s.saturating_add(link.total().milli_calls_s);
+                demand.milli_calls_s = demand
+                    .milli_calls_s
+                    .saturating_add(link.total().milli_calls_s);
                 demand.lacks_calls |= link.clusters.iter().any(is_silent);
             }
         }

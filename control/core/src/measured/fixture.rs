@@ -82,7 +82,11 @@ impl Reports {
             counts_traffic: true,
             ..Usage::default()
         };
-        Self(["cloud", "fog", "edge"].map(|it| (name(it), usage.clone())).into())
+        Self(
+            ["cloud", "fog", "edge"]
+                .map(|it| (name(it), usage.clone()))
+                .into(),
+        )
     }
 
     /// The client calls the front.
@@ -95,7 +99,13 @@ impl Reports {
         &mut found.unwrap().1
     }
 
-    pub(crate) fn link(mut self, cluster: &str, (from, to): (&str, &str), policy: PolicyName, per_second: u64) -> Self {
+    pub(crate) fn link(
+        mut self,
+        cluster: &str,
+        (from, to): (&str, &str),
+        policy: PolicyName,
+        per_second: u64,
+    ) -> Self {
         self.of(cluster).links.push(LinkUsage {
             from: of_shop(from),
             to: of_shop(to),
@@ -106,17 +116,28 @@ impl Reports {
     }
 
     /// `cluster` reports this use for every instance of a service, wherever it runs.
-    pub(crate) fn cpu(mut self, inventory: &Inventory, cluster: &str, service: &str, cpu_milli: u64) -> Self {
+    pub(crate) fn cpu(
+        mut self,
+        inventory: &Inventory,
+        cluster: &str,
+        service: &str,
+        cpu_milli: u64,
+    ) -> Self {
         let service = of_shop(service);
         for instance in inventory.instances(&service) {
             let id = service.slot(instance.number).at(instance.epoch);
-            self.of(cluster).instances.push(InstanceUsage { id, cpu_milli });
+            self.of(cluster)
+                .instances
+                .push(InstanceUsage { id, cpu_milli });
         }
         self
     }
 
     pub(crate) fn read(&self, inventory: &Inventory) -> Readings {
-        Readings::of(inventory, self.0.iter().map(|(cluster, usage)| (cluster, usage)))
+        Readings::of(
+            inventory,
+            self.0.iter().map(|(cluster, usage)| (cluster, usage)),
+        )
     }
 
     pub(crate) fn demands(&self, inventory: &Inventory) -> Demands {

@@ -63,7 +63,12 @@ impl Gauge {
             self.figure = Some(rounded(mean));
             return;
         };
-        if mean.max(figure) <= mean.min(figure).saturating_mul(2).saturating_add(kind.slack) {
+        if mean.max(figure)
+            <= mean
+                .min(figure)
+                .saturating_mul(2)
+                .saturating_add(kind.slack)
+        {
             return self.outliers.clear();
         }
         self.outliers.retain(|it| (*it > figure) == (mean > figure));

@@ -169,8 +169,8 @@ impl Inventory {
     fn grantees(&self, service: &ServiceName) -> impl Iterator<Item = &Grantee> {
         let state = self.applications.get(&service.app());
         let grants = state.into_iter().flat_map(|state| &state.spec.grants);
-        let covering =
-            grants.filter(move |it| it.services.is_empty() || it.services.contains(&service.service));
+        let covering = grants
+            .filter(move |it| it.services.is_empty() || it.services.contains(&service.service));
         covering.map(|grant| &grant.to)
     }
 

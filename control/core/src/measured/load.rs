@@ -114,7 +114,9 @@ impl Loads {
                 bytes_s: blend(before.map(|it| it.rate.bytes_s), now.bytes_s),
             };
             let busiest = reading.by_policy.iter().max_by_key(|(_, rate)| **rate);
-            let fading = before.and_then(|it| it.policy).filter(|_| rate != Rate::default());
+            let fading = before
+                .and_then(|it| it.policy)
+                .filter(|_| rate != Rate::default());
             let policy = busiest.map(|(policy, _)| *policy).or(fading);
             let links = loads.links.entry(from).or_default();
             links.insert(link.to.clone(), LinkLoad { rate, policy });

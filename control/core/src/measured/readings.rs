@@ -117,7 +117,11 @@ impl Readings {
     }
 
     /// A link's reading, if its caller has instances and all of their clusters count.
-    pub(super) fn complete_link(&self, from: &ServiceName, to: &ServiceName) -> Option<&LinkReading> {
+    pub(super) fn complete_link(
+        &self,
+        from: &ServiceName,
+        to: &ServiceName,
+    ) -> Option<&LinkReading> {
         let link = self.links.get(from)?.get(to)?;
         let is_counted = link.clusters.iter().all(|cluster| self.counts(cluster));
         (is_counted && !link.clusters.is_empty()).then_some(link)

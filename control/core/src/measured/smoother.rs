@@ -66,9 +66,15 @@ impl Smoother {
                     let gauge = LinkGauge {
                         rate: RateGauge::at(link.rate),
                         policy: Some(link.policy),
-                        shares: [(link.policy, link.rate.milli_calls_s.saturating_mul(POLICY_SAMPLES))].into(),
+                        shares: [(
+                            link.policy,
+                            link.rate.milli_calls_s.saturating_mul(POLICY_SAMPLES),
+                        )]
+                        .into(),
                     };
-                    smoother.links.insert((app.service(from), to.clone()), gauge);
+                    smoother
+                        .links
+                        .insert((app.service(from), to.clone()), gauge);
                 }
             }
             for (service, clusters) in &measured.entering {
@@ -141,7 +147,9 @@ impl Smoother {
         let mut known = mem::take(&mut self.entering);
         for (service, entrances) in &readings.entering {
             let is_up = !inventory.is_down(service);
-            let declared = inventory.goal(service).map_or(&[][..], |goal| &goal.ingress);
+            let declared = inventory
+                .goal(service)
+                .map_or(&[][..], |goal| &goal.ingress);
             for (cluster, rate) in entrances {
                 let key = (service.clone(), cluster.clone());
                 let mut gauge = known.remove(&key).unwrap_or_default();
@@ -150,7 +158,10 @@ impl Smoother {
                 }
                 // A rate of zero matters only where it replaces a declared one.
                 let is_declared = declared.iter().any(|it| it.cluster == *cluster);
-                if let Some(rate) = gauge.figure().filter(|it| is_declared || *it != Rate::default()) {
+                if let Some(rate) = gauge
+                    .figure()
+                    .filter(|it| is_declared || *it != Rate::default())
+                {
                     let entering = &mut figures.entry(service.app()).or_default().entering;
                     let entering = entering.entry(service.service.clone()).or_default();
                     entering.insert(cluster.clone(), rate);

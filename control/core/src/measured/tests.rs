@@ -8,7 +8,12 @@ use crate::{command::Command, usage::EnteringUsage, world::name};
 
 const MINUTE: usize = 12;
 
-fn feed(smoother: &mut Smoother, inventory: &Inventory, reports: &Reports, steps: usize) -> Arc<Measurements> {
+fn feed(
+    smoother: &mut Smoother,
+    inventory: &Inventory,
+    reports: &Reports,
+    steps: usize,
+) -> Arc<Measurements> {
     let readings = reports.read(inventory);
     for _ in 1..steps {
         smoother.step(inventory, &readings);
@@ -18,12 +23,17 @@ fn feed(smoother: &mut Smoother, inventory: &Inventory, reports: &Reports, steps
 
 fn of_app(measurements: &Measurements) -> AppMeasurements {
     let measured = measurements.applications.get(&of_shop("front").app());
-    measured.map(|it| AppMeasurements::clone(it)).unwrap_or_default()
+    measured
+        .map(|it| AppMeasurements::clone(it))
+        .unwrap_or_default()
 }
 
 fn link(measurements: &Measurements) -> Option<(Rate, PolicyName)> {
     let measured = of_app(measurements);
-    let link = measured.links.get(&name("client"))?.get(&of_shop("front"))?;
+    let link = measured
+        .links
+        .get(&name("client"))?
+        .get(&of_shop("front"))?;
     Some((link.rate, link.policy))
 }
 
@@ -38,12 +48,16 @@ fn entering(mut reports: Reports, cluster: &str, service: &str) -> Reports {
 #[test]
 fn traffic_counts_after_a_minute_and_cpu_after_ten() {
     let inventory = inventory(&plain_shop());
-    let reports = entering(Reports::calling(123), "fog", "store").cpu(&inventory, "cloud", "front", 77);
+    let reports =
+        entering(Reports::calling(123), "fog", "store").cpu(&inventory, "cloud", "front", 77);
     let mut smoother = Smoother::default();
     assert!(feed(&mut smoother, &inventory, &reports, MINUTE - 1).is_empty());
     let first = feed(&mut smoother, &inventory, &reports, 1);
     assert_eq!(link(&first), Some((calls(120), BALANCED)));
-    assert_eq!(of_app(&first).entering[&name("store")], [(name("fog"), calls(30))].into());
+    assert_eq!(
+        of_app(&first).entering[&name("store")],
+        [(name("fog"), calls(30))].into()
+    );
     let later = feed(&mut smoother, &inventory, &reports, 9 * MINUTE - 1);
     assert!(Arc::ptr_eq(&first, &later));
     let last = feed(&mut smoother, &inventory, &reports, 1);
@@ -77,14 +91,18 @@ fn a_cluster_speaks_only_of_its_own_instances_and_of_calls_that_are_allowed() {
 fn figures_outlast_their_leader_and_missing_readings_but_not_their_application() {
     let mut world = plain_shop();
     let before = inventory(&world);
-    let reports = entering(Reports::calling(200), "fog", "store").cpu(&before, "cloud", "front", 77);
+    let reports =
+        entering(Reports::calling(200), "fog", "store").cpu(&before, "cloud", "front", 77);
     let known = feed(&mut Smoother::default(), &before, &reports, 10 * MINUTE);
     let mut uncounted = Reports::idle();
     uncounted.of("edge").counts_traffic = false;
     uncounted.of("fog").counts_traffic = false;
     let mut next = Smoother::resume(known.clone());
     for reports in [Reports(Vec::new()), uncounted, reports] {
-        assert!(Arc::ptr_eq(&feed(&mut next, &before, &reports, 70 * MINUTE), &known));
+        assert!(Arc::ptr_eq(
+            &feed(&mut next, &before, &reports, 70 * MINUTE),
+            &known
+        ));
     }
     let application = of_shop("front").app();
     world.one(Command::Delete { application }).unwrap();
@@ -95,19 +113,43 @@ fn figures_outlast_their_leader_and_missing_readings_but_not_their_application()
 fn the_traffic_of_a_callee_that_is_down_is_not_learnt() {
     let mut world = plain_shop();
     let mut smoother = Smoother::default();
-    let known = feed(&mut smoother, &inventory(&world), &Reports::calling(200), MINUTE);
+    let known = feed(
+        &mut smoother,
+        &inventory(&world),
+        &Reports::calling(200),
+        MINUTE,
+    );
     world.lose("cloud");
-    assert_eq!(feed(&mut smoother, &inventory(&world), &Reports::idle(), 5 * MINUTE), known);
+    assert_eq!(
+        feed(
+            &mut smoother,
+            &inventory(&world),
+            &Reports::idle(),
+            5 * MINUTE
+        ),
+        known
+    );
 }
 
 #[test]
 fn the_policy_follows_the_callers_within_two_minutes() {
     let inventory = inventory(&plain_shop());
     let mut smoother = Smoother::default();
-    feed(&mut smoother, &inventory, &Reports::calling(200), 5 * MINUTE);
+    feed(
+        &mut smoother,
+        &inventory,
+        &Reports::calling(200),
+        5 * MINUTE,
+    );
     let closest = Reports::idle().link("edge", ("client", "front"), CLOSEST, 200);
-    assert_eq!(link(&feed(&mut smoother, &inventory, &closest, 4)), Some((calls(200), BALANCED)));
-    assert_eq!(link(&feed(&mut smoother, &inventory, &closest, 20)), Some((calls(200), CLOSEST)));
+    assert_eq!(
+        link(&feed(&mut smoother, &inventory, &closest, 4)),
+        Some((calls(200), BALANCED))
+    );
+    assert_eq!(
+        link(&feed(&mut smoother, &inventory, &closest, 20)),
+        Some((calls(200), CLOSEST))
+    );
 }
 
 #[test]
@@ -119,9 +161,15 @@ fn a_service_is_saturated_near_its_limit_or_without_one_at_its_request() {
         ("store", 899, (Some(359), None)),
         ("store", 900, (Some(360), Some(Saturation::CpuLimit))),
     ] {
-        let loads = Reports::idle().cpu(&inventory, "cloud", service, cpu_milli).loads(&inventory);
+        let loads = Reports::idle()
+            .cpu(&inventory, "cloud", service, cpu_milli)
+            .loads(&inventory);
         let load = loads.services[&of_shop(service)];
-        assert_eq!((load.cpu_percent, load.saturation), want, "{service} at {cpu_milli}");
+        assert_eq!(
+            (load.cpu_percent, load.saturation),
+            want,
+            "{service} at {cpu_milli}"
+        );
     }
 }
 
@@ -132,7 +180,10 @@ fn calls_are_unknown_rather_than_zero_while_a_callers_cluster_does_not_count() {
     let mut reports = Reports::calling(40).cpu(&inventory, "cloud", "front", 100);
     let loads = reports.loads(&inventory);
     assert_eq!(loads.services[&front].milli_calls_s, Some(40_000));
-    assert_eq!(loads.link(&client, &front).map(|it| it.rate), Some(calls(40)));
+    assert_eq!(
+        loads.link(&client, &front).map(|it| it.rate),
+        Some(calls(40))
+    );
     reports.of("edge").counts_traffic = false;
     let loads = reports.loads(&inventory);
     assert_eq!(loads.services[&front].milli_calls_s, None);

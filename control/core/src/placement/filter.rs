@@ -134,7 +134,9 @@ pub enum Unfit {
         between: String,
     },
     /// An uplink cannot carry the slot's share of its links.
-    #[error("bandwidth: link {links} needs {needs}, the uplink of {cluster} has {free} free of {of}")]
+    #[error(
+        "bandwidth: link {links} needs {needs}, the uplink of {cluster} has {free} free of {of}"
+    )]
     Bandwidth {
         links: String,
         needs: Bandwidth,

@@ -45,9 +45,12 @@ impl View<'_> {
             let known: BTreeMap<&Name, Footprint> = clusters
                 .filter_map(|it| Some((problem.name(it), of(&layout, (number, it))?)))
                 .collect();
-            all.extend(self.slots_of(&service.name).filter_map(|(instance, cluster)| {
-                Some((service.name.slot(instance), *known.get(cluster)?))
-            }));
+            all.extend(
+                self.slots_of(&service.name)
+                    .filter_map(|(instance, cluster)| {
+                        Some((service.name.slot(instance), *known.get(cluster)?))
+                    }),
+            );
         }
         all
     }

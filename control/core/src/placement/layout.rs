@@ -359,7 +359,11 @@ impl<'p> Layout<'p> {
     pub(super) fn measured_scores(&self) -> impl Iterator<Item = u64> {
         let problem = self.problem;
         let mut scores = Vec::new();
-        for link in problem.links.iter().filter(|it| it.traffic.flow.is_measured) {
+        for link in problem
+            .links
+            .iter()
+            .filter(|it| it.traffic.flow.is_measured)
+        {
             scores.push(link.traffic.parts(self.ways(link), &problem.rates).total());
         }
         for (service, spread) in problem.services.iter().zip(&self.spread) {
@@ -368,7 +372,8 @@ impl<'p> Layout<'p> {
             };
             for flow in demand.entering.iter().filter(|it| it.1.is_measured) {
                 let each = spread.iter().map(|(cluster, count)| {
-                    entering_score(demand, flow, *cluster, problem).saturating_mul(u64::from(*count))
+                    entering_score(demand, flow, *cluster, problem)
+                        .saturating_mul(u64::from(*count))
                 });
                 scores.push(each.fold(0, u64::saturating_add));
             }

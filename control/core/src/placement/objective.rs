@@ -79,7 +79,10 @@ impl Rates {
     }
 
     pub(super) fn energy(&self, carbon_ug_h: u128) -> u64 {
-        weigh(carbon_ug_h.saturating_mul(GRAM_UEUR) / 1_000_000, self.energy)
+        weigh(
+            carbon_ug_h.saturating_mul(GRAM_UEUR) / 1_000_000,
+            self.energy,
+        )
     }
 
     pub(super) fn cost(&self, ueur_h: u128) -> u64 {
@@ -137,7 +140,9 @@ fn entering_egress(
     if flow.bytes_h == 0 {
         return 0;
     }
-    let price = problem.cluster(from).map_or(0, |from| egress_ueur_gib(from, cluster, problem));
+    let price = problem
+        .cluster(from)
+        .map_or(0, |from| egress_ueur_gib(from, cluster, problem));
     (flow.bytes_h.saturating_mul(price) / u128::from(demand.goal.replicas.max(1))) >> 30
 }
 
@@ -148,7 +153,9 @@ pub(super) fn entering_egress_ueur_h(
     problem: &Problem<'_>,
 ) -> u128 {
     let flows = demand.entering.iter();
-    flows.map(|it| entering_egress(demand, it, cluster, problem)).sum()
+    flows
+        .map(|it| entering_egress(demand, it, cluster, problem))
+        .sum()
 }
 
 /// The part of an instance's score that one entering flow causes.
@@ -338,7 +345,12 @@ fn nearest_free(
         let pairs = unsent[caller].min(free[callee]);
         unsent[caller] -= pairs;
         free[callee] -= pairs;
-        ways.add((callers[caller].0, called[callee].0), pairs, rtt_us, problem);
+        ways.add(
+            (callers[caller].0, called[callee].0),
+            pairs,
+            rtt_us,
+            problem,
+        );
     }
     ways
 }

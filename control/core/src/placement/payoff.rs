@@ -9,13 +9,7 @@
 //! Before [`Feature::Measurements`] the price is flat and the margin is a share of the whole score, so that leads of two
 //! versions move the same instances.
 
-use super::{
-    Parts,
-    grounds::Load,
-    layout::Layout,
-    objective::size_milli,
-    problem::SlotNumber,
-};
+use super::{Parts, grounds::Load, layout::Layout, objective::size_milli, problem::SlotNumber};
 use crate::{
     base::KnowledgeBase, command::Reason, feature::Feature, migration::State, name::ServiceName,
 };
@@ -167,9 +161,8 @@ impl Payoff {
             // Crowding changes with every move of a neighbour, so it is measured against the whole score.
             (before.performance, after.performance, moved.total()),
         ];
-        let margins = terms.map(|(before, after, of)| {
-            before.saturating_sub(after).min(share(of, MARGIN_PERCENT))
-        });
+        let margins = terms
+            .map(|(before, after, of)| before.saturating_sub(after).min(share(of, MARGIN_PERCENT)));
         margins.into_iter().fold(0, u64::saturating_add)
     }
 

@@ -57,7 +57,9 @@ pub enum WaitCause {
     Volume,
     #[error("a user moved it there, and it stays until its own goals change")]
     ByHand,
-    #[error("it has one writer and would have to stop first, so it stays until weft migrate moves it")]
+    #[error(
+        "it has one writer and would have to stop first, so it stays until weft migrate moves it"
+    )]
     SingleWriter,
     #[error("a job runs to its end where it is")]
     Job,
@@ -191,7 +193,9 @@ fn runner_up<'e>(
     let others = it.now.iter();
     let others = others.filter(|(name, _)| Some(*name) != it.bound.as_ref());
     let scores = others.filter_map(|(name, verdict)| Some((score(verdict)?, name)));
-    let inside = scores.clone().filter(|(score, name)| *score < own && !is_outside(name));
+    let inside = scores
+        .clone()
+        .filter(|(score, name)| *score < own && !is_outside(name));
     inside.min().or_else(|| scores.min())
 }
 

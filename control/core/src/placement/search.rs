@@ -236,7 +236,10 @@ fn improve<'p>(
     let (mut layout, mut tried) = (stay.layout.clone(), BTreeSet::new());
     for slot in task.movable.keys().copied() {
         // Slots of one service in one cluster fare alike.
-        let Some(from) = layout.at(slot).filter(|it| tried.insert((slot.service, *it))) else {
+        let Some(from) = layout
+            .at(slot)
+            .filter(|it| tried.insert((slot.service, *it)))
+        else {
             continue;
         };
         layout.unplace(slot);

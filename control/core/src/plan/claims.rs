@@ -45,7 +45,10 @@ pub(super) fn occupants<'a>(
 }
 
 /// Whether a binding ends without any further decision.
-pub(super) fn is_leaving(kb: &KnowledgeBase, (slot, epoch, binding): (&Slot, u64, &Binding)) -> bool {
+pub(super) fn is_leaving(
+    kb: &KnowledgeBase,
+    (slot, epoch, binding): (&Slot, u64, &Binding),
+) -> bool {
     matches!(
         binding.state,
         BindingState::Draining { .. } | BindingState::Stopping

@@ -18,7 +18,12 @@ pub fn preview(
     now_ms: u64,
     interrupt: &Interrupt,
 ) -> BTreeSet<AppName> {
-    preview_measured(kb, applications, (now_ms, &Measurements::default()), interrupt)
+    preview_measured(
+        kb,
+        applications,
+        (now_ms, &Measurements::default()),
+        interrupt,
+    )
 }
 
 /// Plans `applications` in the leader's order and applies the result to `kb`. Returns those that were not finished.

@@ -45,7 +45,10 @@ pub(super) fn groups(slots: &[Slot]) -> Vec<Vec<Slot>> {
     let mut groups = Vec::new();
     for own in slots.chunk_by(|a, b| a.service.app() == b.service.app()) {
         let services = own.chunk_by(|a, b| a.service == b.service);
-        let first: Vec<Slot> = services.flat_map(|it| it.iter().take(SLOTS)).cloned().collect();
+        let first: Vec<Slot> = services
+            .flat_map(|it| it.iter().take(SLOTS))
+            .cloned()
+            .collect();
         groups.extend(first.chunks(SLOTS).map(<[Slot]>::to_vec));
     }
     groups
@@ -76,7 +79,9 @@ pub(super) fn entitled(
             }
         };
         is_entitled
-            && kb.goal(&slot.service).is_some_and(|it| slot.instance < it.replicas)
+            && kb
+                .goal(&slot.service)
+                .is_some_and(|it| slot.instance < it.replicas)
             && kb.migrating(slot).is_none()
             && kb.completion(slot).is_none()
             && kb.fence_wait(slot, now_ms) == 0
@@ -123,7 +128,9 @@ impl Rescue {
                 let tenants: Vec<&Tenant> = room.tenants.iter().filter(may_leave).collect();
                 let mut nodes = room.shortages(kb, &slot.service).into_iter();
                 if !nodes.any(|(node, lack)| {
-                    let left = tenants.iter().fold(lack, |left, it| left.without(it, &node));
+                    let left = tenants
+                        .iter()
+                        .fold(lack, |left, it| left.without(it, &node));
                     left.is_met()
                 }) {
                     continue;
@@ -169,7 +176,11 @@ impl Rescue {
                 commands.extend(departures);
             }
         }
-        let Some(state) = kb.applications.get(&self.app).filter(|_| !claims.is_empty()) else {
+        let Some(state) = kb
+            .applications
+            .get(&self.app)
+            .filter(|_| !claims.is_empty())
+        else {
             return Vec::new();
         };
         let claims = Command::PlanMoves(Box::new(PlanMoves {

@@ -56,7 +56,8 @@ impl PlacementNeeds {
     /// The number of slots to consider.
     pub(super) fn len(&self) -> usize {
         let task = &self.task;
-        let task = task.pending.len() + task.movable.len() + task.resting.len() + task.settled.len();
+        let task =
+            task.pending.len() + task.movable.len() + task.resting.len() + task.settled.len();
         task + self.outdated.len()
             + self.evicted.len()
             + self.planned.len()
@@ -337,9 +338,12 @@ fn calm_until(
     let tried_again_ms = rolled_back.map(|it| it.state_since_ms.saturating_add(COOL_DOWN_MS));
     // From then on a large gain ends its rest.
     let large_gain_ms = binding.since_ms.saturating_add(inputs.rest_ms);
-    let large_gain_ms = (binding.phase == Phase::Ready && end_ms < u64::MAX).then_some(large_gain_ms);
+    let large_gain_ms =
+        (binding.phase == Phase::Ready && end_ms < u64::MAX).then_some(large_gain_ms);
     // Past deadlines no longer matter.
-    let ends = [Some(end_ms), large_gain_ms, tried_again_ms].into_iter().flatten();
+    let ends = [Some(end_ms), large_gain_ms, tried_again_ms]
+        .into_iter()
+        .flatten();
     ends.filter(|end_ms| *end_ms > now_ms)
         .min()
         .unwrap_or(u64::MAX)

@@ -138,7 +138,10 @@ impl Attempt<'_> {
         let is_open =
             |scope: &Scope, it: &Name| scope.clusters.contains(it) && !scope.outside.contains(it);
         let is_about_partners = |it: &Unfit| {
-            matches!(it, Unfit::Latency { .. } | Unfit::Unreachable { .. } | Unfit::Bandwidth { .. })
+            matches!(
+                it,
+                Unfit::Latency { .. } | Unfit::Unreachable { .. } | Unfit::Bandwidth { .. }
+            )
         };
         let mut services = BTreeSet::new();
         let mut slots = self.stuck.iter().filter(|it| services.insert(&it.service));
@@ -169,7 +172,11 @@ fn homeless(view: &View<'_>, needs: &PlacementNeeds) -> BTreeSet<Slot> {
     let mut slots = task.pending.clone();
     // Others may only wait for their turn.
     if needs.moving.is_empty() && !needs.is_planned {
-        let bound = task.movable.iter().chain(&task.settled).chain(&task.resting);
+        let bound = task
+            .movable
+            .iter()
+            .chain(&task.settled)
+            .chain(&task.resting);
         let misplaced = bound.filter(|slot| task.must_leave(view, slot));
         slots.extend(misplaced.chain(&needs.evicted).cloned());
     }
@@ -190,7 +197,10 @@ fn free_services(
     let slots = slots.chain(&needs.outdated).chain(&needs.evicted);
     let limited = spec.links.iter().filter(|link| link.max_latency.is_some());
     let joined = limited.flat_map(|link| [app.service(&link.from), link.to.clone()]);
-    slots.map(|slot| slot.service.clone()).chain(joined).collect()
+    slots
+        .map(|slot| slot.service.clone())
+        .chain(joined)
+        .collect()
 }
 
 /// Removes the slots to which `commands` give a cluster.

@@ -18,7 +18,10 @@ use crate::{
 
 /// Makes every ready node acknowledge all tables to come.
 pub(super) fn acknowledge_all_tables(kb: &mut KnowledgeBase) {
-    let nodes = kb.clusters.values_mut().flat_map(|it| it.nodes.values_mut());
+    let nodes = kb
+        .clusters
+        .values_mut()
+        .flat_map(|it| it.nodes.values_mut());
     for node in nodes.filter(|it| it.report.ready) {
         node.report.applied = (u64::MAX, u64::MAX);
     }
@@ -93,7 +96,12 @@ fn binding<'a>(kb: &'a KnowledgeBase, slot: &Slot, epoch: u64) -> Option<&'a Bin
 }
 
 /// A node reaches a ready target, or counts no flows to a draining source. Returns true if that is news.
-fn observe(kb: &mut KnowledgeBase, (cluster, node): (&Name, &Atom), slot: &Slot, epoch: u64) -> bool {
+fn observe(
+    kb: &mut KnowledgeBase,
+    (cluster, node): (&Name, &Atom),
+    slot: &Slot,
+    epoch: u64,
+) -> bool {
     let state = binding(kb, slot, epoch).map(|it| (it.state, it.phase));
     let cluster = kb.clusters.get_mut(cluster);
     let node = cluster.and_then(|it| it.nodes.get_mut(node));

@@ -237,7 +237,10 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     for it in ports {
         let mut port = fields.below(format_args!("ports.{}", it.name));
         port.put("port", it.port);
-        port.option("targetPort", Some(it.target_port).filter(|port| *port != it.port));
+        port.option(
+            "targetPort",
+            Some(it.target_port).filter(|port| *port != it.port),
+        );
         port.flow_unless_default("protocol", &it.protocol);
         port.unless_default("follow", &it.follow);
         let own = published.iter();

@@ -14,8 +14,20 @@ use crate::{
 const FIGURES: [(&str, Figure, u32, &str, u64); 5] = [
     ("carbon", Figure::Carbon, 0, "gCO2e per kWh", 10_000),
     ("power", Figure::Power, 3, "W per busy vCPU", 1_000),
-    ("cpu_price", Figure::CpuPrice, 6, "EUR per vCPU and hour", 1_000),
-    ("memory_price", Figure::MemoryPrice, 6, "EUR per GiB and hour", 1_000),
+    (
+        "cpu_price",
+        Figure::CpuPrice,
+        6,
+        "EUR per vCPU and hour",
+        1_000,
+    ),
+    (
+        "memory_price",
+        Figure::MemoryPrice,
+        6,
+        "EUR per GiB and hour",
+        1_000,
+    ),
     ("egress_price", Figure::EgressPrice, 6, "EUR per GiB", 1_000),
 ];
 /// The largest weight, as in a goal file.
@@ -41,7 +53,9 @@ pub enum ScenarioError {
     Figure(String),
     #[error("{0:?} is no weight: use energy, cost, latency or performance")]
     Term(String),
-    #[error("{text:?} is not {unit}: use a number from 0 to {most} with at most {decimals} decimals")]
+    #[error(
+        "{text:?} is not {unit}: use a number from 0 to {most} with at most {decimals} decimals"
+    )]
     Number {
         text: String,
         unit: &'static str,

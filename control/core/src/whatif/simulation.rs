@@ -63,7 +63,10 @@ impl<'a> Simulation<'a> {
     }
 
     /// The optimising moves that begin once every rest is over, each with its target; `None` if interrupted.
-    pub(super) fn moves_after_rest(mut self, planner: &mut Planner) -> Option<BTreeMap<Slot, Name>> {
+    pub(super) fn moves_after_rest(
+        mut self,
+        planner: &mut Planner,
+    ) -> Option<BTreeMap<Slot, Name>> {
         let inputs = (self.context.inputs)(&self.kb);
         self.advance(inputs.rest_ms.max(inputs.moved_rest_ms));
         let mut moves = BTreeMap::new();

@@ -144,7 +144,12 @@ fn assert_came_true(outcome: &Outcome, before: &KnowledgeBase, world: &World, ca
     }
     // A slot that never ran and stays pending is no difference.
     let predicted = changes(outcome).filter(|it| it.action != Action::Pending || it.from.is_some());
-    let predicted = predicted.map(|it| (&it.slot, (it.action, it.to.as_ref().map(|to| to.to_string()))));
+    let predicted = predicted.map(|it| {
+        (
+            &it.slot,
+            (it.action, it.to.as_ref().map(|to| to.to_string())),
+        )
+    });
     assert_eq!(predicted.collect::<BTreeMap<_, _>>(), real, "{case}");
 
     let view = View::with_measurements(&world.kb, world.now_ms, &world.measured);
@@ -154,7 +159,11 @@ fn assert_came_true(outcome: &Outcome, before: &KnowledgeBase, world: &World, ca
         let real = serving.fold((0, 0), |(cost, carbon), (_, it)| {
             (cost + it.cost_ueur_h, carbon + it.carbon_mg_h)
         });
-        assert_eq!((it.after.cost_ueur_h, it.after.carbon_mg_h), real, "{case}: {app}");
+        assert_eq!(
+            (it.after.cost_ueur_h, it.after.carbon_mg_h),
+            real,
+            "{case}: {app}"
+        );
     }
 }
 
@@ -176,7 +185,9 @@ spec:
 fn an_update_is_planned_through_its_canary_to_the_last_replica() {
     let yaml = single("one", (4, "250m"), "env: { KEY: old }");
     let mut world = running(&yaml);
-    let yaml = yaml.replace("old", "new").replace("replicas: 4", "replicas: 3");
+    let yaml = yaml
+        .replace("old", "new")
+        .replace("replicas: 4", "replicas: 3");
     let (outcome, before) = (predict(&world, &applying(&yaml)), world.kb.clone());
     let actions: Vec<_> = changes(&outcome).map(|it| it.action).collect();
     assert_eq!((actions.len(), actions[3]), (4, Action::Stop));
@@ -190,9 +201,15 @@ fn a_plan_shows_the_applications_that_make_room() {
     let mut world = running(&single("low", (1, "3000m"), "env: {}"));
     let high = single("high", (1, "3000m"), "constraints: { tier: [cloud] }") + "  priority: 5\n";
     let (outcome, before) = (predict(&world, &applying(&high)), world.kb.clone());
-    assert_eq!(change(&outcome, "default/high/web#0").to, Some(name("cloud")));
+    assert_eq!(
+        change(&outcome, "default/high/web#0").to,
+        Some(name("cloud"))
+    );
     let low = change(&outcome, "default/low/web#0");
-    assert_eq!((low.action, &low.from), (Action::Move, &Some(name("cloud"))));
+    assert_eq!(
+        (low.action, &low.from),
+        (Action::Move, &Some(name("cloud")))
+    );
 
     let hidden = predict_with(&world, &applying(&high), |context| {
         context.is_visible = &|app| app.name.as_str() == "high";
@@ -212,7 +229,10 @@ fn a_pending_instance_has_its_reason() {
     let outcome = predict(&world, &losing("edge"));
     let client = change(&outcome, "default/shop/client#0");
     assert_eq!((client.action, outcome.pending), (Action::Pending, 1));
-    assert!(client.refusals[&name("fog")][0].contains("tier"), "{client:?}");
+    assert!(
+        client.refusals[&name("fog")][0].contains("tier"),
+        "{client:?}"
+    );
 
     let home = &places(&world.kb)[&slot("default/shop/front#0")].1;
     let paused = predict_with(&world, &losing(home), |context| {
@@ -223,7 +243,10 @@ fn a_pending_instance_has_its_reason() {
     });
     let paused = paused.unwrap();
     let front = change(&paused, "default/shop/front#0");
-    assert_eq!(front.reason, format!("cluster {home} is lost, and failover is paused"));
+    assert_eq!(
+        front.reason,
+        format!("cluster {home} is lost, and failover is paused")
+    );
 }
 
 #[test]
@@ -236,7 +259,10 @@ fn a_figure_changes_the_totals_of_an_instance_that_stays() {
     let outcome = predict(&world, &scenario);
     let it = outcome.applications.values().next().unwrap();
     assert_eq!((it.unchanged, it.before.power_mw), (1, 10_000));
-    assert_eq!((it.before.carbon_mg_h, it.after.carbon_mg_h), (4_000, 8_000));
+    assert_eq!(
+        (it.before.carbon_mg_h, it.after.carbon_mg_h),
+        (4_000, 8_000)
+    );
 }
 
 #[test]
@@ -261,7 +287,10 @@ fn an_impossible_scenario_is_refused() {
         weighted: [parsed(SHOP).name].into(),
         ..Scenario::default()
     };
-    for (scenario, words) in [(losing("moon"), "no cluster moon"), (no_weight, "would be zero")] {
+    for (scenario, words) in [
+        (losing("moon"), "no cluster moon"),
+        (no_weight, "would be zero"),
+    ] {
         let refusals = predict_with(&world, &scenario, |_| {}).unwrap_err();
         assert!(refusals[0].to_string().contains(words), "{refusals:?}");
     }
@@ -271,7 +300,10 @@ fn an_impossible_scenario_is_refused() {
 fn a_diff_has_the_words_of_a_goal_file_and_no_value_that_may_be_secret() {
     let fields = "env: { KEY: hunter2 }, files: [{ path: /etc/a, content: hunter2 }]";
     let old = single("one", (1, "250m"), fields);
-    let new = old.replace("hunter2", "hunter3").replace("250m", "1").replace("cost: 1", "cost: 2.5");
+    let new = old
+        .replace("hunter2", "hunter3")
+        .replace("250m", "1")
+        .replace("cost: 1", "cost: 2.5");
     let rows = diff(Some(&parsed(&old)), &parsed(&new));
     let rows = rows.iter().map(|it| {
         let [before, after] = [&it.before, &it.after].map(|it| it.as_deref().unwrap_or("-"));

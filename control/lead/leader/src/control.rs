@@ -197,7 +197,9 @@ async fn declare_lost(lead: &Lead, lease_ms: u64) -> Option<()> {
 
 fn lost_slots(lead: &Lead, inputs: &Inputs) -> BTreeSet<Slot> {
     let now_ms = lead.log_now_ms();
-    let slots = lead.replica.read(|base| plan::lost_slots((base, inputs, now_ms)));
+    let slots = lead
+        .replica
+        .read(|base| plan::lost_slots((base, inputs, now_ms)));
     slots.into_iter().collect()
 }
 

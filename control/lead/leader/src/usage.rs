@@ -61,9 +61,15 @@ pub struct Live {
 impl Live {
     /// The part about an application's services and the links that they call.
     fn of(&self, app: &AppName) -> Self {
-        fn only<T: Clone>(all: &BTreeMap<ServiceName, T>, app: &AppName) -> BTreeMap<ServiceName, T> {
-            let own = all.iter().filter(|(it, _)| it.namespace == app.namespace && it.application == app.name);
-            own.map(|(service, it)| (service.clone(), it.clone())).collect()
+        fn only<T: Clone>(
+            all: &BTreeMap<ServiceName, T>,
+            app: &AppName,
+        ) -> BTreeMap<ServiceName, T> {
+            let own = all
+                .iter()
+                .filter(|(it, _)| it.namespace == app.namespace && it.application == app.name);
+            own.map(|(service, it)| (service.clone(), it.clone()))
+                .collect()
         }
         Self {
             loads: Loads {
@@ -86,7 +92,9 @@ impl Inbox {
     fn current(&mut self) -> Batch {
         self.0.retain(|_, (_, at)| at.elapsed() < STALE);
         let reports = self.0.iter();
-        reports.map(|(cluster, (usage, _))| (cluster.clone(), usage.clone())).collect()
+        reports
+            .map(|(cluster, (usage, _))| (cluster.clone(), usage.clone()))
+            .collect()
     }
 }
 
@@ -168,7 +176,9 @@ impl Lead {
         }
         match self.network.post(&leader, LIVE, &app, TIMEOUT).await {
             Ok(live) => Ok(live),
-            Err(PostError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => Ok(Arc::default()),
+            Err(PostError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => {
+                Ok(Arc::default())
+            }
             Err(error) => {
                 tracing::debug!(%error, "failed to fetch the loads from the leader");
                 Err(no_leader())
@@ -189,8 +199,14 @@ impl Lead {
     }
 
     pub(crate) async fn own_report(&self, period: Span) -> Report {
-        let (ledger, now_ms) = (lock(&self.usage.records).ledger.clone(), self.clock.now_ms());
-        let summed = self.workers.work(move || ledger.report(period, now_ms)).await;
+        let (ledger, now_ms) = (
+            lock(&self.usage.records).ledger.clone(),
+            self.clock.now_ms(),
+        );
+        let summed = self
+            .workers
+            .work(move || ledger.report(period, now_ms))
+            .await;
         summed.unwrap_or_else(|| Report {
             from_ms: period.from_ms,
             to_ms: period.to_ms,
@@ -225,7 +241,8 @@ async fn take_roles(lead: &Lead) {
                 None => std::future::pending().await,
             }
         };
-        let replaced = standings.find(|it| ((it.leader().map(|(id, _)| id), it.term()) != (id, term)).then_some(()));
+        let replaced = standings
+            .find(|it| ((it.leader().map(|(id, _)| id), it.term()) != (id, term)).then_some(()));
         tokio::select! {
             biased;
             replaced = replaced => if replaced.is_err() {
@@ -287,7 +304,10 @@ mod tests {
                 entering: vec![row; rows],
                 ..Usage::default()
             });
-            batches(vec![(edge(), usage); clusters]).iter().map(Vec::len).collect()
+            batches(vec![(edge(), usage); clusters])
+                .iter()
+                .map(Vec::len)
+                .collect()
         };
         assert_eq!(sizes(1_000, 20), [1_000]);
         assert_eq!(sizes(5, BATCH_ROWS / 2), [2, 2, 1]);
@@ -298,7 +318,9 @@ mod tests {
     fn an_applications_view_has_only_its_own_services() {
         let mut live = Live::default();
         for service in ["a/shop/web", "a/blog/web", "b/shop/web"] {
-            live.loads.services.insert(service.parse().unwrap(), ServiceLoad::default());
+            live.loads
+                .services
+                .insert(service.parse().unwrap(), ServiceLoad::default());
         }
         let own = live.of(&"a/shop".parse().unwrap()).loads.services;
         let own: Vec<_> = own.keys().map(ToString::to_string).collect();

@@ -255,7 +255,8 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("POST /v1/plan", &plan.to_string()).await;
     let plan = json!({ "goals": unplaceable, "weights": { "energy": "3" } });
     api.ok("POST /v1/plan", &plan.to_string()).await;
-    api.expect(404, "POST /v1/plan", r#"{"lose":["moon"]}"#).await;
+    api.expect(404, "POST /v1/plan", r#"{"lose":["moon"]}"#)
+        .await;
     api.ok("GET /v1/services/shop/one/web/instances", "").await;
     api.ok("POST /v1/services/shop/two/web/restart", "").await;
     api.ok("POST /v1/services/shop/two/web/scale", r#"{"replicas":2}"#)

@@ -63,15 +63,27 @@ async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
         let _edge = serving(&mesh, "a", "edge").await?;
         let goals = goal("one").replace("100m", "200m") + "---" + &goal("two");
         let planned = plan(&mesh, "deployer", json!({ "goals": goals })).await;
-        assert!(planned.is_complete && planned.warnings.is_empty(), "{planned:?}");
+        assert!(
+            planned.is_complete && planned.warnings.is_empty(),
+            "{planned:?}"
+        );
         let [one, two] = &planned.applications[..] else {
             panic!("{planned:?}");
         };
-        assert_eq!((one.result, two.result), (ApplyResult::Configured, ApplyResult::Created));
-        assert_eq!((one.diff.len(), &*one.diff[0].path), (1, "services.web.requests.cpu"));
+        assert_eq!(
+            (one.result, two.result),
+            (ApplyResult::Configured, ApplyResult::Created)
+        );
+        assert_eq!(
+            (one.diff.len(), &*one.diff[0].path),
+            (1, "services.web.requests.cpu")
+        );
         let actions = [one, two].map(|it| it.instances[0].action);
         assert_eq!(actions, [InstanceAction::Replace, InstanceAction::Start]);
-        assert_eq!((planned.before.power_mw, planned.after.power_mw), (400, 1_200));
+        assert_eq!(
+            (planned.before.power_mw, planned.after.power_mw),
+            (400, 1_200)
+        );
 
         let lost = plan(&mesh, "viewer", json!({ "lose": ["edge"] })).await;
         assert_eq!((lost.pending, lost.after.instances), (1, 0));
@@ -92,10 +104,34 @@ async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
 async fn a_bad_plan_or_period_is_refused_by_field_and_value() {
     let mesh = start(&["a"]).await;
     for (method, path, body, field, value) in [
-        ("POST", "/v1/plan", r#"{"set":{"edge.co2":"1"}}"#, "set", "edge.co2=1"),
-        ("POST", "/v1/plan", r#"{"weights":{"energy":"-1"}}"#, "weights", "energy=-1"),
-        ("POST", "/v1/plan", r#"{"lose":["No_Name"]}"#, "lose", "No_Name"),
-        ("POST", "/v1/plan", r#"{"applications":["shop/one"]}"#, "applications", "shop/one"),
+        (
+            "POST",
+            "/v1/plan",
+            r#"{"set":{"edge.co2":"1"}}"#,
+            "set",
+            "edge.co2=1",
+        ),
+        (
+            "POST",
+            "/v1/plan",
+            r#"{"weights":{"energy":"-1"}}"#,
+            "weights",
+            "energy=-1",
+        ),
+        (
+            "POST",
+            "/v1/plan",
+            r#"{"lose":["No_Name"]}"#,
+            "lose",
+            "No_Name",
+        ),
+        (
+            "POST",
+            "/v1/plan",
+            r#"{"applications":["shop/one"]}"#,
+            "applications",
+            "shop/one",
+        ),
         ("POST", "/v1/plan?limit_ms=0", "{}", "limit_ms", "0"),
         ("GET", "/v1/report?from_ms=9&to_ms=5", "", "from_ms", "9"),
         ("GET", "/v1/report?from_ms=9&last_ms=5", "", "last_ms", "5"),
@@ -145,7 +181,10 @@ async fn a_deployer_sees_nothing_of_other_namespaces() {
         }
         let (_, explained): (_, Explained) = mesh.get("a", "/v1/explain/shop/one").await;
         let slots = explained.slots.iter().map(|it| it.slot.to_string());
-        assert_eq!(slots.collect::<Vec<_>>(), ["shop/one/client#0", "shop/one/web#0"]);
+        assert_eq!(
+            slots.collect::<Vec<_>>(),
+            ["shop/one/client#0", "shop/one/web#0"]
+        );
         mesh.end().await;
         Ok(())
     })
@@ -159,7 +198,8 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
         let mut edge = join(&mesh, "edge").await?;
         apply(&mesh, &(goal("one") + CALLER)).await;
         edge.hear("two runs", |it| it.to_run().len() == 2).await?;
-        edge.say(say("edge", edge.to_run().iter().map(running).collect())).await?;
+        edge.say(say("edge", edge.to_run().iter().map(running).collect()))
+            .await?;
         let usage = Usage {
             links: vec![LinkUsage {
                 from: "shop/one/client".parse().unwrap(),
@@ -191,12 +231,22 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
 
         mesh.stop(&other).await;
         mesh.stop(&leader).await;
-        let stale = async || -> List<Link> { mesh.get(&follower, "/v1/links?consistent=false").await.1 };
-        wait_for("the warning", LIMIT, async || !stale().await.warnings.is_empty()).await;
+        let stale =
+            async || -> List<Link> { mesh.get(&follower, "/v1/links?consistent=false").await.1 };
+        wait_for("the warning", LIMIT, async || {
+            !stale().await.warnings.is_empty()
+        })
+        .await;
         let links = stale().await;
-        assert!(links.warnings[0].contains("measurements are missing"), "{links:?}");
+        assert!(
+            links.warnings[0].contains("measurements are missing"),
+            "{links:?}"
+        );
         let link = &links.items[0];
-        assert_eq!((link.declared.as_ref().unwrap().calls_s, &link.measured), (7, &None));
+        assert_eq!(
+            (link.declared.as_ref().unwrap().calls_s, &link.measured),
+            (7, &None)
+        );
         let (_, report): (_, Report) = mesh.get(&follower, "/v1/report").await;
         assert_eq!(report.gaps[0].from_ms, report.period.from_ms);
         mesh.end().await;
@@ -211,16 +261,28 @@ async fn a_failover_is_among_the_moves() {
         let mesh = start(&["a"]).await;
         let edge = serving(&mesh, "a", "edge").await?;
         let _fog = join(&mesh, "fog").await?;
-        until(&mesh, "two clusters", |list| list.iter().filter(|it| it.ready == 1).count() == 2).await?;
+        until(&mesh, "two clusters", |list| {
+            list.iter().filter(|it| it.ready == 1).count() == 2
+        })
+        .await?;
         drop(edge);
         let moves = async || -> List<Move> { mesh.get("a", "/v1/moves/shop/one").await.1 };
-        wait_for("the failover", LIMIT, async || !moves().await.items.is_empty()).await;
+        wait_for("the failover", LIMIT, async || {
+            !moves().await.items.is_empty()
+        })
+        .await;
         let moved = moves().await.items.remove(0);
         let shown = (&*moved.from, moved.to.as_deref(), &*moved.cause.code);
         assert_eq!(shown, ("edge", Some("fog"), "cluster_lost"));
         let (_, clusters): (_, List<Cluster>) = mesh.get("a", "/v1/clusters").await;
-        let carbon = clusters.items[1].figures.iter().find(|it| it.name == "carbon_g_kwh");
-        assert_eq!(carbon.map(|it| (it.value, &*it.source)), Some((300, "declared")));
+        let carbon = clusters.items[1]
+            .figures
+            .iter()
+            .find(|it| it.name == "carbon_g_kwh");
+        assert_eq!(
+            carbon.map(|it| (it.value, &*it.source)),
+            Some((300, "declared"))
+        );
         assert_eq!(clusters.items[1].downtime_ppm, Some(0));
         mesh.end().await;
         Ok(())

@@ -406,6 +406,8 @@ fn a_source_that_is_not_followed_is_named() {
                 { "name": "carbon_g_kwh", "value": 300, "source": "file", "read_ms": 1, "problem": "stale: old" },
             ]));
         },
-        &["clusters warning: cluster edge uses its declared carbon_g_kwh of 300 instead of source file: stale: old"],
+        &[
+            "clusters warning: cluster edge uses its declared carbon_g_kwh of 300 instead of source file: stale: old",
+        ],
     )]);
 }

@@ -11,24 +11,40 @@ use crate::show::{
 };
 
 /// `here` is the slot's cluster, and `now_ms` the lead's time.
-pub(super) fn sentences(slot: &Explanation, here: &Name, it: &Rationale, now_ms: u64) -> Vec<String> {
+pub(super) fn sentences(
+    slot: &Explanation,
+    here: &Name,
+    it: &Rationale,
+    now_ms: u64,
+) -> Vec<String> {
     let footprint = slot.footprints.get(here);
     let mut lines = Vec::from_iter(footprint.map(|it| format!("There it takes {}.", amounts(it))));
     match (slot.now.get(here), &it.runner_up) {
         (Some(Verdict::Refused(reasons)), other) => {
             lines.push(format!("It should leave {here}: {}.", reasons.join(", ")));
-            lines.extend(other.iter().map(|other| format!("The best cluster for it is {other}.")));
+            lines.extend(
+                other
+                    .iter()
+                    .map(|other| format!("The best cluster for it is {other}.")),
+            );
         }
         (_, None) => lines.push("No other cluster can take it.".to_owned()),
         (_, Some(other)) => lines.push(comparison(slot, (here, other), it.wait.as_ref())),
     }
-    let is_stay = |wait: &Wait| matches!(wait.cause, WaitCause::Pinned | WaitCause::Volume | WaitCause::ByHand);
+    let is_stay = |wait: &Wait| {
+        matches!(
+            wait.cause,
+            WaitCause::Pinned | WaitCause::Volume | WaitCause::ByHand
+        )
+    };
     if !it.wait.as_ref().is_some_and(is_stay) {
         lines.extend(slot.stay.map(|stay| stay.to_string()));
     }
     lines.extend(it.wait.iter().map(|wait| obstacle(wait, now_ms)));
     if let (Some(other), [_, ..]) = (&it.runner_up, it.tipping_points.as_slice()) {
-        lines.push(format!("A move to {other} would pay if one of these happened:"));
+        lines.push(format!(
+            "A move to {other} would pay if one of these happened:"
+        ));
         lines.extend(it.tipping_points.iter().map(tipping_point));
     }
     lines
@@ -44,15 +60,21 @@ fn score<'a>(slot: &'a Explanation, cluster: &Name) -> Option<&'a Parts> {
 /// The slot's cluster against the runner-up, which is the better one if the slot waits.
 fn comparison(slot: &Explanation, (here, other): (&Name, &Name), wait: Option<&Wait>) -> String {
     let footprints = slot.footprints.get(here).zip(slot.footprints.get(other));
-    let mut differences = footprints.map(|(here, there)| Differences::between(here, there)).unwrap_or_default();
+    let mut differences = footprints
+        .map(|(here, there)| Differences::between(here, there))
+        .unwrap_or_default();
     let scores = score(slot, here).zip(score(slot, other));
     // This term has no unit, and differs a little almost everywhere. It is named if it is a tenth of the difference.
     if let Some((own, theirs)) = scores
         && own.performance.abs_diff(theirs.performance) > own.total().abs_diff(theirs.total()) / 10
     {
         match theirs.performance < own.performance {
-            true => differences.better.push("be in a less crowded or more reliable cluster".to_owned()),
-            false => differences.worse.push("be in a more crowded or less reliable cluster".to_owned()),
+            true => differences
+                .better
+                .push("be in a less crowded or more reliable cluster".to_owned()),
+            false => differences
+                .worse
+                .push("be in a more crowded or less reliable cluster".to_owned()),
         }
     }
     let Differences { better, worse } = differences;
@@ -61,10 +83,16 @@ fn comparison(slot: &Explanation, (here, other): (&Name, &Name), wait: Option<&W
         None if scores.is_some_and(|(own, theirs)| own.total() == theirs.total()) => {
             return format!("It is in its best cluster; {other} is as good under its weights.");
         }
-        None => (format!("It is in its best cluster, and {other} comes next"), worse, better),
+        None => (
+            format!("It is in its best cluster, and {other} comes next"),
+            worse,
+            better,
+        ),
     };
     match (deciding.is_empty(), opposing.is_empty()) {
-        (true, _) => format!("{verdict}, by the score of its whole application: -o wide has the terms."),
+        (true, _) => {
+            format!("{verdict}, by the score of its whole application: -o wide has the terms.")
+        }
         (false, true) => format!("{verdict}: there it would {}.", series(&deciding)),
         (false, false) => format!(
             "{verdict}: there it would {}, which under its weights counts for more than that it would {}.",
@@ -88,7 +116,9 @@ fn obstacle(wait: &Wait, now_ms: u64) -> String {
             moment(until_ms)
         ),
         (None, WaitCause::Due) => "The move is due now".to_owned(),
-        (None, WaitCause::Moving | WaitCause::Turn) => "It is considered again as soon as that ends: weft get migrations".to_owned(),
+        (None, WaitCause::Moving | WaitCause::Turn) => {
+            "It is considered again as soon as that ends: weft get migrations".to_owned()
+        }
         (None, _) => "Time alone does not end that".to_owned(),
     };
     format!("{text}. {end}.")

@@ -22,13 +22,22 @@ pub(super) fn lines(slot: &Explanation, known: &BTreeMap<String, Option<Grounds>
             decision.lower_bound,
         ));
         lines.extend(others(decision).lines().map(|line| format!("  {line}")));
-        match decision.grounds.as_ref().and_then(|hash| known.get(&**hash)) {
+        match decision
+            .grounds
+            .as_ref()
+            .and_then(|hash| known.get(&**hash))
+        {
             Some(Some(then)) => {
                 lines.push("by what was known then".to_owned());
-                lines.extend(grounds::lines(decision, then).iter().map(|line| format!("  {line}")));
+                lines.extend(
+                    grounds::lines(decision, then)
+                        .iter()
+                        .map(|line| format!("  {line}")),
+                );
             }
             Some(None) => lines.push(
-                "what was known then is gone: leads keep it for 24 hours, the last 64 MiB of it".to_owned(),
+                "what was known then is gone: leads keep it for 24 hours, the last 64 MiB of it"
+                    .to_owned(),
             ),
             None => {}
         }
@@ -41,7 +50,9 @@ pub(super) fn lines(slot: &Explanation, known: &BTreeMap<String, Option<Grounds>
             Verdict::Eligible(terms) => {
                 let [money, carbon, rtt] = footprint(slot.footprints.get(cluster));
                 let score = parts(terms);
-                format!("  {cluster}: {money} EUR/h, {carbon} gCO2e/h, round trip {rtt}; score {score}")
+                format!(
+                    "  {cluster}: {money} EUR/h, {carbon} gCO2e/h, round trip {rtt}; score {score}"
+                )
             }
             Verdict::Refused(reasons) => format!("  {cluster}: refused: {}", reasons.join(", ")),
         });

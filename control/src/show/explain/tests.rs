@@ -16,7 +16,8 @@ fn slot(rationale: Value) -> Value {
 }
 
 fn answer(name: &str, slots: &[Value]) -> Explained {
-    let answer = json!({ "service": name, "slots": slots, "index": 1, "stale": false, "now_ms": 60_000 });
+    let answer =
+        json!({ "service": name, "slots": slots, "index": 1, "stale": false, "now_ms": 60_000 });
     serde_json::from_value(answer).unwrap()
 }
 
@@ -54,15 +55,26 @@ fn the_best_cluster_is_compared_with_the_runner_up_in_real_units() {
 #[test]
 fn a_slot_outside_its_best_cluster_has_a_reason_and_a_time() {
     for (cause, until_ms, end) in [
-        ("resting", Some(2_580_000), ". That ends in 42 min, at 1970-01-01 00:43:00 UTC."),
-        ("small_gain", None, "(25% of it). Time alone does not end that."),
+        (
+            "resting",
+            Some(2_580_000),
+            ". That ends in 42 min, at 1970-01-01 00:43:00 UTC.",
+        ),
+        (
+            "small_gain",
+            None,
+            "(25% of it). Time alone does not end that.",
+        ),
         ("due", None, ". The move is due now."),
     ] {
         let text = sentences(waiting(cause, until_ms));
         let lines: Vec<_> = text.lines().collect();
         let best = "  Its best cluster is cloud: there it would cost 0.01 EUR/h less, which";
         assert!(lines[2].starts_with(best), "{text}");
-        assert!(lines[3].starts_with("  It is still there because ") && lines[3].ends_with(end), "{text}");
+        assert!(
+            lines[3].starts_with("  It is still there because ") && lines[3].ends_with(end),
+            "{text}"
+        );
     }
 }
 
@@ -73,7 +85,9 @@ fn crowding_is_named_where_it_decides_and_a_tie_is_called_one() {
     it["footprints"]["cloud"] = it["footprints"]["edge"].clone();
     assert!(sentences(it.clone()).contains("cloud is as good"));
     it["now"]["cloud"]["eligible"]["performance"] = json!(11);
-    assert!(sentences(it).contains("there it would be in a more crowded or less reliable cluster."));
+    assert!(
+        sentences(it).contains("there it would be in a more crowded or less reliable cluster.")
+    );
 }
 
 #[test]
@@ -81,7 +95,10 @@ fn the_refusal_of_its_own_cluster_is_shown_once() {
     let mut it = waiting("not_ready", None);
     it["now"]["edge"] = json!({ "refused": ["drained"] });
     let text = sentences(it);
-    assert!(text.contains("It should leave edge: drained.\n  The best cluster for it is cloud."), "{text}");
+    assert!(
+        text.contains("It should leave edge: drained.\n  The best cluster for it is cloud."),
+        "{text}"
+    );
     assert_eq!(text.matches("drained").count(), 1, "{text}");
 }
 
@@ -91,14 +108,20 @@ fn an_application_has_a_sum_and_its_equal_replicas_one_text() {
     second["slot"] = json!("shop/one/web#1");
     pending["slot"] = json!("shop/one/web#2");
     (pending["bound"], pending["rationale"]) = (Value::Null, Value::Null);
-    let text = explained(&answer("shop/one", &[first, second, pending]), Detail::Sentences);
+    let text = explained(
+        &answer("shop/one", &[first, second, pending]),
+        Detail::Sentences,
+    );
     let blocks: Vec<_> = text.split("\n\n").collect();
     assert_eq!(
         blocks[0],
         "shop/one has 2 placed instances in edge: together 0.042 EUR/h, 0.6 gCO2e/h and 5 W.\n\
          Pending: 1. Not in their best cluster: 2."
     );
-    assert_eq!(blocks[2], "shop/one/web#1 is bound to edge, for the same reasons as #0");
+    assert_eq!(
+        blocks[2],
+        "shop/one/web#1 is bound to edge, for the same reasons as #0"
+    );
     assert_eq!(
         blocks[3],
         "shop/one/web#2 is pending
@@ -114,11 +137,20 @@ fn scores_are_shown_on_request_and_for_a_lead_that_has_nothing_else() {
     let new = answer("shop/one/web", &[waiting("resting", None)]);
     assert!(!explained(&new, Detail::Sentences).contains("score"));
     let wide = explained(&new, Detail::Scores);
-    assert!(wide.contains(score) && wide.contains("Its best cluster is cloud"), "{wide}");
+    assert!(
+        wide.contains(score) && wide.contains("Its best cluster is cloud"),
+        "{wide}"
+    );
     assert!(!wide.contains("too old"), "{wide}");
 
     let old = json!({ "service": "shop/one/web", "slots": [slot(Value::Null)], "index": 1, "stale": false });
     let text = explained(&serde_json::from_value(old).unwrap(), Detail::Sentences);
-    assert!(text.contains(score) && text.contains("the lead is too old"), "{text}");
-    assert!(text.contains("fog: refused: cpu 500m > 200m free"), "{text}");
+    assert!(
+        text.contains(score) && text.contains("the lead is too old"),
+        "{text}"
+    );
+    assert!(
+        text.contains("fog: refused: cpu 500m > 200m free"),
+        "{text}"
+    );
 }

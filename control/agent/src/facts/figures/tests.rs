@@ -26,7 +26,10 @@ fn read(figures: &mut Figures, figure: Figure, value: f64, at_ms: u64) -> u64 {
 }
 
 fn problem(figures: &Figures, figure: Figure) -> &str {
-    figures.facts().sources[&figure].problem.as_deref().unwrap_or_default()
+    figures.facts().sources[&figure]
+        .problem
+        .as_deref()
+        .unwrap_or_default()
 }
 
 #[test]
@@ -58,7 +61,15 @@ fn a_day_of_noise_costs_one_entry_an_hour_and_the_age_stays_within_that() {
     let (mut figures, mut entries) = (figures(BRITAIN), 0);
     for poll in 0..288_u32 {
         let (before, now_ms) = (figures.facts().clone(), NOW + u64::from(poll) * 5 * MINUTE);
-        assert_eq!(read(&mut figures, Figure::Carbon, f64::from(200 + poll % 11), now_ms), 200);
+        assert_eq!(
+            read(
+                &mut figures,
+                Figure::Carbon,
+                f64::from(200 + poll % 11),
+                now_ms
+            ),
+            200
+        );
         entries += u32::from(*figures.facts() != before);
         let read_ms = figures.facts().sources[&Figure::Carbon].read_ms.unwrap();
         assert!(now_ms - read_ms < 60 * MINUTE);
@@ -69,7 +80,8 @@ fn a_day_of_noise_costs_one_entry_an_hour_and_the_age_stays_within_that() {
 #[test]
 fn a_drift_is_published_once_it_leaves_the_dead_band() {
     let mut figures = figures(BRITAIN);
-    let values = [200.0, 206.0, 210.0, 211.0, 205.0].map(|it| read(&mut figures, Figure::Carbon, it, NOW));
+    let values =
+        [200.0, 206.0, 210.0, 211.0, 205.0].map(|it| read(&mut figures, Figure::Carbon, it, NOW));
     assert_eq!(values, [200, 200, 200, 211, 211]);
 }
 
@@ -87,7 +99,10 @@ fn a_reading_outlasts_failed_polls_until_it_is_stale() {
         "stale: the last reading is of 2027-01-15T08:00:00Z, more than 180 min ago; refused"
     );
     // The value is near the declared one, and is followed all the same.
-    assert_eq!(read(&mut figures, Figure::Carbon, 299.0, NOW + 182 * MINUTE), 299);
+    assert_eq!(
+        read(&mut figures, Figure::Carbon, 299.0, NOW + 182 * MINUTE),
+        299
+    );
     assert!(figures.facts().sources[&Figure::Carbon].is_followed());
 }
 
@@ -96,7 +111,13 @@ fn an_absurd_reading_is_named_and_not_followed() {
     let maps = "{ electricity_maps: { zone: DE, token_file: /t } }";
     let file = "{ file: { path: /f } }";
     for (figure, source, value, ahead_ms, needle) in [
-        (Figure::Carbon, file, 99_999.0, 0, "99999 g/kWh is not between 0 and 2000"),
+        (
+            Figure::Carbon,
+            file,
+            99_999.0,
+            0,
+            "99999 g/kWh is not between 0 and 2000",
+        ),
         (Figure::Carbon, file, -1.0, 0, "-1 g/kWh"),
         (Figure::Carbon, file, f64::NAN, 0, "NaN g/kWh"),
         (Figure::Carbon, file, 50.0, 11 * MINUTE, "in the future"),
@@ -106,12 +127,18 @@ fn an_absurd_reading_is_named_and_not_followed() {
         (Figure::CpuPrice, maps, 50_000.0, 0, "50000 EUR/MWh"),
     ] {
         let mut figures = figures(&format!("{figure}: {source}"));
-        assert_ne!(read(&mut figures, figure, 100.0, NOW), declared().figure(figure));
+        assert_ne!(
+            read(&mut figures, figure, 100.0, NOW),
+            declared().figure(figure)
+        );
         let at_ms = NOW + ahead_ms;
         figures.take(figure, Ok(Some(Reading { value, at_ms })), NOW);
         assert_eq!(figures.facts().figure(figure), declared().figure(figure));
         let problem = problem(&figures, figure);
-        assert!(problem.starts_with("absurd: ") && problem.contains(needle), "{problem}");
+        assert!(
+            problem.starts_with("absurd: ") && problem.contains(needle),
+            "{problem}"
+        );
     }
 }
 

@@ -85,7 +85,10 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, exchange: &Mutex<E
         let mut exchange = exchange.lock().unwrap();
         exchange.request = head;
         let (status, body) = (exchange.status, &exchange.body);
-        format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        )
     };
     stream.write_all(response.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
@@ -103,7 +106,8 @@ fn poller(figure: Figure, source: &serde_json::Value) -> Poller {
 }
 
 fn maps(figure: Figure, url: &str, token: &NamedTempFile) -> Poller {
-    let source = json!({ "electricity_maps": { "zone": "DE", "token_file": token.path(), "url": url } });
+    let source =
+        json!({ "electricity_maps": { "zone": "DE", "token_file": token.path(), "url": url } });
     poller(figure, &source)
 }
 
@@ -141,7 +145,10 @@ async fn electricity_maps_gets_the_current_token_only_over_trusted_tls() {
     let request = mock.request();
     let line = "GET /v3/carbon-intensity/latest?emissionFactorType=lifecycle&zone=DE&disableCallerLookup=true ";
     assert!(request.starts_with(line), "{request}");
-    assert!(request.contains(&format!("auth-token: {TOKEN}\r\n")), "{request}");
+    assert!(
+        request.contains(&format!("auth-token: {TOKEN}\r\n")),
+        "{request}"
+    );
 }
 
 #[tokio::test]
@@ -149,7 +156,11 @@ async fn a_bad_answer_is_named_and_never_repeats_the_token() {
     let (mock, token) = (Mock::start(None).await, file_with(TOKEN));
     let mut poller = maps(Figure::Carbon, &mock.url(), &token);
     for (status, body, problem) in [
-        (401, json!({ "error": TOKEN }), "401 Unauthorized: check the token"),
+        (
+            401,
+            json!({ "error": TOKEN }),
+            "401 Unauthorized: check the token",
+        ),
         (302, json!(TOKEN), "302 Found: set url"),
         (200, json!(TOKEN), "not the JSON of this API"),
         (200, latest(TOKEN, Some(1.0)), "another zone than DE"),
@@ -161,7 +172,10 @@ async fn a_bad_answer_is_named_and_never_repeats_the_token() {
     }
     fs::write(&token, format!("{TOKEN}\n{TOKEN}")).unwrap();
     let error = poller.poll(EIGHT).await.unwrap_err();
-    assert!(error.contains("holds no token") && !error.contains(TOKEN), "{error}");
+    assert!(
+        error.contains("holds no token") && !error.contains(TOKEN),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -193,12 +207,24 @@ async fn great_britain_gives_the_actual_figure_or_else_the_forecast() {
     for (region, body, path, value) in [
         (None, periods(Some(142)), "/intensity", 142.0),
         (None, periods(None), "/intensity", 150.0),
-        (Some(13), json!({ "data": [periods(None)] }), "/regional/regionid/13", 150.0),
+        (
+            Some(13),
+            json!({ "data": [periods(None)] }),
+            "/regional/regionid/13",
+            150.0,
+        ),
     ] {
         mock.answer(200, &body);
         let source = json!({ "great_britain": { "region": region, "url": mock.url() } });
-        assert_eq!(poller(Figure::Carbon, &source).poll(EIGHT).await, reading(value, EIGHT));
-        assert!(mock.request().starts_with(&format!("GET {path} ")), "{}", mock.request());
+        assert_eq!(
+            poller(Figure::Carbon, &source).poll(EIGHT).await,
+            reading(value, EIGHT)
+        );
+        assert!(
+            mock.request().starts_with(&format!("GET {path} ")),
+            "{}",
+            mock.request()
+        );
     }
 }
 
@@ -209,9 +235,15 @@ async fn keplers_samples_become_the_marginal_power() {
     let mut poller = poller(Figure::Power, &source);
     for poll in 1..=MIN_SAMPLES {
         let (watts, ratio) = [(92, 0.25), (104, 0.5)][poll % 2];
-        let metrics = format!("kepler_node_cpu_watts{{zone=\"package\"}} {watts}\nkepler_node_cpu_usage_ratio {ratio}\n");
+        let metrics = format!(
+            "kepler_node_cpu_watts{{zone=\"package\"}} {watts}\nkepler_node_cpu_usage_ratio {ratio}\n"
+        );
         mock.answer(200, &metrics);
-        let expected = if poll < MIN_SAMPLES { Ok(None) } else { reading(6000.0, EIGHT) };
+        let expected = if poll < MIN_SAMPLES {
+            Ok(None)
+        } else {
+            reading(6000.0, EIGHT)
+        };
         assert_eq!(poller.poll(EIGHT).await, expected);
     }
     assert!(mock.request().starts_with("GET /metrics "));
@@ -223,13 +255,17 @@ async fn readings_and_edits_of_the_declared_facts_both_reach_the_leads() {
     let source = json!({ "file": { "path": file.path() } });
     let config = json!({ "carbon_g_kwh": source, "cpu_power_mw": source });
     let (edits, declared) = watch::channel(ClusterFacts::new(Tier::Edge, "AT"));
-    let (mut facts, polling) = follow_sources(declared, yaml::document(&config.to_string()).unwrap());
+    let (mut facts, polling) =
+        follow_sources(declared, yaml::document(&config.to_string()).unwrap());
     assert!(facts.borrow().sources[&Figure::Carbon].is_pending());
     edits.send_modify(|it| it.cpu_power_mw = 9000);
     let mut tasks = JoinSet::new();
     tasks.spawn(polling);
     let settled = facts.wait_for(|it| it.sources.values().all(|status| !status.is_pending()));
-    let facts = timeout(Duration::from_secs(30), settled).await.unwrap().unwrap();
+    let facts = timeout(Duration::from_secs(30), settled)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((facts.carbon_g_kwh, facts.cpu_power_mw), (42, 9000));
     assert!(facts.sources[&Figure::Carbon].is_followed());
     assert!(facts.sources[&Figure::Power].problem.is_some());

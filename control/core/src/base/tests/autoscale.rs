@@ -58,7 +58,10 @@ fn new_slots_are_bound_at_once_and_the_same_file_changes_nothing() {
     let after = state(&world);
     assert_eq!((replicas(&world), after.generation), (3, 1));
     assert_eq!(after.changed_ms, before.changed_ms);
-    assert_eq!((after.written(), after.requested()), (&before.spec, &before.spec));
+    assert_eq!(
+        (after.written(), after.requested()),
+        (&before.spec, &before.spec)
+    );
 
     world.one(autoscale(&world, 1)).unwrap();
     assert_eq!(*state(&world), before);
@@ -102,7 +105,9 @@ fn a_changed_file_keeps_the_count_within_its_bounds_and_replaces_no_instance() {
 #[test]
 fn a_rollback_keeps_the_count_and_leads_to_the_earlier_file() {
     let mut world = running("max: 4");
-    world.apply(&shop("max: 4").replace("[front]", "[front, --new]")).unwrap();
+    world
+        .apply(&shop("max: 4").replace("[front]", "[front, --new]"))
+        .unwrap();
     world.one(autoscale(&world, 3)).unwrap();
     let back = Command::RollBack {
         service: service(FRONT),
@@ -139,7 +144,10 @@ fn a_late_or_excessive_decision_is_refused() {
     }
     let late = autoscale(&world, 4);
     world.apply(&shop("min: 2, max: 5")).unwrap();
-    assert!(matches!(world.refusal(late), Refusal::StaleGeneration { .. }));
+    assert!(matches!(
+        world.refusal(late),
+        Refusal::StaleGeneration { .. }
+    ));
 }
 
 #[test]

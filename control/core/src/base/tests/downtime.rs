@@ -66,5 +66,9 @@ fn nothing_is_learnt_until_all_leads_agree() {
     outage(&mut world, &["edge"], HOUR_MS);
     world.lose("edge");
     world.lose("fog");
-    assert!(!serde_json::to_string(&world.kb).unwrap().contains("downtime"));
+    assert!(
+        !serde_json::to_string(&world.kb)
+            .unwrap()
+            .contains("downtime")
+    );
 }

@@ -39,7 +39,12 @@ fn cancel(world: &mut World) {
 fn lines(kb: &KnowledgeBase) -> Vec<String> {
     let line = |it: &MoveRecord| {
         let outcome = it.failure.as_deref().unwrap_or("done");
-        format!("{} to {}: {}, {outcome}", it.from, it.to.as_ref().unwrap(), it.cause)
+        format!(
+            "{} to {}: {}, {outcome}",
+            it.from,
+            it.to.as_ref().unwrap(),
+            it.cause
+        )
     };
     kb.moves_of(&slot(WEB).service.app()).map(line).collect()
 }

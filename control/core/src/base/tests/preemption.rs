@@ -49,7 +49,9 @@ fn only_a_wanted_slot_of_a_higher_priority_preempts() {
     let (mut world, preempt) = running("", "default/high/s#0");
     world.refusal(preempt.clone());
     for (priority, fields) in [(0, ""), (-1, ""), (1, "replicas: 0")] {
-        world.apply(&file("default", "high", priority, fields)).unwrap();
+        world
+            .apply(&file("default", "high", priority, fields))
+            .unwrap();
         let refusal = world.refusal(preempt.clone()).to_string();
         assert!(refusal.contains("need not give way"), "{refusal}");
     }

@@ -34,12 +34,21 @@ fn replicas_beside_it_are_the_starting_count_and_a_warning_says_so() {
 #[test]
 fn a_wrong_value_is_refused_by_its_field() {
     for (fields, expected) in [
-        ("min: 0, max: 2, cpu: 70%", "autoscale.min: 0 is out of range"),
+        (
+            "min: 0, max: 2, cpu: 70%",
+            "autoscale.min: 0 is out of range",
+        ),
         ("max: 1001, cpu: 70%", "autoscale.max: 1001 is out of range"),
-        ("min: 3, max: 2, cpu: 70%", "autoscale.max: 2 is out of range with min: 3"),
+        (
+            "min: 3, max: 2, cpu: 70%",
+            "autoscale.max: 2 is out of range with min: 3",
+        ),
         ("max: 2, cpu: 70", "autoscale.cpu: \"70\" is not a share"),
         ("max: 2, cpu: 0%", "autoscale.cpu: \"0%\" is not a share"),
-        ("max: 2, callsPerInstance: 0", "autoscale.callsPerInstance: 0 is out of range"),
+        (
+            "max: 2, callsPerInstance: 0",
+            "autoscale.callsPerInstance: 0 is out of range",
+        ),
         ("max: 2, predict: true", "autoscale: has no target"),
     ] {
         let error = errors(&format!("{SERVER}autoscale: {{ {fields} }}"));
@@ -55,10 +64,16 @@ fn a_service_that_cannot_scale_is_refused() {
     for (fields, target, expected) in [
         ("restart: never", "cpu: 70%", "a job runs to its end"),
         ("writers: one", "cpu: 70%", "only one replica"),
-        ("replicas: 9", "cpu: 70%", "line 9: spec.services[0].replicas: 9 is outside"),
+        (
+            "replicas: 9",
+            "cpu: 70%",
+            "line 9: spec.services[0].replicas: 9 is outside",
+        ),
         ("replicas: 1", "callsPerInstance: 5", "declare its ports"),
     ] {
-        let error = errors(&format!("{request}{fields}\n      autoscale: {{ max: 2, {target} }}"));
+        let error = errors(&format!(
+            "{request}{fields}\n      autoscale: {{ max: 2, {target} }}"
+        ));
         assert!(error.contains(expected), "{error}");
     }
     let error = errors("autoscale: { max: 2, cpu: 70% }");
@@ -69,10 +84,14 @@ fn a_service_that_cannot_scale_is_refused() {
 fn the_limit_on_replicas_counts_each_maximum() {
     let services = |count: usize| {
         let one = |i| {
-            format!("    - {{ name: s{i}, image: a, requests: {{ cpu: 1 }}, autoscale: {{ max: 1000, cpu: 70% }} }}\n")
+            format!(
+                "    - {{ name: s{i}, image: a, requests: {{ cpu: 1 }}, autoscale: {{ max: 1000, cpu: 70% }} }}\n"
+            )
         };
         let all: String = (0..count).map(one).collect();
-        parse(&format!("{HEAD}metadata: {{ name: shop }}\nspec:\n  services:\n{all}"))
+        parse(&format!(
+            "{HEAD}metadata: {{ name: shop }}\nspec:\n  services:\n{all}"
+        ))
     };
     services(10).unwrap();
     let error = services(11).unwrap_err().to_string();

@@ -90,7 +90,10 @@ impl<'v> Estimate<'v> {
             view,
             names: clusters.keys().collect(),
             sites: clusters.values().collect(),
-            egress_ueur_gib: clusters.values().map(|it| it.egress_price_ueur_gib).collect(),
+            egress_ueur_gib: clusters
+                .values()
+                .map(|it| it.egress_price_ueur_gib)
+                .collect(),
             room: room.map(|(site, it)| site.capacity.minus(*it)).collect(),
             rows: vec![OnceCell::new(); clusters.len()],
             services: Vec::new(),
@@ -112,7 +115,12 @@ impl<'v> Estimate<'v> {
                 classes.push((key, estimate.admitting(&service, goal, &is_in_pool)));
             }
             let demand = Demand::of(goal, name, view.measured(app));
-            estimate.add(service, (demand, &rates), (class, &classes[class].1), &booked);
+            estimate.add(
+                service,
+                (demand, &rates),
+                (class, &classes[class].1),
+                &booked,
+            );
         }
         for link in &spec.links {
             let price = LinkPrice::of(link, Flow::of_link(link, view.measured(app)), &rates);
@@ -151,7 +159,9 @@ impl<'v> Estimate<'v> {
         let (needs, nodes) = (Load::of(&goal.requests), view.node_needs(&name));
         let present = view.clusters_of(&name).filter_map(|it| self.number(it));
         let present: Vec<usize> = present.filter(|it| admitting[*it]).collect();
-        demand.entering.sort_by_key(|(_, it)| Reverse(it.milli_calls_s));
+        demand
+            .entering
+            .sort_by_key(|(_, it)| Reverse(it.milli_calls_s));
         demand.entering.truncate(ENDS);
         let entrances = demand.entering.iter();
         let entrances = entrances.filter_map(|(name, _)| Some((*name, self.number(name)?)));
@@ -168,7 +178,10 @@ impl<'v> Estimate<'v> {
                 let (_, from) = entrances.iter().find(|(name, _)| *name == from)?;
                 Some(self.row(*from)[cluster])
             };
-            let load = (booked[cluster].plus(needs).cpu_milli, site.capacity.cpu_milli);
+            let load = (
+                booked[cluster].plus(needs).cpu_milli,
+                site.capacity.cpu_milli,
+            );
             let each = alone(&demand, site, rates, rtt_us).total();
             let each = each.saturating_add(crowded(needs.cpu_milli, load, 0, rates));
             each.saturating_mul(goal.replicas.into()).min(TOO_FAR)
@@ -199,7 +212,8 @@ impl<'v> Estimate<'v> {
     }
 
     fn add_link(&mut self, [from, to]: [&ServiceName; 2], price: LinkPrice) {
-        let number = |name: &ServiceName| self.services.binary_search_by(|it| it.name.cmp(name)).ok();
+        let number =
+            |name: &ServiceName| self.services.binary_search_by(|it| it.name.cmp(name)).ok();
         match (number(from), number(to)) {
             (Some(a), Some(b)) if a != b => {
                 self.services[a].links.push((b, price));
@@ -213,7 +227,10 @@ impl<'v> Estimate<'v> {
 
     /// Adds the mean cost of a link to the clusters of a service that stays.
     fn add_partner(&mut self, service: usize, partner: &ServiceName, price: LinkPrice) {
-        let places = self.view.clusters_of(partner).filter_map(|it| self.number(it));
+        let places = self
+            .view
+            .clusters_of(partner)
+            .filter_map(|it| self.number(it));
         let places: BTreeSet<usize> = places.filter(|it| !self.sites[*it].is_lost).collect();
         let count = places.len().clamp(1, ENDS) as u64;
         let mut sums = vec![0; self.sites.len()];
@@ -234,7 +251,11 @@ impl<'v> Estimate<'v> {
             let name = self.names[from];
             let times = match &self.view.is.round_trips {
                 Some(all) => all.row(name, &self.names),
-                None => self.names.iter().map(|to| self.view.rtt_us(name, to)).collect(),
+                None => self
+                    .names
+                    .iter()
+                    .map(|to| self.view.rtt_us(name, to))
+                    .collect(),
             };
             let unmeasured = |to: usize| if to == from { 0 } else { UNMEASURED_US };
             let times = times.into_iter().enumerate();
@@ -263,7 +284,13 @@ impl<'v> Estimate<'v> {
     pub(super) fn costs(&self, group: &[usize], places: &[usize]) -> Vec<u64> {
         let members = || group.iter().map(|it| &self.services[*it]);
         let needs = members().fold(Load::default(), |sum, it| sum.plus(it.needs));
-        let start = |room: &Load| if group.len() == 1 || room.covers(needs) { 0 } else { UNFIT };
+        let start = |room: &Load| {
+            if group.len() == 1 || room.covers(needs) {
+                0
+            } else {
+                UNFIT
+            }
+        };
         let mut costs: Vec<u64> = self.room.iter().map(start).collect();
         for service in members() {
             for (cost, own) in costs.iter_mut().zip(&service.own) {

@@ -66,7 +66,8 @@ impl View<'_> {
         if let Some(site) = Arc::make_mut(&mut view.grounds).clusters.get_mut(cluster) {
             site.freest = site.freest.or_more(needs);
             site.hosts.iter_mut().for_each(|group| group.room = None);
-            view.booked.insert(cluster.clone(), site.capacity.minus(needs));
+            view.booked
+                .insert(cluster.clone(), site.capacity.minus(needs));
         }
         view
     }

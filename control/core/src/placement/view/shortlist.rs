@@ -60,12 +60,18 @@ impl Shortlist {
         };
         let pool = view.grounds().clusters.iter();
         let pool = pool.filter(|(_, site)| is_in_pool(site));
-        let mut ranked: Vec<Name> = pool.take(SMALL_MESH + 1).map(|(it, _)| it.clone()).collect();
+        let mut ranked: Vec<Name> = pool
+            .take(SMALL_MESH + 1)
+            .map(|(it, _)| it.clone())
+            .collect();
         let mut first = ranked.len();
         if first > SMALL_MESH {
             let estimate = Estimate::of(view, (app, &state.spec), free, is_in_pool);
             let (numbers, needed) = rank(&estimate);
-            ranked = numbers.iter().map(|it| estimate.names[*it].clone()).collect();
+            ranked = numbers
+                .iter()
+                .map(|it| estimate.names[*it].clone())
+                .collect();
             first = needed.max(SIZE);
         }
         Self {
@@ -81,7 +87,9 @@ impl Shortlist {
         let wider = move |size: &usize| (*size < all).then_some(size * WIDER);
         iter::successors(Some(self.first), wider).map(move |size| {
             let mut scope = self.anchors.clone();
-            scope.clusters.extend(self.ranked.iter().take(size).cloned());
+            scope
+                .clusters
+                .extend(self.ranked.iter().take(size).cloned());
             scope
         })
     }
@@ -98,7 +106,9 @@ fn rank(estimate: &Estimate<'_>) -> (Vec<usize>, usize) {
     let mut needed: Vec<usize> = leading.flat_map(|(_, it)| it).copied().collect();
     needed.extend(&estimate.entrances);
     let present = estimate.services.iter().zip(best);
-    let present: Vec<usize> = present.map(|(it, best)| it.present.unwrap_or(*best)).collect();
+    let present: Vec<usize> = present
+        .map(|(it, best)| it.present.unwrap_or(*best))
+        .collect();
     let mut rankings = Vec::new();
     for places in BTreeSet::from([best, &present]) {
         for group in groups(estimate, places) {
@@ -143,7 +153,9 @@ fn seeds(estimate: &Estimate<'_>) -> Vec<usize> {
     let mut seen = BTreeSet::new();
     let seeds = in_turns(&rankings).filter(|it| seen.insert(*it));
     // One service has no local minimum.
-    seeds.take(if services.len() > 1 { SKETCHES } else { 1 }).collect()
+    seeds
+        .take(if services.len() > 1 { SKETCHES } else { 1 })
+        .collect()
 }
 
 /// A cluster for each service.

@@ -84,7 +84,8 @@ impl Room {
     pub(super) fn of(kb: &KnowledgeBase, name: &Name) -> Option<Self> {
         let cluster = kb.clusters.get(name)?;
         let nodes = cluster.nodes.iter();
-        let nodes = nodes.filter(|(node, it)| it.report.ready && !cluster.drained_nodes.contains_key(*node));
+        let nodes = nodes
+            .filter(|(node, it)| it.report.ready && !cluster.drained_nodes.contains_key(*node));
         let nodes = nodes.map(|(node, it)| {
             let room = NodeRoom {
                 host: it.report.host.clone(),
@@ -143,7 +144,11 @@ impl Room {
     }
 
     /// The nodes that can run a service if they have the room, each with its shortage; the smallest first.
-    pub(super) fn shortages(&self, kb: &KnowledgeBase, service: &ServiceName) -> Vec<(Atom, Shortage)> {
+    pub(super) fn shortages(
+        &self,
+        kb: &KnowledgeBase,
+        service: &ServiceName,
+    ) -> Vec<(Atom, Shortage)> {
         let Some((goal, known)) = kb.goal(service).zip(kb.services.get(service)) else {
             return Vec::new();
         };

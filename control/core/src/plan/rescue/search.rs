@@ -144,7 +144,10 @@ impl<'k> Search<'k> {
     fn new_home(&self, view: &View<'_>, tenant: &Tenant, from: &Name) -> Option<Decision> {
         let (kb, inputs, _) = self.state;
         let (slot, app) = (&tenant.slot, tenant.slot.service.app());
-        let mut others = kb.clusters.keys().filter(|it| *it != from && !kb.is_lost(it));
+        let mut others = kb
+            .clusters
+            .keys()
+            .filter(|it| *it != from && !kb.is_lost(it));
         if !others.any(|it| view.free(it).covers(tenant.load)) {
             return None;
         }
@@ -156,20 +159,28 @@ impl<'k> Search<'k> {
         let spec = &kb.applications.get(&app)?.spec;
         let answer = if is_partitioned(view, (kb, inputs), spec) {
             let free = BTreeSet::from([slot.service.clone()]);
-            let scope = Shortlist::of(view, &app, spec.partition.as_ref(), &free).scopes().next()?;
+            let scope = Shortlist::of(view, &app, spec.partition.as_ref(), &free)
+                .scopes()
+                .next()?;
             placement::place(&view.within(&scope), &app, &task)
         } else {
             placement::place(view, &app, &task)
         };
         let (_, _, mut decision) = answer.moves.into_iter().next()?;
         let why = "an instance that fits nowhere else needs its room there".to_owned();
-        decision.others.insert(from.clone(), Lost::Refused(vec![why]));
+        decision
+            .others
+            .insert(from.clone(), Lost::Refused(vec![why]));
         let refusals = view.refusals(slot, &decision.cluster, Reservation::New);
         refusals.is_empty().then_some(decision)
     }
 
     /// Books a clearance, and returns the slot's claim and the victims' commands.
-    pub(super) fn commit(&mut self, slot: &Slot, found: Clearance<'k>) -> (PlannedMove, Vec<Command>) {
+    pub(super) fn commit(
+        &mut self,
+        slot: &Slot,
+        found: Clearance<'k>,
+    ) -> (PlannedMove, Vec<Command>) {
         let (kb, to) = (self.state.0, found.decision.cluster.clone());
         self.view = found.view;
         self.view.place(slot, &to);
@@ -196,7 +207,10 @@ impl<'k> Search<'k> {
             commands.push(Command::StartMigration(Box::new(StartMigration {
                 source: tenant.epoch,
                 to: decision.cluster.clone(),
-                session: kb.clusters.get(&decision.cluster).map_or(0, |it| it.session),
+                session: kb
+                    .clusters
+                    .get(&decision.cluster)
+                    .map_or(0, |it| it.session),
                 generation: state.map_or(0, |it| it.generation),
                 stops_first: false,
                 reason: Reason::MakeRoom,

@@ -92,7 +92,9 @@ pub(super) fn choose<'t>(
     let mut victims: Vec<(Departure, &Tenant)> = Vec::new();
     while let Some(last) = candidates.pop() {
         let left = after[candidates.len()];
-        let left = victims.iter().fold(left, |left, (_, it)| left.without(it, node));
+        let left = victims
+            .iter()
+            .fold(left, |left, (_, it)| left.without(it, node));
         if !left.is_met() {
             victims.push(last);
         }

@@ -69,7 +69,9 @@ fn the_book_shop_without_rates_reaches_the_placement_of_the_true_ones_within_fiv
     let goal = goal.replace("cost: 8, latency: 1", "cost: 1, latency: 8");
     let places = |world: &World| -> Vec<_> {
         let services = world.kb.services.keys();
-        services.map(|it| clusters(world, &it.to_string())).collect()
+        services
+            .map(|it| clusters(world, &it.to_string()))
+            .collect()
     };
     let informed = serving(&goal);
     let mut blind = goal.clone();
@@ -155,7 +157,10 @@ fn a_footprint_follows_the_measured_policy_bytes_and_cpu() {
     ] {
         measure_web(&mut world, rate, policy);
         let client = footprint(&world, CLIENT);
-        assert_eq!((client.rtt_us, client.cost_ueur_h), (Some(rtt_us), cost_ueur_h));
+        assert_eq!(
+            (client.rtt_us, client.cost_ueur_h),
+            (Some(rtt_us), cost_ueur_h)
+        );
     }
     let power = |world: &World| {
         let view = View::with_measurements(&world.kb, world.now_ms, &world.measured);
@@ -188,6 +193,9 @@ fn a_new_replica_goes_to_the_callers_and_to_the_next_cluster_when_theirs_is_full
             world.one(scale).unwrap();
             world.settle();
         }
-        assert_eq!(clusters(&world, WEB), ["edge", "edge", "edge", "edge", "fog"]);
+        assert_eq!(
+            clusters(&world, WEB),
+            ["edge", "edge", "edge", "edge", "fog"]
+        );
     }
 }

@@ -46,7 +46,11 @@ fn mesh(clusters: u64, random: &mut Random) -> KnowledgeBase {
     };
     let mut points = Vec::new();
     for number in 0..clusters {
-        let tier = if number.is_multiple_of(3) { Tier::Cloud } else { Tier::Edge };
+        let tier = if number.is_multiple_of(3) {
+            Tier::Cloud
+        } else {
+            Tier::Edge
+        };
         let mut facts = ClusterFacts {
             carbon_g_kwh: 50 + random.below(600),
             ..facts(tier, 20_000 + random.below(60_000))
@@ -101,11 +105,22 @@ fn chain(clusters: u64, random: &mut Random) -> String {
         cluster(random.below(clusters)),
         1 + random.below(100)
     );
-    let fields = [&*users, ", replicas: 2", "", ", constraints: { tier: [cloud] }"];
+    let fields = [
+        &*users,
+        ", replicas: 2",
+        "",
+        ", constraints: { tier: [cloud] }",
+    ];
     let services = fields.iter().enumerate();
     let services = services.map(|(i, it)| service(&format!("s{i}"), 250 + random.below(750), it));
     let services = services.collect::<Vec<_>>().join(", ");
-    let link = |i: u32| format!("{{ from: s{i}, to: s{}, rate: {} }}", i + 1, 1 + random.below(100));
+    let link = |i: u32| {
+        format!(
+            "{{ from: s{i}, to: s{}, rate: {} }}",
+            i + 1,
+            1 + random.below(100)
+        )
+    };
     let links = (0..3).map(link).collect::<Vec<_>>().join(", ");
     format!("services: [{services}], links: [{links}]")
 }
@@ -145,7 +160,9 @@ fn derived_partitions_place_all_and_cost_within_two_percent_of_searching_every_c
             pass(&mut kb, partitions);
             assert_eq!(kb.slots.len(), 50, "seed {seed}, {partitions:?}");
             let first = kb.applications.keys().map(|app| app.service(&name("s0")));
-            *sum += first.map(|it| kb.services[&it].decisions[&0].objective).sum::<u64>();
+            *sum += first
+                .map(|it| kb.services[&it].decisions[&0].objective)
+                .sum::<u64>();
         }
     }
     assert!(sums[0] * 100 <= sums[1] * 102, "{sums:?}");
@@ -157,7 +174,10 @@ fn a_small_mesh_is_planned_as_a_whole() {
     let mut kb = mesh(clusters, &mut random);
     let app = deploy(&mut kb, "app", &chain(clusters, &mut random));
     let partition = survey(&kb, &app);
-    assert_eq!((partition.source, partition.clusters.len()), (Source::Mesh, SMALL_MESH));
+    assert_eq!(
+        (partition.source, partition.clusters.len()),
+        (Source::Mesh, SMALL_MESH)
+    );
     let whole = pass(&mut kb.clone(), Partitions::Off);
     assert_eq!(pass(&mut kb, Partitions::Derived), whole);
 }
@@ -174,10 +194,13 @@ fn the_grounds_of_a_large_mesh_hold_only_the_partition_and_reproduce_the_decisio
     assert!(grounds.clusters.len() <= SMALL_MESH);
     assert!(grounds.clusters.keys().eq(&survey(&kb, &app).clusters));
 
-    let decided = part.commands.into_iter().filter_map(|command| match command {
-        Command::Bind(bind) => Some((bind.slot, bind.decision)),
-        _ => None,
-    });
+    let decided = part
+        .commands
+        .into_iter()
+        .filter_map(|command| match command {
+            Command::Bind(bind) => Some((bind.slot, bind.decision)),
+            _ => None,
+        });
     let decided: Vec<_> = decided.collect();
     assert_eq!(decided.len(), 5);
     let task = Task {
@@ -191,8 +214,14 @@ fn the_grounds_of_a_large_mesh_hold_only_the_partition_and_reproduce_the_decisio
 #[test]
 fn a_derived_partition_is_widened_until_all_fit() {
     let mut kb = mesh(36, &mut Random(3));
-    let services: Vec<_> = (0..22).map(|i| service(&format!("s{i}"), 3_000, "")).collect();
-    let app = deploy(&mut kb, "app", &format!("services: [{}]", services.join(", ")));
+    let services: Vec<_> = (0..22)
+        .map(|i| service(&format!("s{i}"), 3_000, ""))
+        .collect();
+    let app = deploy(
+        &mut kb,
+        "app",
+        &format!("services: [{}]", services.join(", ")),
+    );
     assert!(survey(&kb, &app).clusters.len() < 22);
     assert_eq!(bound(&pass(&mut kb, Partitions::Derived)).len(), 22);
 }
@@ -206,10 +235,16 @@ fn a_named_partition_is_filled_first_and_only_the_rest_goes_beyond_it() {
         let app = deploy(&mut kb, "app", &spec);
         let north = BTreeSet::from([cluster(0), cluster(1)]);
         pass(&mut kb, Partitions::Derived);
-        assert_eq!(kb.clusters_of(&app).cloned().collect::<BTreeSet<_>>(), north);
+        assert_eq!(
+            kb.clusters_of(&app).cloned().collect::<BTreeSet<_>>(),
+            north
+        );
         pass(&mut kb, Partitions::Derived);
         let partition = survey(&kb, &app);
-        assert_eq!((partition.source, partition.clusters), (Source::Named, north));
+        assert_eq!(
+            (partition.source, partition.clusters),
+            (Source::Named, north)
+        );
         assert_eq!(partition.outside.len(), 1);
     }
 }
@@ -257,8 +292,19 @@ fn a_cluster_that_is_lost_during_a_pass_comes_first_and_the_pass_then_goes_on() 
     assert_eq!(step(&mut kb, false), ("default/c/a#0".to_owned(), false));
     assert_eq!(step(&mut kb, true), (String::new(), false));
     let cluster = kb.live(&slot("default/z/a#0")).unwrap().1.cluster.clone();
-    apply(&mut kb, NOW_MS, Command::Lost { cluster, session: 1 }).unwrap();
+    apply(
+        &mut kb,
+        NOW_MS,
+        Command::Lost {
+            cluster,
+            session: 1,
+        },
+    )
+    .unwrap();
     for (app, is_last) in [("z", false), ("a", false), ("b", true)] {
-        assert_eq!(step(&mut kb, false), (format!("default/{app}/a#0"), is_last));
+        assert_eq!(
+            step(&mut kb, false),
+            (format!("default/{app}/a#0"), is_last)
+        );
     }
 }

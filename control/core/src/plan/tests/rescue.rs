@@ -20,7 +20,11 @@ fn mesh(clusters: &[&str]) -> World {
     let mut world = World::empty();
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
     for (number, cluster) in (1..).zip(clusters) {
-        let tier = if cluster.starts_with('e') { Tier::Edge } else { Tier::Cloud };
+        let tier = if cluster.starts_with('e') {
+            Tier::Edge
+        } else {
+            Tier::Cloud
+        };
         world.join_with(cluster, facts(tier, 20_000 * number), 1);
     }
     world.run(2);
@@ -57,7 +61,10 @@ fn run(world: &mut World, steps: usize) -> Vec<Command> {
             let commands = planner.place(step, None, || false).commands;
             if !commands.is_empty() {
                 let outcomes = world.entry(commands.clone());
-                assert!(outcomes.iter().all(Result::is_ok), "{commands:?}: {outcomes:?}");
+                assert!(
+                    outcomes.iter().all(Result::is_ok),
+                    "{commands:?}: {outcomes:?}"
+                );
             }
             all.extend(commands);
             if planner.is_between_passes() {
@@ -82,7 +89,10 @@ fn stranded(others_fields: &str) -> World {
     let mut world = mesh(&["e1", "e2", "cloud"]);
     deploy(&mut world, ("edgy", 0), 3_000, EDGE_ONLY);
     deploy(&mut world, ("other", 0), 3_000, others_fields);
-    assert_eq!([place(&world, "edgy"), place(&world, "other")], ["e1", "e2"]);
+    assert_eq!(
+        [place(&world, "edgy"), place(&world, "other")],
+        ["e1", "e2"]
+    );
     world.lose("e1");
     world
 }
@@ -91,7 +101,10 @@ fn stranded(others_fields: &str) -> World {
 fn another_application_moves_without_a_gap_and_nobody_else_takes_its_room() {
     let mut world = stranded("");
     run(&mut world, 1);
-    assert_eq!(claim(&world.kb, &slot("default/edgy/a#0")), Some(&name("e2")));
+    assert_eq!(
+        claim(&world.kb, &slot("default/edgy/a#0")),
+        Some(&name("e2"))
+    );
     // It comes first by its name, and would fit into the freed room.
     apply(&mut world, ("ahead", 0), 2_000, EDGE_ONLY);
     for _ in 0..20 {
@@ -100,7 +113,10 @@ fn another_application_moves_without_a_gap_and_nobody_else_takes_its_room() {
     }
     let places = ["edgy", "other", "ahead"].map(|app| place(&world, app));
     assert_eq!(places, ["e2", "cloud", ""]);
-    assert_eq!(world.kb.migrations[&slot("default/other/a#0")].reason, Reason::MakeRoom);
+    assert_eq!(
+        world.kb.migrations[&slot("default/other/a#0")].reason,
+        Reason::MakeRoom
+    );
     assert!(world.kb.moves.is_empty());
 }
 
@@ -114,7 +130,10 @@ fn an_instance_that_is_pinned_or_cannot_overlap_does_not_move_for_another() {
 #[test]
 fn a_claim_is_given_up_when_the_move_fails_or_the_cluster_returns() {
     let refuse: fn(&mut World) = |world| {
-        world.agent("cloud").refuses.insert("default/other/a".to_owned());
+        world
+            .agent("cloud")
+            .refuses
+            .insert("default/other/a".to_owned());
         run(world, 1);
     };
     let come_back: fn(&mut World) = |world| {
@@ -151,7 +170,10 @@ fn a_lower_priority_that_fits_elsewhere_moves_instead_of_stopping() {
     deploy(&mut world, ("low", 0), 3_000, "");
     apply(&mut world, ("high", 1), 3_000, EDGE_ONLY);
     assert_eq!(preempted(&run(&mut world, 20)), [""; 0]);
-    assert_eq!([place(&world, "high"), place(&world, "low")], ["e1", "cloud"]);
+    assert_eq!(
+        [place(&world, "high"), place(&world, "low")],
+        ["e1", "cloud"]
+    );
 }
 
 #[test]
@@ -159,7 +181,11 @@ fn equal_priorities_data_and_stops_that_would_not_suffice_are_left_alone() {
     for (priority, cpu_milli, fields) in [
         (5, 3_000, ""),
         (0, 3_000, ", volumes: [{ name: data, mountPath: /data }]"),
-        (0, 3_000, ", volumes: [{ name: data, mountPath: /data, emptyDir: {} }]"),
+        (
+            0,
+            3_000,
+            ", volumes: [{ name: data, mountPath: /data, emptyDir: {} }]",
+        ),
         (0, 3_000, ", writers: one"),
         (0, 3_600, ""),
     ] {
@@ -181,7 +207,12 @@ fn at_high_load_no_instance_stays_stranded_that_one_move_would_help() {
         while load < 19_800 {
             let (app, cpu_milli) = (format!("a{:02}", apps.len()), 500 * (1 + random.below(3)));
             let is_free = load >= 6_000;
-            apply(&mut world, (&app, 0), cpu_milli, if is_free { "" } else { EDGE_ONLY });
+            apply(
+                &mut world,
+                (&app, 0),
+                cpu_milli,
+                if is_free { "" } else { EDGE_ONLY },
+            );
             apps.push((app, cpu_milli, is_free));
             load += cpu_milli;
         }
@@ -192,7 +223,11 @@ fn at_high_load_no_instance_stays_stranded_that_one_move_would_help() {
         world.lose("e1");
         for _ in 0..40 {
             assert_eq!(preempted(&run(&mut world, 1)), [""; 0]);
-            assert!(running.iter().all(|(app, ..)| !place(&world, app).is_empty()));
+            assert!(
+                running
+                    .iter()
+                    .all(|(app, ..)| !place(&world, app).is_empty())
+            );
         }
         let mut reasons = world.kb.migrations.values().map(|it| it.reason);
         assert!(reasons.any(|it| it == Reason::MakeRoom), "seed {seed}");
@@ -203,12 +238,20 @@ fn at_high_load_no_instance_stays_stranded_that_one_move_would_help() {
             let left = site.capacity.cpu_milli.checked_sub(site.booked.cpu_milli);
             free.insert(cluster.to_string(), left.expect("no cluster is overbooked"));
         }
-        for (app, needs, _) in apps.iter().filter(|(app, ..)| place(&world, app).is_empty()) {
+        for (app, needs, _) in apps
+            .iter()
+            .filter(|(app, ..)| place(&world, app).is_empty())
+        {
             for (other, size, _) in running.iter().filter(|(.., is_free)| *is_free) {
                 let here = place(&world, other);
-                let can_go = free.iter().any(|(there, room)| *there != here && room >= size);
+                let can_go = free
+                    .iter()
+                    .any(|(there, room)| *there != here && room >= size);
                 let helps = here.starts_with('e') && free[&here] + size >= *needs;
-                assert!(!(can_go && helps), "seed {seed}: {other} could make room for {app}");
+                assert!(
+                    !(can_go && helps),
+                    "seed {seed}: {other} could make room for {app}"
+                );
             }
         }
     }

@@ -43,7 +43,10 @@ fn applications_of_one_round_share_the_uplinks_at_both_ends() {
         }
         world.settle();
         assert_eq!(pass(&mut world, 3_600_000), 0);
-        assert_eq!([webs(&world, "a"), webs(&world, "b")], [["cloud"], [second]]);
+        assert_eq!(
+            [webs(&world, "a"), webs(&world, "b")],
+            [["cloud"], [second]]
+        );
     }
 }
 
@@ -55,13 +58,21 @@ fn a_link_that_no_uplink_carries_is_refused_in_numbers_until_there_is_room() {
         world.apply(&stream(app, web, "60Mbps")).unwrap();
         world.settle();
     }
-    let moved = request_move(&world.kb, &slot("default/b/web#0"), &name("fog"), world.now_ms);
+    let moved = request_move(
+        &world.kb,
+        &slot("default/b/web#0"),
+        &name("fog"),
+        world.now_ms,
+    );
     let refusal = moved.unwrap_err().to_string();
     assert!(refusal.contains(FULL), "{refusal}");
     let ends = ["default/c/client", "default/c/web"];
     let slots = ends.map(|it| outlook(&world, it, world.now_ms));
     let pending = slots.iter().find(|it| it.bound.is_none()).unwrap();
-    assert!(pending.now.values().any(|it| refused(it) == FULL), "{pending:?}");
+    assert!(
+        pending.now.values().any(|it| refused(it) == FULL),
+        "{pending:?}"
+    );
     let application = "default/a".parse().unwrap();
     world.one(Command::Delete { application }).unwrap();
     world.settle();
@@ -78,7 +89,10 @@ fn each_replica_books_its_share() {
 
 #[test]
 fn a_running_instance_that_outgrows_an_uplink_moves_or_is_named() {
-    for (web, cluster, warnings) in [("", "edge", 0), ("constraints: { tier: [cloud] }", "cloud", 2)] {
+    for (web, cluster, warnings) in [
+        ("", "edge", 0),
+        ("constraints: { tier: [cloud] }", "cloud", 2),
+    ] {
         let mut world = limited("edge");
         for bandwidth in ["60Mbps", "200Mbps"] {
             world.apply(&stream("a", web, bandwidth)).unwrap();

@@ -1,8 +1,6 @@
 //! Names the obstacle that keeps a slot out of a better cluster, and its end.
 
-use super::{
-    PlacementNeeds, is_drained, is_goal_newer, just_rolled_back, rests_until_ms, wants,
-};
+use super::{PlacementNeeds, is_drained, is_goal_newer, just_rolled_back, rests_until_ms, wants};
 use crate::{
     base::{AppState, Binding, KnowledgeBase},
     feature::Feature,
@@ -54,7 +52,10 @@ impl<'a> Waits<'a> {
         let must_leave = prospect.is_none_or(|it| it.must_leave);
         let is_forced = is_drained(kb, binding)
             || must_leave && (task.settled.contains(slot) || task.pending.contains(slot));
-        if let Some(cause) = self.tie(slot, binding).filter(|it| !is_forced || holds_always(*it)) {
+        if let Some(cause) = self
+            .tie(slot, binding)
+            .filter(|it| !is_forced || holds_always(*it))
+        {
             return (cause, None);
         }
         let Some(prospect) = prospect else {
@@ -125,7 +126,9 @@ impl<'a> Waits<'a> {
         if let Some(until_ms) = prospect.doubted_until_ms.filter(|_| !prospect.must_leave) {
             delays.push((until_ms, WaitCause::MovedToday));
         }
-        let ahead = delays.into_iter().filter(|(until_ms, _)| *until_ms > now_ms);
+        let ahead = delays
+            .into_iter()
+            .filter(|(until_ms, _)| *until_ms > now_ms);
         ahead.max_by_key(|(until_ms, _)| *until_ms)
     }
 }

@@ -25,8 +25,16 @@ impl Random {
         );
         for service in ["front", "stock", "base"] {
             let extra = match service {
-                "front" => self.pick(&["replicas: 1", "replicas: 2", "constraints: { tier: [cloud, fog] }"]),
-                "stock" => self.pick(&["replicas: 1", "replicas: 2", "constraints: { tier: [fog, edge] }"]),
+                "front" => self.pick(&[
+                    "replicas: 1",
+                    "replicas: 2",
+                    "constraints: { tier: [cloud, fog] }",
+                ]),
+                "stock" => self.pick(&[
+                    "replicas: 1",
+                    "replicas: 2",
+                    "constraints: { tier: [fog, edge] }",
+                ]),
                 _ => self.pick(&["replicas: 1", "writers: one"]),
             };
             let (cpu, version) = (self.pick(&[500, 1_000, 1_500]), self.pick(&["a", "b"]));
@@ -36,7 +44,10 @@ impl Random {
             )
             .unwrap();
         }
-        let (limit, rate) = (self.pick(&["", ", maxLatency: 15ms"]), self.pick(&[1, 10, 200]));
+        let (limit, rate) = (
+            self.pick(&["", ", maxLatency: 15ms"]),
+            self.pick(&[1, 10, 200]),
+        );
         let (energy, latency) = (self.pick(&[0, 1, 5]), self.pick(&[0, 1]));
         let priority = self.pick(&[0, 0, 1]);
         yaml + &format!(
@@ -65,7 +76,10 @@ fn announce(world: &mut World, cluster: &str, (carbon_g_kwh, cpu_price_ueur_h): 
 fn mesh(random: &mut Random) -> World {
     let mut world = world();
     for cluster in CLUSTERS {
-        let figures = (random.pick(&[30, 300, 800]), random.pick(&[20_000, 40_000, 80_000]));
+        let figures = (
+            random.pick(&[30, 300, 800]),
+            random.pick(&[20_000, 40_000, 80_000]),
+        );
         announce(&mut world, cluster, figures);
     }
     for app in APPLICATIONS {
@@ -113,7 +127,9 @@ fn the_plan_of_a_goal_file_comes_true() {
     check(0..25, &expected, |random, _| {
         let app = random.pick(&["one", "two", "three"]);
         let yaml = random.goal(app);
-        (applying(&yaml), move |world: &mut World| _ = world.apply(&yaml).unwrap())
+        (applying(&yaml), move |world: &mut World| {
+            _ = world.apply(&yaml).unwrap()
+        })
     });
 }
 
@@ -121,7 +137,9 @@ fn the_plan_of_a_goal_file_comes_true() {
 fn the_plan_of_a_lost_cluster_comes_true() {
     check(25..50, &[Action::Move, Action::Pending], |random, _| {
         let cluster = random.pick(&CLUSTERS);
-        (losing(cluster), move |world: &mut World| world.lose(cluster))
+        (losing(cluster), move |world: &mut World| {
+            world.lose(cluster)
+        })
     });
 }
 
@@ -131,28 +149,41 @@ fn the_plan_of_other_figures_comes_true() {
         let cluster = random.pick(&CLUSTERS);
         let carbon: u64 = random.pick(&[10, 900]);
         let (text, price) = random.pick(&[("0.001", 1_000), ("0.5", 500_000)]);
-        let settings = [("carbon", carbon.to_string()), ("cpu_price", text.to_owned())];
-        let setting = |(key, text): (&str, String)| Setting::parse(&format!("{cluster}.{key}"), &text);
+        let settings = [
+            ("carbon", carbon.to_string()),
+            ("cpu_price", text.to_owned()),
+        ];
+        let setting =
+            |(key, text): (&str, String)| Setting::parse(&format!("{cluster}.{key}"), &text);
         let scenario = Scenario {
             settings: settings.map(|it| setting(it).unwrap()).into(),
             ..Scenario::default()
         };
-        (scenario, move |world: &mut World| announce(world, cluster, (carbon, price)))
+        (scenario, move |world: &mut World| {
+            announce(world, cluster, (carbon, price))
+        })
     });
 }
 
 #[test]
 fn the_plan_of_other_weights_comes_true() {
     check(75..100, &[Action::Move], |random, world| {
-        let app: AppName = format!("default/{}", random.pick(&APPLICATIONS)).parse().unwrap();
+        let app: AppName = format!("default/{}", random.pick(&APPLICATIONS))
+            .parse()
+            .unwrap();
         let mut goal = world.kb.applications[&app].spec.clone();
         (goal.weights.energy, goal.weights.cost) = (1_000_000, random.pick(&[0, 1]));
         let scenario = Scenario {
-            weights: vec![Weight::Energy(goal.weights.energy), Weight::Cost(goal.weights.cost)],
+            weights: vec![
+                Weight::Energy(goal.weights.energy),
+                Weight::Cost(goal.weights.cost),
+            ],
             weighted: [app].into(),
             ..Scenario::default()
         };
         let apply = Command::Apply(Box::new(goal));
-        (scenario, move |world: &mut World| _ = world.one(apply).unwrap())
+        (scenario, move |world: &mut World| {
+            _ = world.one(apply).unwrap()
+        })
     });
 }

@@ -104,7 +104,10 @@ fn hour_of(name: &str) -> Option<u64> {
 
 /// Replaces a file atomically. A failed write leaves nothing behind that takes space.
 fn write(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
-    let (bytes, temporary) = (encode(value).map_err(io::Error::other)?, folder.join(TEMPORARY));
+    let (bytes, temporary) = (
+        encode(value).map_err(io::Error::other)?,
+        folder.join(TEMPORARY),
+    );
     let written = File::create(&temporary).and_then(|mut file| {
         file.write_all(&bytes)?;
         file.sync_data()?;

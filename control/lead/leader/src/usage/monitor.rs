@@ -46,7 +46,10 @@ impl Monitor {
     }
 
     fn step(&mut self, inventory: &Inventory, reports: &Batch, now: Now) -> (Vec<Command>, Rates) {
-        let readings = Readings::of(inventory, reports.iter().map(|(cluster, usage)| (cluster, &**usage)));
+        let readings = Readings::of(
+            inventory,
+            reports.iter().map(|(cluster, usage)| (cluster, &**usage)),
+        );
         self.demands = self.demands.next(inventory, &readings);
         let mut loads = self.live.loads.next(inventory, &readings, &self.demands);
         let decisions = self.autoscaler.step(inventory, &self.demands, now);
@@ -136,7 +139,13 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
             }
         };
         for (command, outcome) in commands.iter().zip(&done.outcomes) {
-            if let Command::Autoscale { service, from, replicas, .. } = command {
+            if let Command::Autoscale {
+                service,
+                from,
+                replicas,
+                ..
+            } = command
+            {
                 match outcome {
                     Ok(_) => tracing::info!(%service, from, to = replicas, "autoscaled"),
                     Err(refusal) => tracing::debug!(%service, %refusal, "autoscaling was refused"),
@@ -167,7 +176,14 @@ mod tests {
         }));
         let inventory = Inventory::of(&base(), 0);
         for unix_ms in [1_000, 20_000] {
-            monitor.step(&inventory, &Vec::new(), Now { elapsed_ms: 0, unix_ms });
+            monitor.step(
+                &inventory,
+                &Vec::new(),
+                Now {
+                    elapsed_ms: 0,
+                    unix_ms,
+                },
+            );
             assert_eq!(monitor.learnt.changed_ms, 9_001);
             assert!(monitor.learnt.measurements.is_empty());
         }

@@ -75,7 +75,10 @@ impl Records {
     }
 
     fn missing(&self, have: &Have) -> Missing {
-        let hours = have.coverage.as_ref().map(|it| self.ledger.better_than(it, PAGE_ACCOUNTS));
+        let hours = have
+            .coverage
+            .as_ref()
+            .map(|it| self.ledger.better_than(it, PAGE_ACCOUNTS));
         Missing {
             learnt: (self.learnt.changed_ms > have.changed_ms).then(|| self.learnt.clone()),
             hours: hours.unwrap_or_default(),
@@ -84,11 +87,19 @@ impl Records {
 
     /// Returns whether another page may follow.
     fn take(&mut self, missing: Missing) -> bool {
-        if let Some(learnt) = missing.learnt.filter(|it| it.changed_ms > self.learnt.changed_ms) {
+        if let Some(learnt) = missing
+            .learnt
+            .filter(|it| it.changed_ms > self.learnt.changed_ms)
+        {
             self.learnt = learnt;
         }
         // The last page is the one that ran out of hours before it was full.
-        let is_full = missing.hours.values().map(|it| it.account_count()).sum::<usize>() >= PAGE_ACCOUNTS;
+        let is_full = missing
+            .hours
+            .values()
+            .map(|it| it.account_count())
+            .sum::<usize>()
+            >= PAGE_ACCOUNTS;
         self.ledger.merge(missing.hours) && is_full
     }
 }
@@ -132,7 +143,9 @@ pub(super) async fn follow(lead: &Lead, leader: &Member) {
 pub(super) async fn collect(lead: &Lead) {
     let members = lead.members_by_id();
     let peers = members.iter().filter(|(id, _)| *id != lead.id);
-    let fetches: Vec<_> = peers.map(|(_, peer)| fetch(lead, peer, Scope::All, TIMEOUT)).collect();
+    let fetches: Vec<_> = peers
+        .map(|(_, peer)| fetch(lead, peer, Scope::All, TIMEOUT))
+        .collect();
     join_all(fetches).await;
 }
 
@@ -164,8 +177,14 @@ pub(super) mod tests {
     #[test]
     fn a_lead_takes_what_it_lacks_and_loses_nothing_to_an_empty_leader() {
         let (leader, own) = (records(9, &[2, 3]), records(5, &[1, 2]));
-        assert_eq!(copy(&leader, own.clone(), Scope::Learnt), records(9, &[1, 2]));
-        assert_eq!(copy(&leader, own.clone(), Scope::All), records(9, &[1, 2, 3]));
+        assert_eq!(
+            copy(&leader, own.clone(), Scope::Learnt),
+            records(9, &[1, 2])
+        );
+        assert_eq!(
+            copy(&leader, own.clone(), Scope::All),
+            records(9, &[1, 2, 3])
+        );
         assert_eq!(copy(&Records::default(), own.clone(), Scope::All), own);
     }
 

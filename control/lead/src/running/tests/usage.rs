@@ -60,7 +60,11 @@ async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follow
         counts_traffic: true,
         ..Usage::default()
     };
-    while follower.replica.read(|base| base.goal(&web).map(|it| it.replicas)) != Some(3) {
+    while follower
+        .replica
+        .read(|base| base.goal(&web).map(|it| it.replicas))
+        != Some(3)
+    {
         assert!(Instant::now() < end, "the service is not scaled");
         follower.note_usage(cluster.clone(), usage.clone());
         let renew = Ask::Renew {

@@ -37,7 +37,10 @@ const MINUTES: u64 = 24 * 60;
     operation_id = "clusters",
     responses((status = 200, body = List<Cluster>)))]
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cluster>> {
-    list(&lead, query, |base| show::clusters(base, lead.clock.now_ms())).await
+    list(&lead, query, |base| {
+        show::clusters(base, lead.clock.now_ms())
+    })
+    .await
 }
 
 /// Empties a cluster: it gets nothing new, and what runs there moves away, except slots with volumes there.

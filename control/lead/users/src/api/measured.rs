@@ -32,13 +32,15 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const OUT_OF_TOUCH_MS: u64 = 15_000;
 const DEFAULT_PERIOD_MS: u64 = 24 * ledger::HOUR_MS;
 
-const OLDER_LEADS: &str =
-    "measurements are missing until every lead is upgraded, and placement uses the declared figures: see weft lead list";
+const OLDER_LEADS: &str = "measurements are missing until every lead is upgraded, and placement uses the declared figures: see weft lead list";
 const NO_LEADER: &str = "current measurements are missing: the leader does not answer";
 
 /// The reason why this lead's copy of the planner's measurements is empty or old, if it is.
 pub(super) fn missing(lead: &Lead, fresh: Freshness) -> Option<String> {
-    if !lead.replica.read(|base| base.supports(Feature::Measurements)) {
+    if !lead
+        .replica
+        .read(|base| base.supports(Feature::Measurements))
+    {
         return Some(OLDER_LEADS.to_owned());
     }
     let is_old = fresh.age_ms.is_none_or(|age_ms| age_ms > OUT_OF_TOUCH_MS);
@@ -121,7 +123,10 @@ fn links_of(goal: &goal::Application, live: &Live, planned: &Measurements) -> Ve
                 max_latency_us: it.max_latency.map(Latency::as_us),
                 policy: it.policy.map(|it| it.to_string()),
             }),
-            measured: live.loads.link(&from, to).map(|it| traffic(it.rate, it.policy)),
+            measured: live
+                .loads
+                .link(&from, to)
+                .map(|it| traffic(it.rate, it.policy)),
             planned: planned.map(|it| traffic(it.rate, Some(it.policy))),
         });
     }
@@ -159,7 +164,9 @@ fn service_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {
                 cpu_percent: load.and_then(|it| it.cpu_percent),
                 milli_calls_s: load.and_then(|it| it.milli_calls_s),
                 saturation: load.and_then(|it| it.saturation).map(cause),
-                autoscaler: goal.autoscale.map(|it| autoscaler(it, goal.replicas, status)),
+                autoscaler: goal
+                    .autoscale
+                    .map(|it| autoscaler(it, goal.replicas, status)),
             });
         }
     }
@@ -225,7 +232,11 @@ fn period(query: ReportQuery, now_ms: u64) -> Result<Period, Refusal> {
     let to_ms = query.to_ms.map_or(now_ms, |ms| ms.min(now_ms));
     let from_ms = match (query.from_ms, query.last_ms) {
         (Some(_), Some(ms)) => {
-            return refuse("last_ms", ms, "a period has a start or a length: leave one out");
+            return refuse(
+                "last_ms",
+                ms,
+                "a period has a start or a length: leave one out",
+            );
         }
         (None, Some(0)) => return refuse("last_ms", 0, "the period is empty: give it a length"),
         (Some(ms), None) if ms >= to_ms => {

@@ -14,7 +14,9 @@ use control_core::{
 };
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
-use super::{Answer, Read, Shared, change, changed, list, rollouts::no_application, scope::Scope, show};
+use super::{
+    Answer, Read, Shared, change, changed, list, rollouts::no_application, scope::Scope, show,
+};
 use crate::idempotency::Key;
 
 /// The last migration of each slot that ever moved.

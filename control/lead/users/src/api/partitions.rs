@@ -38,7 +38,10 @@ pub(super) async fn partitions(
     };
     let after = query.after.map(parse).transpose()?;
     let names = list(&lead, read, |base| {
-        let later = base.applications.keys().filter(|it| Some(*it) > after.as_ref());
+        let later = base
+            .applications
+            .keys()
+            .filter(|it| Some(*it) > after.as_ref());
         let visible = later.filter(|it| scope.sees(&it.namespace));
         visible.cloned().collect::<Vec<_>>()
     });
@@ -54,7 +57,10 @@ pub(super) async fn partitions(
                 .read(|base| Survey::of(base, now_ms, batch.iter(), &measurements));
             items.extend(survey.partitions().into_iter().map(show));
             left -= batch.len();
-            if let Some(last) = batch.last().filter(|_| left > 0 && cancellation.is_due(deadline)) {
+            if let Some(last) = batch
+                .last()
+                .filter(|_| left > 0 && cancellation.is_due(deadline))
+            {
                 warnings.push(format!(
                     "the list ran out of time: /v1/partitions?after={last} has the other {left} applications"
                 ));

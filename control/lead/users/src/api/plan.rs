@@ -53,7 +53,10 @@ pub(super) async fn plan(
     let hint = "plan its applications as several files";
     let body = body.map_err(|error| Refusal::bytes(&error, MAX_REQUEST_BYTES, hint))?;
     if !(1..=PlanQuery::MAX_LIMIT_MS).contains(&limit_ms) {
-        let error = format!("{limit_ms} is out of range: use 1 to {}", PlanQuery::MAX_LIMIT_MS);
+        let error = format!(
+            "{limit_ms} is out of range: use 1 to {}",
+            PlanQuery::MAX_LIMIT_MS
+        );
         return Err(Refusal::field("limit_ms", &limit_ms.to_string(), error));
     }
     let fresh = Freshness::of(&lead, read).await?;
@@ -112,8 +115,13 @@ fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenari
     if let Some(text) = &request.goals {
         if text.len() > goal::size::MAX_FILE_BYTES {
             let most = goal::size::MAX_FILE_BYTES >> 20;
-            let error = format!("it is larger than {most} MiB: plan its applications as several files");
-            return Err(Refusal::field("goals", &format!("{} bytes", text.len()), error));
+            let error =
+                format!("it is larger than {most} MiB: plan its applications as several files");
+            return Err(Refusal::field(
+                "goals",
+                &format!("{} bytes", text.len()),
+                error,
+            ));
         }
         scenario.goals = goal::parse(&goal::decode(text.as_bytes())?)?;
     }
@@ -138,7 +146,8 @@ fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenari
     }
     for text in &request.applications {
         if scenario.weights.is_empty() {
-            let error = "applications only says which ones get the weights: add weights, or leave it out";
+            let error =
+                "applications only says which ones get the weights: add weights, or leave it out";
             return Err(Refusal::field("applications", text, error));
         }
         let application = scope.application("applications", text)?;
@@ -280,7 +289,9 @@ fn instance(it: whatif::InstanceChange) -> InstanceChange {
         from: it.from.map(|name| name.to_string()),
         to: it.to.map(|name| name.to_string()),
         reason: it.reason,
-        refusals: refusals.map(|(name, why)| (name.to_string(), why)).collect(),
+        refusals: refusals
+            .map(|(name, why)| (name.to_string(), why))
+            .collect(),
     }
 }
 

@@ -141,5 +141,9 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
 }
 
 pub(super) fn no_application(name: &AppName) -> Refusal {
-    Refusal::missing("application", &name.to_string(), "see weft get applications")
+    Refusal::missing(
+        "application",
+        &name.to_string(),
+        "see weft get applications",
+    )
 }

@@ -21,7 +21,8 @@ use weft_lead_access::{
 
 use super::{
     Users, applications, backup, calls, clusters, description, explain, history, leads, lists,
-    measured, migrations, nodes, partitions, plan, publish, quotas, rollouts, secrets, security, volumes, watch,
+    measured, migrations, nodes, partitions, plan, publish, quotas, rollouts, secrets, security,
+    volumes, watch,
 };
 
 #[rustfmt::skip]

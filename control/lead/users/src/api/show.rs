@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use control_api::{
     http::{
-        Application, Binding, Cause, Cluster, ClusterFigure, Member, Mesh, Migration, Node, Port, Service, Status, Vip,
+        Application, Binding, Cause, Cluster, ClusterFigure, Member, Mesh, Migration, Node, Port,
+        Service, Status, Vip,
     },
     watch::{Item, Kind},
 };
@@ -374,7 +375,9 @@ fn figure(facts: &ClusterFacts, figure: Figure) -> ClusterFigure {
     ClusterFigure {
         name: figure.to_string(),
         value: facts.figure(figure),
-        source: status.map_or("declared", |it| it.source.as_str()).to_owned(),
+        source: status
+            .map_or("declared", |it| it.source.as_str())
+            .to_owned(),
         read_ms: status.and_then(|it| it.read_ms),
         age_ms: None,
         problem: status.and_then(|it| it.problem.clone()),

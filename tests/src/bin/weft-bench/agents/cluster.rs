@@ -41,15 +41,13 @@ impl Cluster {
 
     pub(super) fn facts(number: usize) -> ClusterFacts {
         ClusterFacts {
-            tier: Tier::Edge,
-            region: "de".to_owned(),
             labels: BTreeMap::from([("cluster".to_owned(), cluster_name(number))]),
             cpu_price_ueur_h: 20_000,
             memory_price_ueur_h: 2_000,
             egress_price_ueur_gib: 10_000,
             cpu_power_mw: 5_000,
             carbon_g_kwh: 300,
-            prefixes: Vec::new(),
+            ..ClusterFacts::new(Tier::Edge, "de")
         }
     }
 
