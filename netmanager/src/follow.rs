@@ -40,6 +40,10 @@ const STEADY: Duration = Duration::from_secs(10);
 const ACCEPTED: Duration = Duration::from_secs(1);
 /// TCP connect timeout; the agent is in the same cluster.
 const CONNECT: Duration = Duration::from_secs(2);
+/// Time after a stream's end in which a standby may be taking over. The node does not back off meanwhile.
+const HAND_OVER: Duration = Duration::from_secs(3);
+/// TCP connect timeout during a hand-over: a SYN to the old pod is lost, and the kernel would repeat it to the same pod.
+const HAND_OVER_CONNECT: Duration = Duration::from_millis(250);
 /// Timeout for the agent to answer a new connection.
 const KNOCK: Duration = Duration::from_secs(5);
 /// An agent that does not answer a ping for this long is gone.
@@ -145,6 +149,7 @@ fn wrong_node(credentials: &Credentials, agent: &Agent) -> FollowError {
 pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: Inbox) {
     let mut pause = FIRST_PAUSE;
     let mut revoked = Revoked::default();
+    let mut hand_over_ends = Instant::now();
     while !inbox.tables.is_closed() {
         let is_known = outbox
             .wait_for(|outbox| outbox.hello.is_some())
@@ -154,13 +159,22 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
             return;
         }
         let started = Instant::now();
-        let ended = session(&agent, &mut outbox, &inbox, &mut revoked).await;
-        let has_streamed = matches!(ended, Err(FollowError::Ended(_)));
-        if started.elapsed() >= if has_streamed { ACCEPTED } else { STEADY } {
+        let connect_timeout = match started < hand_over_ends {
+            true => HAND_OVER_CONNECT,
+            false => CONNECT,
+        };
+        let ended = session(&agent, connect_timeout, &mut outbox, &inbox, &mut revoked).await;
+        if matches!(ended, Err(FollowError::Ended(_))) && started.elapsed() >= ACCEPTED {
+            hand_over_ends = Instant::now() + HAND_OVER;
+        }
+        if Instant::now() < hand_over_ends || started.elapsed() >= STEADY {
             pause = FIRST_PAUSE;
         }
         match ended {
             Ok(()) => pause = FIRST_PAUSE,
+            Err(error) if started < hand_over_ends && !matches!(error, FollowError::Ended(_)) => {
+                tracing::debug!(cause = %chain(&error), "no standby has taken over yet");
+            }
             Err(error) => {
                 let cause = chain(&error);
                 tracing::warn!(agent = agent.address, %cause, ?pause, "no stream to the agent");
@@ -178,6 +192,7 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
 /// the hello changed.
 async fn session(
     agent: &Agent,
+    connect_timeout: Duration,
     outbox: &mut watch::Receiver<Outbox>,
     inbox: &Inbox,
     revoked: &mut Revoked,
@@ -185,7 +200,7 @@ async fn session(
     let way = way_to(agent)?;
     way.revoked.set(revoked.clone());
     let silent = |_| FollowError::Silent(agent.address.clone());
-    let channel = timeout(KNOCK, connect(agent, way.clone()))
+    let channel = timeout(KNOCK, connect(agent, way.clone(), connect_timeout))
         .await
         .map_err(silent)??;
     let mut client = NodeDoorClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
@@ -285,13 +300,17 @@ async fn say_changes(sender: &mpsc::Sender<FromNode>, sent: &mut Outbox, now: &O
     sent.clone_from(now);
 }
 
-async fn connect(agent: &Agent, way: AgentTls) -> Result<transport::Channel, FollowError> {
+async fn connect(
+    agent: &Agent,
+    way: AgentTls,
+    limit: Duration,
+) -> Result<transport::Channel, FollowError> {
     let address = agent.address.clone();
     let connector = tower::service_fn(move |_: http::Uri| {
         let (address, AgentTls { tls, revoked }) = (address.clone(), way.clone());
         async move {
             // A pod that is gone answers nothing, and its Service leads to another one at the next try.
-            let stream = timeout(CONNECT, TcpStream::connect(&address)).await??;
+            let stream = timeout(limit, TcpStream::connect(&address)).await??;
             stream.set_nodelay(true)?;
             let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
             let stream = TlsConnector::from(tls).connect(name, stream).await?;
