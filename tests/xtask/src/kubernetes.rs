@@ -32,8 +32,11 @@ pub(crate) enum Kubernetes {
     Test,
     /// Runs the longer stories, one after the other on a fresh installation.
     Stories {
-        /// Only these.
+        /// Only these, in this order.
         names: Vec<String>,
+        /// Installs this commit's chart and programs, to see a story fail before its fix.
+        #[arg(long, value_name = "COMMIT")]
+        base: Option<String>,
         #[command(flatten)]
         end: EndArgs,
     },
@@ -87,7 +90,7 @@ impl Kubernetes {
             }
             Self::Demo => tell(Scope::Demo),
             Self::Test => tell(Scope::Faults),
-            Self::Stories { names, end } => end.finish(named(names)?),
+            Self::Stories { names, base, end } => end.finish(named(names, base.as_deref())?),
             Self::Conformance { filter, end } => end.finish(conformance::run(filter)?),
             Self::Upgrade => upgrade(),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
@@ -108,8 +111,9 @@ fn tell(scope: Scope) -> Result<()> {
     verdict(&testbed.report)
 }
 
-fn named(names: &[String]) -> Result<Testbed> {
-    let known: Vec<_> = stories::NAMED.iter().map(|(name, _)| *name).collect();
+fn named(names: &[String], base: Option<&str>) -> Result<Testbed> {
+    let all = || stories::NAMED.iter().chain(stories::OF_TEST);
+    let known: Vec<_> = all().map(|(name, _)| *name).collect();
     for name in names {
         ensure!(
             known.contains(&name.as_str()),
@@ -117,7 +121,11 @@ fn named(names: &[String]) -> Result<Testbed> {
             known.join(", ")
         );
     }
+    let base = base.map(|it| mixed::base(Some(it))).transpose()?;
+    // Its build takes the place of this source's programs.
+    base.as_deref().map(mixed::older).transpose()?;
     let testbed = Testbed::up(&build::debug()?, Report::new(false))?;
+    let _chart = base.map(|it| testbed.use_commit(&it)).transpose()?;
     testbed.check("the mesh is installed", || {
         stories::install(&testbed)?;
         stories::join(&testbed).map(|()| "")
@@ -125,12 +133,17 @@ fn named(names: &[String]) -> Result<Testbed> {
     if !testbed.report.failed().is_empty() {
         return Ok(testbed);
     }
-    for (name, story) in stories::NAMED {
-        if names.is_empty() || names.iter().any(|it| it == name) {
-            testbed.check(&format!("the story {name} ran to its end"), || {
-                story(&testbed).map(|()| "")
-            });
-        }
+    let chosen: Vec<_> = match names {
+        [] => stories::NAMED.iter().collect(),
+        _ => names
+            .iter()
+            .filter_map(|name| all().find(|(it, _)| it == name))
+            .collect(),
+    };
+    for (name, story) in chosen {
+        testbed.check(&format!("the story {name} ran to its end"), || {
+            story(&testbed).map(|()| "")
+        });
     }
     Ok(testbed)
 }

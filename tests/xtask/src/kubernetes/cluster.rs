@@ -29,8 +29,13 @@ pub(super) struct Cluster {
 }
 
 /// The scripts' runtime directory.
-fn run_dir(name: &str) -> PathBuf {
+pub(super) fn run_dir(name: &str) -> PathBuf {
     std::env::temp_dir().join("k8s").join(name)
+}
+
+/// The folder with the chart under test, in which Helm and the manual's commands run.
+pub(super) fn work_dir() -> PathBuf {
+    build::target().join("kubernetes")
 }
 
 impl Cluster {
@@ -76,10 +81,15 @@ impl Cluster {
         Ok(format!("198.51.100.{}", number.trim()))
     }
 
-    /// Forwards a public port of the router, `tcp` or `udp`, to a port of node n1.
-    pub(super) fn forward(&self, protocol: &str, port: u16, node_port: u16) -> Result<()> {
+    /// Forwards a public port of the router, `tcp` or `udp`, to a node's port. Open connections keep their node.
+    pub(super) fn forward(
+        &self,
+        protocol: &str,
+        port: u16,
+        (node, node_port): (&str, u16),
+    ) -> Result<()> {
         let (port, node_port) = (port.to_string(), node_port.to_string());
-        self.script("forward.sh", &[protocol, &port, &node_port])
+        self.script("forward.sh", &[protocol, &port, node, &node_port])
     }
 
     /// Ends a node and starts it again with only its disk; does not wait for its kubelet.
@@ -160,7 +170,7 @@ impl Cluster {
 
     pub(super) fn helm(&self, line: &str) -> Result<String> {
         let mut command = self.program("helm", line);
-        command.current_dir(build::root());
+        command.current_dir(work_dir());
         said(command, "").with_context(|| format!("helm {line}"))
     }
 

@@ -66,13 +66,32 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("standby", standby::show),
     ("ten-replicas", ten_replicas::show),
     ("slow-requests", slow_requests::show),
-    ("drains", drains::show),
+    ("drains", drains::of_paris),
+    ("drains-leads", drains::of_berlin),
     ("exec", exec::show),
     ("autoscaler", autoscaler::show),
     ("primary-address", primary_address::show),
     ("renewal", renewal::show),
     // Last, because a node loses its pins.
     ("bpffs", bpffs::show),
+];
+
+/// Parts of `cargo xtask kubernetes test` that also run by name. `failed-install` uninstalls paris.
+pub(super) const OF_TEST: &[(&str, Story)] = &[
+    ("restricted", |bed| {
+        restricted::show(bed);
+        Ok(())
+    }),
+    ("service-fields", |bed| {
+        services::show_fields(bed);
+        Ok(())
+    }),
+    ("reboots", reboots::show),
+    ("gitops", |bed| {
+        values::show_gitops(bed);
+        Ok(())
+    }),
+    ("failed-install", failed_install::show),
 ];
 
 pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {

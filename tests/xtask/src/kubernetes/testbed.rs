@@ -14,15 +14,17 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, NODES, said, wait},
+    cluster::{Cluster, NODES, run_dir, said, wait, work_dir},
     image::{self, WEFT},
     programs::{is_possible, programs},
 };
 use crate::{
     build,
+    checkout::Checkout,
     demo::report::{Report, seconds},
     host,
     manual::Manual,
+    mixed,
 };
 
 pub(super) const CLUSTERS: [&str; 2] = ["berlin", "paris"];
@@ -56,7 +58,7 @@ impl Testbed {
         host::check(host::Needs::NETFILTER)?;
         host::check(host::Needs::REGISTRY)?;
         is_possible()?;
-        let (programs, folder) = (programs()?, build::target().join("kubernetes"));
+        let (programs, folder) = (programs()?, work_dir());
         if folder.exists() {
             fs::remove_dir_all(&folder)?;
         }
@@ -92,19 +94,37 @@ impl Testbed {
             built: built.to_owned(),
         };
         testbed.berlin.connect(&testbed.paris)?;
-        testbed.berlin.forward("tcp", LEADS_PORT, NODE_PORT)?;
-        // The clusters have no provisioner of volumes.
-        for (number, node) in ["n1", "n2", "n1"].into_iter().enumerate() {
-            let there =
-                json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
+        testbed.forward_leads_to("n1")?;
+        // The clusters have no provisioner of volumes. Both nodes see these folders, like network storage.
+        for number in 0..3 {
+            let path = run_dir(testbed.berlin.name()).join(format!("volumes/lead-{number}"));
             let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": format!("lead-{number}") }, "spec": {
                 "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"],
-                "hostPath": { "path": format!("/var/lib/containerd/lead-{number}"), "type": "DirectoryOrCreate" },
-                "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [there] }] } },
+                "hostPath": { "path": path, "type": "DirectoryOrCreate" },
             }});
             testbed.berlin.apply(&volume.to_string())?;
         }
         Ok(testbed)
+    }
+
+    /// Puts a commit's chart and programs in the place of this source's. The checkout holds the chart.
+    pub(super) fn use_commit(&self, commit: &str) -> Result<Checkout> {
+        let images = self.folder.join("base-images");
+        fs::create_dir_all(&images)?;
+        image::write_built(WEFT, &mixed::older(commit)?, &images.join("weft.tar"))?;
+        for cluster in self.clusters() {
+            cluster.import(&images)?;
+        }
+        let checkout = Checkout::make(self.folder.join("base"), commit)?;
+        let chart = self.folder.join("daemonset");
+        fs::remove_file(&chart)?;
+        symlink(checkout.path().join("daemonset"), chart)?;
+        Ok(checkout)
+    }
+
+    /// Sends new connections to the leads' public port through a node of berlin, as a load balancer would.
+    pub(super) fn forward_leads_to(&self, node: &str) -> Result<()> {
+        self.berlin.forward("tcp", LEADS_PORT, (node, NODE_PORT))
     }
 
     pub(super) fn clusters(&self) -> [&Cluster; 2] {

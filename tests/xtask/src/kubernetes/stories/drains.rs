@@ -1,4 +1,4 @@
-//! Each node of paris is drained and rebooted, under load from berlin by VIP and from its other node by ClusterIP.
+//! Each node of a cluster is drained and rebooted, under load from the other cluster by VIP and from its other node by ClusterIP.
 
 use std::collections::BTreeSet;
 
@@ -89,15 +89,36 @@ impl Target {
     }
 }
 
-pub(super) fn show(bed: &Testbed) -> Result<()> {
-    bed.report
-        .step("every node of paris is drained and rebooted, under load");
-    let told = deploy(bed).and_then(|()| compare(bed));
-    told.and(clean(bed))
+/// The two clusters by their part.
+#[derive(Clone, Copy)]
+struct Sides<'a> {
+    drained: &'a Cluster,
+    calling: &'a Cluster,
 }
 
-fn deploy(bed: &Testbed) -> Result<()> {
-    let (berlin, paris) = (&bed.berlin, &bed.paris);
+pub(super) fn of_paris(bed: &Testbed) -> Result<()> {
+    let (drained, calling) = (&bed.paris, &bed.berlin);
+    show(bed, Sides { drained, calling }, &in_paris("drained", 0))
+}
+
+/// The leads and their relays move too.
+pub(super) fn of_berlin(bed: &Testbed) -> Result<()> {
+    let (drained, calling) = (&bed.berlin, &bed.paris);
+    let goal = in_paris("drained", 0).replace(r#""fr""#, r#""de""#);
+    let told = show(bed, Sides { drained, calling }, &goal);
+    told.and(bed.forward_leads_to("n1"))
+}
+
+fn show(bed: &Testbed, sides: Sides<'_>, goal: &str) -> Result<()> {
+    bed.report.step(&format!(
+        "every node of {} is drained and rebooted, under load",
+        sides.drained.name()
+    ));
+    let told = deploy(bed, sides, goal).and_then(|()| compare(bed, sides));
+    told.and(clean(bed, sides.drained))
+}
+
+fn deploy(bed: &Testbed, Sides { drained, calling }: Sides<'_>, goal: &str) -> Result<()> {
     let labels = ANNOTATED.labels();
     let container = json!({ "name": "web", "image": BOOKINFO, "command": ["bookinfo", "details"],
         "readinessProbe": { "tcpSocket": { "port": 9080 }, "periodSeconds": 1 },
@@ -107,8 +128,8 @@ fn deploy(bed: &Testbed) -> Result<()> {
         "spec": { "containers": [container] } } });
     let mut annotated = ANNOTATED.cluster_ip_service();
     annotated["metadata"]["annotations"] = json!({ "weft.dev/policies": "balanced" });
-    berlin.apply(&annotated.to_string())?;
-    berlin.apply(&in_paris("drained", 0))?;
+    calling.apply(&annotated.to_string())?;
+    bed.berlin.apply(goal)?;
     let items = [
         ANNOTATED.object(("apps/v1", "Deployment"), &spec),
         annotated,
@@ -116,37 +137,39 @@ fn deploy(bed: &Testbed) -> Result<()> {
         GOAL.cluster_ip_service(),
         GOAL.budget(),
     ];
-    paris.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string())?;
-    pods::start(berlin, &[pods::attached(CLIENT, "n1")])
+    drained.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string())?;
+    pods::start(calling, &[pods::attached(CLIENT, "n1")])
 }
 
-fn compare(bed: &Testbed) -> Result<()> {
-    let (berlin, paris) = (&bed.berlin, &bed.paris);
+fn compare(bed: &Testbed, Sides { drained, calling }: Sides<'_>) -> Result<()> {
     // Per target, the sums of the loads on its VIP and on its ClusterIP.
     let mut sums: [[Vec<Value>; 2]; 2] = Default::default();
     for (node, other) in NODES.into_iter().zip(NODES.into_iter().rev()) {
-        pods::start(paris, &[pods::idle(CLIENT, other)])?;
+        pods::start(drained, &[pods::idle(CLIENT, other)])?;
         bed.soon("VIPs and ClusterIPs answer", || {
             TARGETS.iter().try_for_each(|target| {
-                target.pods(paris)?;
-                load::once(berlin, CLIENT, &target.vip_url(bed)?)?;
-                load::once(paris, CLIENT, &target.cluster_ip_url(paris)?)
+                target.pods(drained)?;
+                load::once(calling, CLIENT, &target.vip_url(bed)?)?;
+                load::once(drained, CLIENT, &target.cluster_ip_url(drained)?)
             })
         })?;
         let mut loads = Vec::new();
         for target in TARGETS {
             let name = format!("{}-{node}", target.name);
             let options = |url: String| format!("--rate 10 --within 5 {url}");
-            let (vip, cluster_ip) = (target.vip_url(bed)?, target.cluster_ip_url(paris)?);
-            loads.push(Load::start(berlin, CLIENT, &name, &options(vip))?);
-            loads.push(Load::start(paris, CLIENT, &name, &options(cluster_ip))?);
+            let (vip, cluster_ip) = (target.vip_url(bed)?, target.cluster_ip_url(drained)?);
+            loads.push(Load::start(calling, CLIENT, &name, &options(vip))?);
+            loads.push(Load::start(drained, CLIENT, &name, &options(cluster_ip))?);
         }
-        drain_and_reboot(bed, node)?;
+        if drained.name() == bed.berlin.name() {
+            bed.forward_leads_to(other)?;
+        }
+        drain_and_reboot(bed, drained, node)?;
         loads.iter().try_for_each(Load::stop)?;
         for (sums, load) in sums.iter_mut().flatten().zip(&loads) {
             sums.push(load.sum()?);
         }
-        paris.kubectl(&format!("-n shop delete pod {CLIENT}"))?;
+        drained.kubectl(&format!("-n shop delete pod {CLIENT}"))?;
     }
     for (target, [vip, cluster_ip]) in TARGETS.into_iter().zip(&sums) {
         let claim = format!("{} loses no more requests than its ClusterIP", target.kind);
@@ -155,27 +178,26 @@ fn compare(bed: &Testbed) -> Result<()> {
     Ok(())
 }
 
-fn drain_and_reboot(bed: &Testbed, node: &str) -> Result<()> {
-    let paris = &bed.paris;
-    paris.kubectl(&format!(
+fn drain_and_reboot(bed: &Testbed, drained: &Cluster, node: &str) -> Result<()> {
+    drained.kubectl(&format!(
         "drain {node} --ignore-daemonsets --delete-emptydir-data --force --timeout=150s"
     ))?;
     let netmanager = || -> Result<Value> {
         let line = format!("pods -l {NETMANAGERS} --field-selector spec.nodeName={node}");
-        let pod = paris.list(&line)?.pop().context("it has no NetManager")?;
+        let pod = drained.list(&line)?.pop().context("it has no NetManager")?;
         Ok(pod["status"]["containerStatuses"][0]["containerID"].clone())
     };
     let before = netmanager()?;
-    paris.reboot(node)?;
+    drained.reboot(node)?;
     bed.soon(&format!("{node} is in the mesh after its reboot"), || {
         ensure!(netmanager()? != before, "its NetManager has not restarted");
-        pods::ready(paris, NETMANAGERS, NODES.len())?;
-        is_in_mesh(bed, paris)
+        pods::ready(drained, NETMANAGERS, NODES.len())?;
+        is_in_mesh(bed, drained)
     })?;
-    paris.kubectl(&format!("uncordon {node}"))?;
+    drained.kubectl(&format!("uncordon {node}"))?;
     bed.soon("the agents and the servers are ready", || {
-        paris.kubectl("-n weft-system rollout status deployment/weft-agent --timeout=10s")?;
-        TARGETS.iter().try_for_each(|it| it.pods(paris).map(drop))
+        drained.kubectl("-n weft-system rollout status deployment/weft-agent --timeout=10s")?;
+        TARGETS.iter().try_for_each(|it| it.pods(drained).map(drop))
     })
 }
 
@@ -202,8 +224,8 @@ fn verdict(vip: &[Value], cluster_ip: &[Value]) -> Result<String> {
     Ok(counts)
 }
 
-fn clean(bed: &Testbed) -> Result<()> {
-    let mut result = bed.paris.kubectl(&format!("uncordon {}", NODES.join(" ")));
+fn clean(bed: &Testbed, drained: &Cluster) -> Result<()> {
+    let mut result = drained.kubectl(&format!("uncordon {}", NODES.join(" ")));
     for cluster in bed.clusters() {
         for what in [
             format!("deployments,services,poddisruptionbudgets -l {OURS}"),

@@ -9,6 +9,12 @@ use crate::kubernetes::{
     testbed::Testbed,
 };
 
+pub(super) fn show(bed: &Testbed) -> Result<()> {
+    bed.paris.helm("uninstall weft -n weft-system --wait")?;
+    show_during(bed, || {});
+    Ok(())
+}
+
 /// Runs after the uninstall. It mostly waits, so `other`, which must leave paris alone, runs meanwhile.
 pub(super) fn show_during(bed: &Testbed, other: impl FnOnce()) {
     let paris = &bed.paris;

@@ -141,7 +141,7 @@ pub(super) fn with_public_address(bed: &Testbed) -> Result<()> {
     bed.report.step("a node gets a public address");
     let berlin = &bed.berlin;
     for port in TUNNEL_PORTS {
-        berlin.forward("udp", port, port)?;
+        berlin.forward("udp", port, ("n1", port))?;
     }
     let annotate = |value: &str| {
         berlin.kubectl(&format!(

@@ -8,6 +8,15 @@ use crate::{demo::mesh::text, kubernetes::testbed::Testbed};
 
 const PODS: &str = "run=rebooted";
 
+pub(super) fn show(bed: &Testbed) -> Result<()> {
+    let berlin = &bed.berlin;
+    let begun = begin(bed);
+    berlin.kubectl("-n weft-system rollout restart daemonset/weft-netmanager")?;
+    berlin.kubectl("-n weft-system rollout status daemonset/weft-netmanager --timeout=2m")?;
+    end(bed, begun);
+    Ok(())
+}
+
 /// Starts a Deployment and takes its pod's `net1` away; returns the pod's name. Berlin's NetManagers must restart next.
 pub(super) fn begin(bed: &Testbed) -> Result<String> {
     let berlin = &bed.berlin;

@@ -13,12 +13,16 @@ use crate::kubernetes::{
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn show(bed: &Testbed) {
+pub(super) fn show_fields(bed: &Testbed) {
     bed.report.step("Services' own fields, and logs");
     bed.check(
         "Services get the policies of their fields, or say why they cannot work",
         || fields(&bed.berlin),
     );
+}
+
+pub(super) fn show(bed: &Testbed) {
+    show_fields(bed);
     bed.check(
         "a name has Endpoints for kube-dns, and no mirrored slice",
         || {

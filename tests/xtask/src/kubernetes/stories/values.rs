@@ -23,8 +23,7 @@ pub(super) fn show(bed: &Testbed) {
         .step("the chart on other platforms, and without Helm's hooks");
     bed.check("each value reaches its objects", || placement(bed));
     bed.check("the API server takes the presets", || presets(bed));
-    bed.check("a sync with another image has another Job", || jobs(bed));
-    bed.check("only Helm gets the uninstall hook", || hook(bed));
+    show_gitops(bed);
     bed.check("a namespace that is no longer listed is cleaned", || {
         closed_namespace(bed)
     });
@@ -32,6 +31,11 @@ pub(super) fn show(bed: &Testbed) {
         pod_security(bed)
     });
     network(bed);
+}
+
+pub(super) fn show_gitops(bed: &Testbed) {
+    bed.check("a sync with another image has another Job", || jobs(bed));
+    bed.check("only Helm gets the uninstall hook", || hook(bed));
 }
 
 /// Fails unless the chart with `values` has `wanted` so many times.
