@@ -467,7 +467,9 @@ fn answer(
         let mut decide = || {
             let mut others = others(&mut scratch, &mut named, number, &slot);
             if let Some(left) = task.avoid.get(&slot) {
+                let is_preempted = now.kb.preemption(&slot).is_some();
                 let why = match task.pending.contains(&slot) {
+                    true if is_preempted => "it gave its room there to a higher priority",
                     true => "it is lost, or did not become ready, there",
                     false => "its node there is drained, and no other takes it",
                 };

@@ -23,6 +23,15 @@ pub fn claim<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
     (planned.reason == Reason::MakeRoom).then_some(&planned.to)
 }
 
+/// The cluster that a preempted slot must not enter yet: its agent could choose the very node that was cleared.
+pub(super) fn cleared_cluster<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
+    let preemption = kb.preemption(slot)?;
+    let (by, cluster) = (&preemption.by, &preemption.cluster);
+    let lacks_node = |it: &Binding| it.cluster == *cluster && it.node.is_empty() && !it.has_ended();
+    let is_arriving = kb.live(by).is_some_and(|(_, it)| lacks_node(it));
+    (is_arriving || claim(kb, by) == Some(cluster)).then_some(cluster)
+}
+
 /// Whether a cluster would take the slot if it had more free capacity.
 pub(super) fn is_lack_of_room(reason: &Unfit) -> bool {
     matches!(reason, Unfit::Room { .. } | Unfit::Node { .. })

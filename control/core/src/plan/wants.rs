@@ -3,7 +3,9 @@
 use std::{cell::LazyCell, collections::BTreeSet};
 
 pub(crate) use self::waits::Waits;
-use super::{COOL_DOWN_MS, Inputs, STARTING_MS, faults::Exposure, is_given_up};
+use super::{
+    COOL_DOWN_MS, Inputs, STARTING_MS, claims::cleared_cluster, faults::Exposure, is_given_up,
+};
 use crate::{
     base::{AppState, Binding, KnowledgeBase},
     command::Reason,
@@ -106,6 +108,10 @@ pub(super) fn wants(
             wants.ages |= !fenced || live.is_some();
             let Some((_, binding)) = live else {
                 if fenced {
+                    if let Some(cluster) = cleared_cluster(kb, &slot) {
+                        wants.ages = true;
+                        wants.task.avoid.insert(slot.clone(), cluster.clone());
+                    }
                     wants.task.pending.insert(slot);
                 }
                 continue;

@@ -164,6 +164,33 @@ fn a_higher_priority_stops_only_the_lowest_that_it_needs_to_and_that_ends_it() {
     assert_eq!(run(&mut world, 5), []);
 }
 
+/// One cluster of two nodes, which new instances take in turn.
+fn two_nodes() -> World {
+    let mut world = mesh(&[]);
+    world.join("e1", facts(Tier::Edge, 20_000));
+    world.run(2);
+    world
+}
+
+#[test]
+fn a_preempted_instance_returns_only_when_the_other_has_its_node() {
+    let mut world = two_nodes();
+    deploy(&mut world, ("small", 9), 500, "");
+    deploy(&mut world, ("large", 9), 1_500, "");
+    deploy(&mut world, ("low", 0), 1_000, "");
+    // The cluster has room for all, but no node has three vCPU free.
+    apply(&mut world, ("new", 5), 3_000, "");
+    assert_eq!(preempted(&run(&mut world, 1)), ["low"]);
+    let (new, low) = (slot("default/new/a#0"), slot("default/low/a#0"));
+    for _ in 0..20 {
+        let live = world.kb.live(&new);
+        let has_node = live.is_some_and(|(_, it)| !it.node.is_empty());
+        assert!(has_node || world.kb.live(&low).is_none());
+        assert_eq!(preempted(&run(&mut world, 1)), [""; 0]);
+    }
+    assert_eq!([place(&world, "new"), place(&world, "low")], ["e1", "e1"]);
+}
+
 #[test]
 fn a_lower_priority_that_fits_elsewhere_moves_instead_of_stopping() {
     let mut world = mesh(&["e1", "cloud"]);
