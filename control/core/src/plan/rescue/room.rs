@@ -79,6 +79,16 @@ fn needs(kb: &KnowledgeBase, service: &ServiceName) -> Load {
     goal.map(|it| Load::of(&it.requests)).unwrap_or_default()
 }
 
+fn node_needs<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Option<NodeNeeds<'a>> {
+    let known = kb.services.get(service)?;
+    Some(NodeNeeds::of(
+        known.template.image.as_deref(),
+        &known.template.command,
+        &known.template.runtime,
+        known.versions.image.as_deref(),
+    ))
+}
+
 impl Room {
     /// Linear in the cluster's nodes and instances.
     pub(super) fn of(kb: &KnowledgeBase, name: &Name) -> Option<Self> {
@@ -143,22 +153,27 @@ impl Room {
         self.floating = self.floating.plus(load);
     }
 
+    /// A copy without the tenants of nodes that cannot run the service: their room is of no use to it.
+    pub(super) fn for_service(&self, kb: &KnowledgeBase, service: &ServiceName) -> Option<Self> {
+        let wanted = node_needs(kb, service)?;
+        let mut room = self.clone();
+        room.tenants.retain(|tenant| {
+            let node = self.nodes.get(&tenant.node);
+            node.is_some_and(|it| wanted.admits(&it.host))
+        });
+        Some(room)
+    }
+
     /// The nodes that can run a service if they have the room, each with its shortage; the smallest first.
     pub(super) fn shortages(
         &self,
         kb: &KnowledgeBase,
         service: &ServiceName,
     ) -> Vec<(Atom, Shortage)> {
-        let Some((goal, known)) = kb.goal(service).zip(kb.services.get(service)) else {
+        let Some((goal, wanted)) = kb.goal(service).zip(node_needs(kb, service)) else {
             return Vec::new();
         };
-        let (template, needs) = (&known.template, Load::of(&goal.requests));
-        let wanted = NodeNeeds::of(
-            template.image.as_deref(),
-            &template.command,
-            &template.runtime,
-            known.versions.image.as_deref(),
-        );
+        let needs = Load::of(&goal.requests);
         let admitted = self.nodes.iter().filter(|(_, it)| wanted.admits(&it.host));
         let [capacity, taken] = admitted.clone().fold(
             [Load::default(), self.floating],

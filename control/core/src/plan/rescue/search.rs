@@ -64,7 +64,8 @@ impl<'k> Search<'k> {
         let mut best: Option<Clearance<'k>> = None;
         self.searches = SEARCHES;
         for cluster in clusters {
-            let room = self.rooms.get(cluster)?.clone();
+            let room = self.rooms.get(cluster)?;
+            let room = room.for_service(self.state.0, &slot.service)?;
             let nodes = room.shortages(self.state.0, &slot.service);
             for (node, shortage) in nodes.into_iter().take(NODES) {
                 let Some(found) = self.clear(slot, (cluster, &room), (node, shortage)) else {

@@ -192,6 +192,20 @@ fn a_preempted_instance_returns_only_when_the_other_has_its_node() {
 }
 
 #[test]
+fn nothing_stops_on_a_node_that_the_waiting_instance_cannot_use() {
+    let mut world = two_nodes();
+    let labels = &mut world.host("e1/n2").labels;
+    labels.insert("disk".to_owned(), "ssd".to_owned());
+    deploy(&mut world, ("low", 0), 2_000, "");
+    // Until it has a node, it counts against the labelled one.
+    apply(&mut world, ("first", 9), 2_000, "");
+    let selector = ", nodeSelector: { disk: ssd }";
+    apply(&mut world, ("new", 5), 3_000, selector);
+    assert_eq!(preempted(&run(&mut world, 3)), [""; 0]);
+    assert_eq!(place(&world, "low"), "e1");
+}
+
+#[test]
 fn a_lower_priority_that_fits_elsewhere_moves_instead_of_stopping() {
     let mut world = mesh(&["e1", "cloud"]);
     deploy(&mut world, ("low", 0), 3_000, "");
