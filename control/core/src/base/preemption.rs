@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BindingState, DRAIN_MS, KnowledgeBase, MoveCause, MoveRecord};
 use crate::{
-    command::{Applied, Outcome, Refusal},
+    command::{Applied, Outcome, Reason, Refusal},
     index::ObjectKey,
     name::{AppName, Name, Slot},
 };
@@ -123,6 +123,13 @@ impl KnowledgeBase {
             return Err(Refusal::WrongEvent {
                 slot: slot.clone(),
                 problem: format!("need not give way to {by}"),
+            });
+        }
+        let claim = self.moves.get(by);
+        if !claim.is_some_and(|it| it.reason == Reason::MakeRoom && it.to == cluster) {
+            return Err(Refusal::WrongEvent {
+                slot: slot.clone(),
+                problem: format!("keeps its room: {by} has reserved none in {cluster}"),
             });
         }
         Ok(cluster)

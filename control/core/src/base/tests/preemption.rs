@@ -25,10 +25,33 @@ fn running(fields: &str, by: &str) -> (World, Command) {
     (world, command)
 }
 
+/// Reserves room for `by` in the cluster of `low`.
+fn claim(world: &mut World, by: &str) {
+    let (by, low) = (slot(by), slot(LOW));
+    let decision = world.kb.services[&low.service].decisions[&0].clone();
+    let claim = crate::base::PlannedMove {
+        source: None,
+        to: decision.cluster.clone(),
+        reason: crate::command::Reason::MakeRoom,
+        decision,
+        since_ms: 0,
+    };
+    let application = by.service.app();
+    let plan = crate::command::PlanMoves {
+        generation: world.kb.applications[&application].generation,
+        application,
+        moves: [(by, claim)].into(),
+    };
+    world.one(Command::PlanMoves(Box::new(plan))).unwrap();
+}
+
 #[test]
 fn a_preempted_instance_drains_and_its_slot_says_why_until_it_is_bound_again() {
     let (mut world, preempt) = running("", "default/high/s#0");
     world.apply(&file("default", "high", 5, "")).unwrap();
+    let refusal = world.refusal(preempt.clone()).to_string();
+    assert!(refusal.contains("has reserved none"), "{refusal}");
+    claim(&mut world, "default/high/s#0");
     assert_eq!(world.one(preempt.clone()), Ok(Applied::Changed));
     let binding = world.kb.slots[&slot(LOW)].values().next().unwrap();
     assert!(matches!(binding.state, BindingState::Draining { .. }));
@@ -61,6 +84,7 @@ fn only_a_wanted_slot_of_a_higher_priority_preempts() {
 fn a_namespace_with_a_quota_preempts_no_other() {
     let (mut world, preempt) = running("", "tenant/high/s#0");
     world.apply(&file("tenant", "high", 5, "")).unwrap();
+    claim(&mut world, "tenant/high/s#0");
     let quota = Quota {
         instances: Some(9),
         ..Quota::default()
