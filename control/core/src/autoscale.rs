@@ -198,6 +198,7 @@ impl Autoscaler {
                 }
             });
             let status = scaler.decide(autoscale, current, &signals, prediction, now.elapsed_ms);
+            let status = keep_serving(inventory, &service, status);
             if status.desired != current {
                 decisions.commands.push(Command::Autoscale {
                     service: service.clone(),
@@ -236,4 +237,20 @@ impl Autoscaler {
         }
         &pattern.predictor
     }
+}
+
+/// Limits scaling down, which removes the highest slots, so that it leaves as many serving instances as the load needs.
+fn keep_serving(inventory: &Inventory, service: &ServiceName, mut status: Status) -> Status {
+    if status.desired >= status.current {
+        return status;
+    }
+    let instances = inventory.instances(service).iter();
+    let serving = instances.filter(|it| it.health.serves());
+    if let Some(last) = serving.take(status.desired as usize).last() {
+        status.desired = (last.number + 1).clamp(status.desired, status.current);
+    }
+    if status.desired == status.current {
+        status.reason = Reason::MissingData;
+    }
+    status
 }

@@ -1,6 +1,7 @@
 use super::*;
 use crate::{
     measured::fixture::{Reports, inventory, of_shop, plain_shop, shop},
+    report::Phase,
     world::World,
 };
 
@@ -105,6 +106,37 @@ fn silence_never_scales_down() {
             (3, Reason::MissingData),
             "{target}"
         );
+    }
+}
+
+#[test]
+fn scaling_down_does_not_leave_only_unready_instances() {
+    for (unready, want) in [
+        (0, (1, Reason::BelowTarget)),
+        (1, (2, Reason::BelowTarget)),
+        (2, (3, Reason::MissingData)),
+    ] {
+        let mut world = plain_shop();
+        let scale = Command::Scale {
+            service: of_shop("front"),
+            replicas: 3,
+        };
+        world.one(scale).unwrap();
+        world.run(20);
+        for number in 0..unready {
+            let slot = of_shop("front").slot(number);
+            for (_, binding) in world.kb.slots.get_mut(&slot).unwrap().iter_mut() {
+                Arc::make_mut(binding).phase = Phase::NotReady;
+            }
+        }
+        let inventory = inventory(&world);
+        let quiet = Reports::calling(10).demands(&inventory);
+        let mut autoscaler = Autoscaler::default();
+        for step in 0..60 {
+            autoscaler.step(&inventory, &quiet, at(step * STEP_MS));
+        }
+        let last = status(&autoscaler.step(&inventory, &quiet, at(60 * STEP_MS)));
+        assert_eq!((last.desired, last.reason), want, "{unready} unready");
     }
 }
 

@@ -87,7 +87,7 @@ impl Health {
         }
     }
 
-    pub(super) fn serves(self) -> bool {
+    pub(crate) fn serves(self) -> bool {
         matches!(self, Self::Ready | Self::Warming)
     }
 }
