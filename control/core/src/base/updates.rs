@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Binding, BindingState, KnowledgeBase, Template};
+use super::{AppState, Binding, BindingState, KnowledgeBase, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
     feature::Feature,
@@ -312,7 +312,7 @@ impl KnowledgeBase {
             },
         })?;
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let spec = with_version(state.written(), name, &version);
+        let spec = with_version(state, name, &version);
         self.check_quota(&spec)?;
         self.check_published(&spec)?;
         self.go_back(name, &version)
@@ -321,7 +321,7 @@ impl KnowledgeBase {
     fn go_back(&mut self, name: &ServiceName, version: &Version) -> Outcome {
         let unknown = || Refusal::UnknownService(name.clone());
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let mut spec = with_version(state.written(), name, version);
+        let mut spec = with_version(state, name, version);
         self.drop_lost_ports(&mut spec, name);
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let before = service.clone();
@@ -337,10 +337,10 @@ impl KnowledgeBase {
     }
 }
 
-/// `spec` with a service's template and links as in `version`. Replicas, constraints and addresses stay as they are,
-/// and so does `autoscale` if it can work with that template.
-fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Application {
-    let mut spec = spec.clone();
+/// The written goal with a service's template and links as in `version`. Replicas, constraints and addresses stay as
+/// they are. So does `autoscale` if it can work with that template; otherwise the present count becomes the goal.
+fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Application {
+    let mut spec = state.written().clone();
     let template = (*version.template).clone();
     spec.links
         .retain(|link| link.from != name.service || template.calls.contains(&link.to));
@@ -364,11 +364,13 @@ fn with_version(spec: &Application, name: &ServiceName, version: &Version) -> Ap
             true => Some(Spread::Node),
             false => goal.spread.filter(|spread| *spread != Spread::Node),
         };
+        if goal.autoscale_problem().is_some() {
+            let present = state.spec.services.get(&name.service);
+            goal.replicas = present.map_or(goal.replicas, |it| it.replicas);
+            goal.autoscale = None;
+        }
         if goal.writers == Writers::One {
             goal.replicas = goal.replicas.min(1);
-        }
-        if goal.autoscale_problem().is_some() {
-            goal.autoscale = None;
         }
     }
     spec

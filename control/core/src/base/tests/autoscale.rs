@@ -119,6 +119,31 @@ fn a_rollback_keeps_the_count_and_leads_to_the_earlier_file() {
 }
 
 #[test]
+fn a_rollback_to_a_version_that_cannot_autoscale_keeps_the_count() {
+    let file = r"
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: shop, namespace: default }
+spec:
+  services:
+    - { name: front, command: [front], replicas: 3 }
+";
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    world.apply(file).unwrap();
+    world.settle();
+    let scaling = "requests: { cpu: 100m }, autoscale: { max: 4, cpu: 70% }";
+    world.apply(&file.replace("replicas: 3", scaling)).unwrap();
+    let back = Command::RollBack {
+        service: service(FRONT),
+        version: None,
+    };
+    world.one(back).unwrap();
+    let goal = world.kb.goal(&service(FRONT)).unwrap();
+    assert_eq!((goal.replicas, goal.autoscale), (3, None));
+}
+
+#[test]
 fn an_instance_that_is_scaled_away_drains_before_it_stops() {
     let mut world = running("max: 4");
     world.one(autoscale(&world, 2)).unwrap();
