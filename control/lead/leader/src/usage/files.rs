@@ -126,10 +126,13 @@ fn write_changes(folder: &Path, old: &Records, new: &Records) -> io::Result<()> 
         fs::create_dir(folder)?;
     }
     let hours = new.ledger.hours();
+    // Only age removes a file: one that could not be read at the start may be readable at the next.
+    let mut known = old.ledger.hours().keys();
+    let expired = known.rfind(|&it| !hours.contains_key(it));
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let number = hour_of(&entry.file_name().to_string_lossy());
-        if number.is_some_and(|it| !hours.contains_key(&it)) {
+        if number.is_some_and(|it| Some(&it) <= expired && !hours.contains_key(&it)) {
             fs::remove_file(entry.path())?;
         }
     }
@@ -161,6 +164,17 @@ mod tests {
         assert_eq!(read_all(&folder), second);
         fs::write(folder.join("hour-3"), "cut").unwrap();
         assert_eq!(read_all(&folder), records(9, &[2, 4]));
+    }
+
+    #[test]
+    fn files_that_were_not_loaded_stay_until_they_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let (none, later) = (Records::default(), records(9, &[3]));
+        write_changes(dir.path(), &none, &records(5, &[1, 2])).unwrap();
+        write_changes(dir.path(), &none, &later).unwrap();
+        assert_eq!(read_all(dir.path()), records(9, &[1, 2, 3]));
+        write_changes(dir.path(), &later, &records(9, &[4])).unwrap();
+        assert_eq!(read_all(dir.path()), records(9, &[4]));
     }
 
     #[test]
