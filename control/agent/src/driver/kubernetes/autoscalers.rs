@@ -119,7 +119,7 @@ impl Autoscalers {
             let name = target.name.strip_suffix(SUFFIX).unwrap_or(&target.name);
             if target.kind == KIND && group == Some(crd::GROUP) {
                 let note = format!(
-                    "spec.scaleTargetRef names {KIND} {name}, which cannot be scaled: delete this autoscaler, and set replicas there"
+                    "spec.scaleTargetRef names {KIND} {name}, which cannot be scaled: delete this autoscaler, and set autoscale or replicas there"
                 );
                 writes.push(object.write(Op::Warn(REASON, note)));
             }
@@ -143,7 +143,7 @@ impl Autoscalers {
             }
             let note = format!(
                 "spec.scaleTargetRef names {kind} {name}, which Weft scales, so Weft appends {SUFFIX} to that name: \
-                 delete this autoscaler, and set replicas of {service} in its MeshApplication or goal file"
+                 delete this autoscaler, and set autoscale or replicas of {service} in its MeshApplication or goal file"
             );
             writes.push(object.write(Op::Warn(REASON, note)));
         }
@@ -180,7 +180,8 @@ mod tests {
         let [Op::Apply(patch), Op::Warn(REASON, note)] = &first[..] else {
             panic!("{first:?}");
         };
-        assert!(note.contains("set replicas of shop/site/web"), "{note}");
+        let way_out = "set autoscale or replicas of shop/site/web";
+        assert!(note.contains(way_out), "{note}");
         assert_eq!(patch["metadata"]["resourceVersion"], "7");
         let name = patch["spec"]["scaleTargetRef"]["name"].as_str().unwrap();
         assert_eq!(name, "site-web.scaled-by-weft");

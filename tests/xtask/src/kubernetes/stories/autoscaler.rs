@@ -33,7 +33,8 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.check("one event has the way out", || {
         let events = berlin.list("events --field-selector reason=AutoscalerRefused")?;
         ensure!(events.len() == 1, "{events:?}");
-        pods::event(berlin, "refused", "set replicas of shop/scaled/one").map(|()| "")
+        let way_out = "set autoscale or replicas of shop/scaled/one";
+        pods::event(berlin, "refused", way_out).map(|()| "")
     });
     bed.check("the Deployment was never scaled", || {
         let now = generation()?;
