@@ -220,6 +220,8 @@ impl AgentClient {
         let mut renewals = Renewals::new(ANSWER_TIMEOUT, now());
         let (mut renew_at, mut interval) = (time::Instant::now(), RENEW_INTERVAL);
         let (mut has_renewal, mut has_report, mut has_usage) = (false, false, false);
+        // A new session starts without usage, and that of idle instances never changes.
+        self.usage.mark_changed();
         let mut call_channel = None;
         loop {
             let event = tokio::select! {

@@ -438,6 +438,8 @@ pub(crate) struct FakeDriver {
     pub(crate) unwanted: watch::Sender<Vec<VolumeId>>,
     /// True once nobody has read its endless log for a second.
     pub(crate) is_log_stalled: watch::Sender<bool>,
+    /// True if its instances use no CPU.
+    pub(crate) is_idle: watch::Sender<bool>,
     hosts: watch::Sender<Hosts>,
     /// Since when every serving instance uses half a processor.
     began: Instant,
@@ -452,6 +454,7 @@ impl FakeDriver {
             external_ips: watch::Sender::default(),
             unwanted: watch::Sender::default(),
             is_log_stalled: watch::Sender::default(),
+            is_idle: watch::Sender::default(),
             hosts: watch::Sender::default(),
             began: Instant::now(),
         }
@@ -528,9 +531,11 @@ impl Driver for FakeDriver {
         let serving = statuses
             .iter()
             .filter(|(_, status)| status.state == State::Serving);
-        serving
-            .map(|(id, _)| (id.clone(), self.began.elapsed() / 2))
-            .collect()
+        let used = match *self.is_idle.borrow() {
+            true => Duration::ZERO,
+            false => self.began.elapsed() / 2,
+        };
+        serving.map(|(id, _)| (id.clone(), used)).collect()
     }
 
     fn statuses(&self) -> watch::Receiver<Statuses> {

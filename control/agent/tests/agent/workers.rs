@@ -276,6 +276,43 @@ async fn a_restart_of_the_worker_or_the_agent_starts_and_stops_nothing() {
     assert_eq!(later, []);
 }
 
+/// Forwards connections until it is aborted, so that a restarted agent keeps its address.
+async fn forward(front: Arc<TcpListener>, agent: SocketAddr) {
+    let mut copies = tokio::task::JoinSet::new();
+    while let Ok((mut near, _)) = front.accept().await {
+        if let Ok(mut far) = TcpStream::connect(agent).await {
+            copies.spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_restarted_agent_learns_the_cpu_use_of_a_workers_idle_instance() {
+    let is_idle = |message| match message {
+        FromAgent::Usage(usage) => usage.instances.into_iter().find(|it| it.cpu_milli == 0),
+        _ => None,
+    };
+    let mut hosts = Hosts::start(Writers::Many).await;
+    hosts.worker.end().await;
+    let (authority, driver) = (&hosts.authority, &hosts.driver);
+    driver.is_idle.send_replace(true);
+    let front = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let forwarding = tokio::spawn(forward(front.clone(), hosts.agent.door));
+    let _worker = RunningWorker::start(authority, "w1", front.local_addr().unwrap(), driver);
+    hosts.stream.next("an idle instance", is_idle).await;
+    hosts.agent.end().await;
+    forwarding.abort();
+
+    let (leads, state) = (vec![hosts.lead.address], Some(authority.state()));
+    let agent = Running::start(authority, leads, state, FakeDriver::new()).await;
+    let forwarding = tokio::spawn(forward(front, agent.door));
+    let mut stream = hosts.lead.stream().await;
+    stream.welcome(7, LEASE).await;
+    stream.say(orders(12, [(id(1), run(Writers::Many))])).await;
+    assert_eq!(stream.next("the same use", is_idle).await.id, id(1));
+    forwarding.abort();
+}
+
 #[tokio::test]
 async fn a_second_host_with_the_same_certificate_stops_what_it_has() {
     let hosts = Hosts::start(Writers::Many).await;
