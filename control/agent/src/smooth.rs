@@ -14,6 +14,8 @@ const CONFIRMATIONS: u8 = 3;
 /// The time for which a higher round trip must last: a spike of 20 s, and as long again for the node's average to decay.
 /// A lower one needs none, because load and queues only add delay.
 const RISE_DELAY: Duration = Duration::from_secs(45);
+/// The start of a rise, in which the node's average still climbs. Its values are not those of the new path.
+const RISE_RAMP: Duration = Duration::from_secs(10);
 /// Differences up to this many microseconds are scheduling noise.
 const FLOOR_US: u32 = 200;
 
@@ -64,8 +66,12 @@ impl Peer {
                 lowest: measured,
             });
             rise.count = rise.count.saturating_add(1);
-            rise.lowest = rise.lowest.min(measured);
-            if rise.count >= CONFIRMATIONS && now.duration_since(rise.since) >= RISE_DELAY {
+            let lasted = now.duration_since(rise.since);
+            rise.lowest = match lasted < RISE_RAMP {
+                true => measured,
+                false => rise.lowest.min(measured),
+            };
+            if rise.count >= CONFIRMATIONS && lasted >= RISE_DELAY {
                 *self = Self::at(rise.lowest);
             }
         }
@@ -191,6 +197,16 @@ mod tests {
                 assert_eq!(smoother.reported(), one(20_000));
             }
         }
+    }
+
+    #[test]
+    fn a_lasting_rise_is_reported_in_full_although_the_nodes_average_climbs_to_it() {
+        let mut smoother = Clocked::new();
+        for rtt in [20_000, 55_000, 86_000] {
+            smoother.hold(rtt, 1);
+        }
+        smoother.hold(300_000, RISE_DELAY.as_secs());
+        assert_eq!(smoother.reported(), one(300_000));
     }
 
     #[test]
