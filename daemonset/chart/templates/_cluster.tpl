@@ -45,3 +45,24 @@
 {{- if lt (int $count) 2 }}true{{ end }}
 {{- end }}
 {{- end }}
+
+{{/* The sources that are not null, as JSON. Fails for one without a figure to fall back on, and for an uplink that the agent would refuse. */}}
+{{- define "weft.sources" -}}
+{{- with .Values.facts.uplink }}
+{{- $scale := get (dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9) (regexFind "[kMG]" .) }}
+{{- $bps := mulf (regexFind "^[0-9.]+" .) $scale }}
+{{- if or (lt $bps 1.0) (gt $bps 8e11) }}
+{{- fail (printf "facts.uplink is %s: use more than 0bps and at most 800Gbps, or leave it out for no limit" .) }}
+{{- end }}
+{{- end }}
+{{- $sources := dict }}
+{{- range $figure, $source := .Values.sources }}
+{{- if $source }}
+{{- if and (ne $figure "ca_file") (not (get $.Values.facts $figure)) }}
+{{- fail (printf "sources.%s is set, but facts.%s is 0: set it to a typical value, which holds while the source fails" $figure $figure) }}
+{{- end }}
+{{- $_ := set $sources $figure $source }}
+{{- end }}
+{{- end }}
+{{- toJson $sources }}
+{{- end }}

@@ -135,7 +135,7 @@ data:
   agent.yaml: |
     cluster: {{ .Values.cluster }}
     facts: {{ .Values.facts | toJson }}
-    {{- with .Values.sources }}
+    {{- with include "weft.sources" . | fromJson }}
     sources: {{ toJson . }}
     {{- end }}
     driver:

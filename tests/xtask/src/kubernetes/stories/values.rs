@@ -81,6 +81,11 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
         has(bed, values, wanted, count)?;
     }
     refuses(render(bed, "namespaces.matchLabels.a=b"), "leads.share")?;
+    refuses(render(bed, "facts.uplink=1000Gbps"), "at most 800Gbps")?;
+    let source = "sources.carbon_g_kwh.file.path=/carbon";
+    refuses(render(bed, source), "facts.carbon_g_kwh is 0")?;
+    has(bed, &format!("{source},facts.carbon_g_kwh=1"), "/carbon", 1)?;
+    has(bed, "sources.carbon_g_kwh=null", "    sources: {", 0)?;
     refuses(
         render(bed, "imagePullSecrets={login}"),
         "/imagePullSecrets/0",
