@@ -64,10 +64,7 @@ impl Plan {
             eprintln!("warning: {warning}");
         }
         self.common.write(&plan, show::planned)?;
-        match plan.pending {
-            0 => Ok(()),
-            count => Err(StaysPending(count as usize).into()),
-        }
+        verdict(&plan)
     }
 
     fn ask(&self, request: &PlanRequest) -> anyhow::Result<http::Plan> {
@@ -93,6 +90,18 @@ impl Plan {
             Some(error.context(format!("{} cannot be planned", file.name)))
         };
         files.iter().find_map(refusal).unwrap_or(error)
+    }
+}
+
+/// Decides the exit code. An incomplete plan proves neither that all fits nor that something does not.
+fn verdict(plan: &http::Plan) -> anyhow::Result<()> {
+    ensure!(
+        plan.is_complete,
+        "the plan is incomplete: try again, or plan less at once"
+    );
+    match plan.pending {
+        0 => Ok(()),
+        count => Err(StaysPending(count as usize).into()),
     }
 }
 
@@ -128,6 +137,28 @@ mod tests {
     use control_core::goal;
 
     use super::*;
+
+    #[test]
+    fn only_a_complete_plan_says_whether_all_fits() {
+        let mut plan = http::Plan {
+            applications: Vec::new(),
+            before: http::Totals::default(),
+            after: http::Totals::default(),
+            pending: 0,
+            is_complete: true,
+            lacks_measurements: false,
+            warnings: Vec::new(),
+            index: 7,
+        };
+        verdict(&plan).unwrap();
+        plan.is_complete = false;
+        for pending in [0, 2] {
+            plan.pending = pending;
+            assert!(!verdict(&plan).unwrap_err().is::<StaysPending>());
+        }
+        plan.is_complete = true;
+        assert!(verdict(&plan).unwrap_err().is::<StaysPending>());
+    }
 
     #[test]
     fn an_assumption_has_a_name_and_one_value() {
