@@ -128,7 +128,7 @@ enum Command {
     Teardown(teardown::Teardown),
     /// Applies goal files.
     Apply(goals::Apply),
-    /// Shows what goal files or assumptions would change, and changes nothing; exits with 3 if an instance would stay pending.
+    /// Shows what goal files or assumptions would change, and changes nothing; exits with 3 if an instance would stay pending or an update fail.
     Plan(plan::Plan),
     /// Lists resources of one kind.
     Get(get::Get),
@@ -219,7 +219,7 @@ const INCOMPLETE: u8 = 3;
 #[must_use]
 pub fn report(error: &anyhow::Error) -> ExitCode {
     eprintln!("error: {error:#}");
-    if error.is::<rollout::WaitFailed>() || error.is::<plan::StaysPending>() {
+    if error.is::<rollout::WaitFailed>() || error.is::<plan::Unmet>() {
         return ExitCode::from(INCOMPLETE);
     }
     match error.downcast_ref::<LeadError>() {

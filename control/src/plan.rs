@@ -15,10 +15,10 @@ use crate::{
     user::Common,
 };
 
-/// The plan leaves this many instances without a cluster.
+/// The plan does not reach its goals.
 #[derive(Debug, thiserror::Error)]
-#[error("{} would stay pending", show::counted(self.0, "instance"))]
-pub(crate) struct StaysPending(usize);
+#[error("{0}")]
+pub(crate) struct Unmet(String);
 
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
@@ -99,10 +99,13 @@ fn verdict(plan: &http::Plan) -> anyhow::Result<()> {
         plan.is_complete,
         "the plan is incomplete: try again, or plan less at once"
     );
-    match plan.pending {
-        0 => Ok(()),
-        count => Err(StaysPending(count as usize).into()),
-    }
+    let (count, noun, fate) = match (plan.pending, plan.failed_updates) {
+        (0, 0) => return Ok(()),
+        (0, count) => (count, "update", "stall or be undone"),
+        (count, _) => (count, "instance", "stay pending"),
+    };
+    let subject = show::counted(count as usize, noun);
+    Err(Unmet(format!("{subject} would {fate}")).into())
 }
 
 /// The files as the documents of one YAML stream.
@@ -145,6 +148,7 @@ mod tests {
             before: http::Totals::default(),
             after: http::Totals::default(),
             pending: 0,
+            failed_updates: 0,
             is_complete: true,
             lacks_measurements: false,
             warnings: Vec::new(),
@@ -154,10 +158,12 @@ mod tests {
         plan.is_complete = false;
         for pending in [0, 2] {
             plan.pending = pending;
-            assert!(!verdict(&plan).unwrap_err().is::<StaysPending>());
+            assert!(!verdict(&plan).unwrap_err().is::<Unmet>());
         }
         plan.is_complete = true;
-        assert!(verdict(&plan).unwrap_err().is::<StaysPending>());
+        assert!(verdict(&plan).unwrap_err().is::<Unmet>());
+        (plan.pending, plan.failed_updates) = (0, 1);
+        assert!(verdict(&plan).unwrap_err().is::<Unmet>());
     }
 
     #[test]

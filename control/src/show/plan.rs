@@ -15,7 +15,7 @@ pub(crate) fn planned(plan: &Plan) -> String {
     let is_quiet = |it: &PlannedApplication| {
         it.result == ApplyResult::Unchanged && it.diff.is_empty() && it.instances.is_empty()
     };
-    if plan.pending == 0 && plan.applications.iter().all(is_quiet) {
+    if plan.pending == 0 && plan.failed_updates == 0 && plan.applications.iter().all(is_quiet) {
         return match (plan.is_complete, plan.warnings.is_empty()) {
             (true, true) => "No changes: every instance stays where it is.",
             (true, false) => "No changes for now, but see the warnings.",

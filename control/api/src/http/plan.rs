@@ -61,6 +61,9 @@ pub struct Plan {
     pub after: Totals,
     /// The number of instances in `applications` that would stay pending, listed or not.
     pub pending: u32,
+    /// The number of services whose update would stall or be undone; their applications' `warnings` say why.
+    #[serde(default)]
+    pub failed_updates: u32,
     /// False if the time ran out: the real outcome may then have more changes, and fewer pending instances.
     pub is_complete: bool,
     /// True if the leader's measurements are missing or old. Declared figures stand in for missing ones.
@@ -89,7 +92,7 @@ pub struct PlannedApplication {
     pub before: Totals,
     /// Its placed instances afterwards.
     pub after: Totals,
-    /// Settings without effect, an update that would be undone, and what this response leaves out.
+    /// Settings without effect, an update that would stall or be undone, and what this response leaves out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -12,7 +12,7 @@ use crate::{
     goal::Application,
     name::{AppName, Name, Slot},
     placement::{Footprint, Verdict, View},
-    plan::{Failover, is_given_up},
+    plan::{Failover, is_given_up, update_delay},
 };
 
 /// Services whose first pending slot lists every cluster's refusal. Each costs an evaluation of all clusters.
@@ -27,6 +27,8 @@ pub struct Outcome {
     pub omitted: usize,
     /// The number of pending slots in all of these.
     pub pending: usize,
+    /// The number of services in `applications` whose update would stall or be undone.
+    pub failed_updates: usize,
     /// The slots that rest at the end and would move when that is over, each with its target.
     pub later: BTreeMap<Slot, Name>,
     pub failover: Failover,
@@ -47,6 +49,8 @@ pub struct AppOutcome {
     pub after: Totals,
     /// The reasons for which the updates of services would be undone.
     pub undone: BTreeMap<Name, String>,
+    /// The reasons for which instances of services would keep their old version.
+    pub stalled: BTreeMap<Name, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,6 +134,7 @@ impl Comparison<'_> {
             applications: BTreeMap::new(),
             omitted: 0,
             pending: 0,
+            failed_updates: 0,
             later: BTreeMap::new(),
             failover: (context.inputs)(after).failover,
             is_complete: is_at_rest,
@@ -181,10 +186,38 @@ impl Comparison<'_> {
                 before: totals(self.before.0, &views[0], app),
                 after: totals(after, &views[1], app),
                 undone: failed.map(|it| it.reasons.clone()).unwrap_or_default(),
+                stalled: match goal.is_some() && is_at_rest {
+                    true => self.stalled(&views[1], &slots),
+                    false => BTreeMap::new(),
+                },
             };
+            let failing: BTreeSet<_> = result.undone.keys().chain(result.stalled.keys()).collect();
+            outcome.failed_updates += failing.len();
             outcome.applications.insert(app.clone(), result);
         }
         outcome
+    }
+
+    /// The services that still have an instance of an old version, each with the reason.
+    fn stalled(&self, view: &View<'_>, slots: &BTreeSet<Slot>) -> BTreeMap<Name, String> {
+        let (kb, now_ms) = self.after;
+        let mut stalled = BTreeMap::new();
+        for slot in slots {
+            let name = &slot.service;
+            let is_wanted = kb.goal(name).is_some_and(|it| slot.instance < it.replicas);
+            let is_outdated = running(kb, slot).is_some_and(|(_, it)| !kb.is_current(name, it));
+            if !is_wanted || !is_outdated || stalled.contains_key(&name.service) {
+                continue;
+            }
+            let delay = match (self.context.stop_comparing)() {
+                true => None,
+                false => update_delay(kb, view, slot, now_ms),
+            };
+            let why = delay.map(|it| format!(": {it}")).unwrap_or_default();
+            let reason = format!("{slot} keeps the old version{why}");
+            stalled.insert(name.service.clone(), reason);
+        }
+        stalled
     }
 
     /// The slots that the application has afterwards, and those that lose their instance.

@@ -191,9 +191,20 @@ fn an_update_is_planned_through_its_canary_to_the_last_replica() {
     let (outcome, before) = (predict(&world, &applying(&yaml)), world.kb.clone());
     let actions: Vec<_> = changes(&outcome).map(|it| it.action).collect();
     assert_eq!((actions.len(), actions[3]), (4, Action::Stop));
+    assert_eq!(outcome.failed_updates, 0);
     world.apply(&yaml).unwrap();
     lead(&mut world, QUIET);
     assert_came_true(&outcome, &before, &world, "update");
+}
+
+#[test]
+fn an_update_that_fits_nowhere_is_named() {
+    let world = running(&single("one", (2, "250m"), "env: {}"));
+    let outcome = predict(&world, &applying(&single("one", (2, "64"), "env: {}")));
+    assert_eq!((outcome.pending, outcome.failed_updates), (0, 1));
+    let it = outcome.applications.values().next().unwrap();
+    let reason = &it.stalled[&name("web")];
+    assert!(reason.contains("cannot run there"), "{reason}");
 }
 
 #[test]

@@ -186,6 +186,7 @@ fn show(outcome: Outcome, goals: &[Goal], index: u64) -> Plan {
         before: totals(before),
         after: totals(after),
         pending: count(outcome.pending),
+        failed_updates: count(outcome.failed_updates),
         is_complete: outcome.is_complete,
         lacks_measurements: false,
         warnings,
@@ -251,6 +252,9 @@ fn application(
     warnings.extend(goal.into_iter().flat_map(Goal::program_warnings));
     for (service, reason) in &it.undone {
         warnings.push(format!("the update of {service} would be undone: {reason}"));
+    }
+    for (service, reason) in &it.stalled {
+        warnings.push(format!("the update of {service} would stall: {reason}"));
     }
     warnings.extend(cut(&mut it.diff, &mut room.fields, "changed fields"));
     warnings.extend(cut(&mut it.instances, &mut room.instances, "instances"));
