@@ -29,6 +29,8 @@ pub struct Outcome {
     pub pending: usize,
     /// The number of services in `applications` whose update would stall or be undone.
     pub failed_updates: usize,
+    /// The number of instances of invisible applications that are preempted and stay pending.
+    pub preempted_unseen: usize,
     /// The slots that rest at the end and would move when that is over, each with its target.
     pub later: BTreeMap<Slot, Name>,
     pub failover: Failover,
@@ -135,6 +137,7 @@ impl Comparison<'_> {
             omitted: 0,
             pending: 0,
             failed_updates: 0,
+            preempted_unseen: self.preempted_unseen(),
             later: BTreeMap::new(),
             failover: (context.inputs)(after).failover,
             is_complete: is_at_rest,
@@ -196,6 +199,15 @@ impl Comparison<'_> {
             outcome.applications.insert(app.clone(), result);
         }
         outcome
+    }
+
+    fn preempted_unseen(&self) -> usize {
+        let (before, after) = (self.before.0, self.after.0);
+        let apps = after.applications.keys();
+        let unseen = apps.filter(|app| !(self.context.is_visible)(app));
+        let is_new = |it: &Slot| after.preemption(it).is_some() && before.preemption(it).is_none();
+        let slots = unseen.flat_map(|app| wanted(after, app));
+        slots.filter(is_new).count()
     }
 
     /// The services that still have an instance of an old version, each with the reason.

@@ -235,6 +235,20 @@ fn a_plan_shows_the_applications_that_make_room() {
 }
 
 #[test]
+fn a_plan_counts_the_instances_that_it_stops_and_may_not_show() {
+    let in_cloud = |app| single(app, (1, "3000m"), "constraints: { tier: [cloud] }");
+    let world = running(&in_cloud("low"));
+    let scenario = applying(&(in_cloud("high") + "  priority: 5\n"));
+    let all = predict(&world, &scenario);
+    assert_eq!((all.pending, all.preempted_unseen), (1, 0));
+    let own = predict_with(&world, &scenario, |context| {
+        context.is_visible = &|app| app.name.as_str() == "high";
+    });
+    let own = own.unwrap();
+    assert_eq!((own.pending, own.preempted_unseen), (0, 1));
+}
+
+#[test]
 fn a_pending_instance_has_its_reason() {
     let world = running(SHOP);
     let outcome = predict(&world, &losing("edge"));

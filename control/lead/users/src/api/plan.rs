@@ -208,6 +208,12 @@ fn warnings(outcome: &Outcome) -> Vec<String> {
             outcome.omitted
         ));
     }
+    if outcome.preempted_unseen > 0 {
+        warnings.push(format!(
+            "instances of other namespaces would stop for a higher priority, and stay pending: {} in all",
+            outcome.preempted_unseen
+        ));
+    }
     if outcome.failover == Failover::Paused {
         warnings.push(
             "failover is paused, since more than a third of the clusters are lost at once: weft cluster drain confirms a loss"
