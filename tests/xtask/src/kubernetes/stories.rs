@@ -76,7 +76,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("bpffs", bpffs::show),
 ];
 
-/// Parts of `cargo xtask kubernetes test` that also run by name. `failed-install` uninstalls paris.
+/// Parts of `cargo xtask kubernetes test` that also run by name. `reboots` leaves the namespace attached, and `failed-install` uninstalls paris.
 pub(super) const OF_TEST: &[(&str, Story)] = &[
     ("restricted", |bed| {
         restricted::show(bed);

@@ -3,13 +3,17 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::pods;
+use super::{pods, says};
 use crate::{demo::mesh::text, kubernetes::testbed::Testbed};
 
 const PODS: &str = "run=rebooted";
 
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     let berlin = &bed.berlin;
+    berlin.kubectl("annotate --overwrite namespace shop weft.dev/attach=true")?;
+    bed.soon("the namespace is attached", || {
+        says(&berlin.on("n2", "cat /etc/cni/net.d/*")?, "shop")
+    })?;
     let begun = begin(bed);
     berlin.kubectl("-n weft-system rollout restart daemonset/weft-netmanager")?;
     berlin.kubectl("-n weft-system rollout status daemonset/weft-netmanager --timeout=2m")?;

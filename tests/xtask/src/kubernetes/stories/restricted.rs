@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 const PODS: &str = "app.kubernetes.io/part-of=strict";
 const REPLICAS: usize = 3;
+const IN_BERLIN: &str = "constraints: { residency: [de] },";
 /// The limit is no whole number of any unit.
 const FIELDS: &str = r#"user: "1000:1000", terminationGracePeriodSeconds: 1, limits: { memory: 1.2Gi },
     secrets: [{ name: password, path: /etc/password }], files: [{ path: /etc/own, mode: "0600", content: own }],"#;
@@ -25,7 +26,7 @@ fn strict(extra: &str) -> String {
     goals::small(
         "shop",
         "strict",
-        &format!("replicas: {REPLICAS}, {FIELDS} {extra}"),
+        &format!("replicas: {REPLICAS}, {IN_BERLIN} {FIELDS} {extra}"),
     )
 }
 
@@ -57,7 +58,8 @@ fn start(cluster: &Cluster) -> Result<&'static str> {
     cluster.kubectl(&format!("label namespace shop {ENFORCE}=restricted"))?;
     cluster.weft("secret set shop/password", "hush")?;
     cluster.apply(&strict(""))?;
-    cluster.apply(&goals::small("shop", "root", r#"user: "0","#))?;
+    let root = format!(r#"user: "0", {IN_BERLIN}"#);
+    cluster.apply(&goals::small("shop", "root", &root))?;
     wait(TIMEOUT, || goals::shows(cluster, "strict", &["Running"]))?;
     let read = cluster.exec("deployment/strict-one", "id -u; cat /etc/password /etc/own")?;
     says(&read, "1000\nhushown").map(|()| "")

@@ -119,7 +119,8 @@ fn jobs(bed: &Testbed) -> Result<&'static str> {
 fn hook(bed: &Testbed) -> Result<&'static str> {
     has(bed, "join=", "helm.sh/hook:", 0)?;
     has(bed, "uninstallHook=always", "helm.sh/hook: pre-delete", 1)?;
-    has(bed, "join= --dry-run=server", "helm.sh/hook: pre-delete", 1)?;
+    let by_helm = "cluster=berlin --dry-run=server";
+    has(bed, by_helm, "helm.sh/hook: pre-delete", 1)?;
     Ok("")
 }
 
