@@ -178,7 +178,7 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
           matchLabelKeys: [pod-template-hash]
-      terminationGracePeriodSeconds: 5
+      terminationGracePeriodSeconds: 7
       containers:
         - name: agent
           image: {{ .Values.image }}
@@ -210,6 +210,8 @@ spec:
             {{- if $hasMetrics }}
             - { name: metrics, containerPort: 9102 }
             {{- end }}
+          # A drain evicts it together with other pods, whose deletion it must report before it hands over.
+          lifecycle: { preStop: { sleep: { seconds: 2 } } }
           readinessProbe: { httpGet: { port: election }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ (.Values.agent).resources | default (dict "requests" (dict "cpu" "50m" "memory" "48Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

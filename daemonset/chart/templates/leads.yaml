@@ -115,6 +115,8 @@ spec:
             {{- if $hasMetrics }}
             - { name: metrics, containerPort: 9101 }
             {{- end }}
+          # It serves on until kube-proxy sends no new connection here, and an evicted predecessor is back in the group.
+          lifecycle: { preStop: { sleep: { seconds: 5 } } }
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
           resources: {{ .Values.leads.resources | default (dict "requests" (dict "cpu" "100m" "memory" "128Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
