@@ -168,6 +168,18 @@ spec:
                   - to
                   type: object
                 type: array
+              partition:
+                additionalProperties:
+                  x-kubernetes-int-or-string: true
+                description: >-
+                  Labels of the clusters among which it is planned first; derived from its
+                  constraints and callers when it is left out.
+                type: object
+              priority:
+                description: >-
+                  The application with the higher one runs when not all fit; 0 when it is left
+                  out.
+                type: integer
               services:
                 description: Its services.
                 items:
@@ -178,6 +190,27 @@ spec:
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
+                    autoscale:
+                      description: Scales the number of instances by their load.
+                      properties:
+                        callsPerInstance:
+                          description: Target of the calls per second that one instance takes.
+                          type: integer
+                        cpu:
+                          description: "Target of the mean CPU use, as a share of `requests.cpu`: `70%`."
+                          x-kubernetes-preserve-unknown-fields: true
+                        max:
+                          description: The most instances.
+                          type: integer
+                        min:
+                          description: The fewest instances; 1 when it is left out.
+                          type: integer
+                        predict:
+                          description: Learns the daily pattern and scales ahead of it.
+                          type: boolean
+                      required:
+                      - max
+                      type: object
                     command:
                       description: Program and arguments.
                       items:
@@ -641,7 +674,9 @@ spec:
                           x-kubernetes-int-or-string: true
                       type: object
                     replicas:
-                      description: The number of instances; 1 when it is left out.
+                      description: >-
+                        The number of instances; 1 when it is left out. With `autoscale`, the number at
+                        the start.
                       type: integer
                     requests:
                       description: Resources that one instance needs.
@@ -1183,7 +1218,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "ee2dafa706" }
+      annotations: { checksum/configuration: "f00cb9f457" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1197,7 +1232,7 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app.kubernetes.io/name: weft-agent } }
           matchLabelKeys: [pod-template-hash]
-      terminationGracePeriodSeconds: 5
+      terminationGracePeriodSeconds: 7
       containers:
         - name: agent
           image: localhost/weft:1
@@ -1214,6 +1249,8 @@ spec:
             - { name: nodes, containerPort: 7100 }
             - { name: enrolment, containerPort: 7101 }
             - { name: election, containerPort: 7102 }
+          # A drain evicts it together with other pods, whose deletion it must report before it hands over.
+          lifecycle: { preStop: { sleep: { seconds: 2 } } }
           readinessProbe: { httpGet: { port: election }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {"requests":{"cpu":"50m","memory":"48Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
@@ -1286,6 +1323,8 @@ spec:
             - --peer=weft-lead-2=weft-lead-2.weft-lead.weft-system.svc:7000
           ports:
             - { name: weft, containerPort: 7000 }
+          # It serves on until kube-proxy sends no new connection here, and an evicted predecessor is back in the group.
+          lifecycle: { preStop: { sleep: { seconds: 5 } } }
           readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
           resources: {"requests":{"cpu":"100m","memory":"128Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }

@@ -91,6 +91,18 @@ spec:
                   - to
                   type: object
                 type: array
+              partition:
+                additionalProperties:
+                  x-kubernetes-int-or-string: true
+                description: >-
+                  Labels of the clusters among which it is planned first; derived from its
+                  constraints and callers when it is left out.
+                type: object
+              priority:
+                description: >-
+                  The application with the higher one runs when not all fit; 0 when it is left
+                  out.
+                type: integer
               services:
                 description: Its services.
                 items:
@@ -101,6 +113,27 @@ spec:
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
+                    autoscale:
+                      description: Scales the number of instances by their load.
+                      properties:
+                        callsPerInstance:
+                          description: Target of the calls per second that one instance takes.
+                          type: integer
+                        cpu:
+                          description: "Target of the mean CPU use, as a share of `requests.cpu`: `70%`."
+                          x-kubernetes-preserve-unknown-fields: true
+                        max:
+                          description: The most instances.
+                          type: integer
+                        min:
+                          description: The fewest instances; 1 when it is left out.
+                          type: integer
+                        predict:
+                          description: Learns the daily pattern and scales ahead of it.
+                          type: boolean
+                      required:
+                      - max
+                      type: object
                     command:
                       description: Program and arguments.
                       items:
@@ -564,7 +597,9 @@ spec:
                           x-kubernetes-int-or-string: true
                       type: object
                     replicas:
-                      description: The number of instances; 1 when it is left out.
+                      description: >-
+                        The number of instances; 1 when it is left out. With `autoscale`, the number at
+                        the start.
                       type: integer
                     requests:
                       description: Resources that one instance needs.
