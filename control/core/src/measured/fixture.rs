@@ -35,6 +35,7 @@ spec:
       ports: [{ name: sql, port: 5432 }]
       requests: { cpu: 250m }
       limits: { cpu: 1000m }
+      writers: one
       constraints: { tier: [cloud, fog] }
   links:
     - { from: client, to: front, rate: 200 }

@@ -124,7 +124,10 @@ fn bookinfo(Stage { mesh, report }: Stage<'_>) -> Result<()> {
 fn one_connection(stage: Stage<'_>) -> Result<()> {
     let app = App::new(stage.mesh, "pings", PINGS);
     app.apply()?;
-    ensure!(app.cluster("client")? != "edge", "it needs no rate to run at the edge");
+    ensure!(
+        app.cluster("client")? != "edge",
+        "it needs no rate to run at the edge"
+    );
     let logs = || {
         let logs = stage.mesh.attempt(&["logs", &app.service("client")])?;
         ensure!(!logs.stdout.contains("client#0 |"), "{logs}");

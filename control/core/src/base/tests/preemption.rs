@@ -29,10 +29,10 @@ fn running(fields: &str, by: &str) -> (World, Command) {
 fn claim(world: &mut World, by: &str) {
     let (by, low) = (slot(by), slot(LOW));
     let decision = world.kb.services[&low.service].decisions[&0].clone();
-    let claim = crate::base::PlannedMove {
+    let claim = PlannedMove {
         source: None,
         to: decision.cluster.clone(),
-        reason: crate::command::Reason::MakeRoom,
+        reason: Reason::MakeRoom,
         decision,
         since_ms: 0,
     };

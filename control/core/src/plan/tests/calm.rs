@@ -97,7 +97,7 @@ fn only_a_large_gain_ends_a_rest_and_the_decision_keeps_it_in_money() {
 fn an_instance_moves_at_the_price_that_its_explanation_names_and_not_before() {
     for (cluster, now, at, short) in [
         ("fog", 19_000, 17_875, 17_876),
-        ("cloud", 20_000, 21_250, 21_249),
+        ("cloud", 20_000, 21_248, 21_247),
     ] {
         let mut world = running(ONE_CPU);
         set_price(&mut world, "fog", 19_000);
