@@ -33,6 +33,11 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The limit for an address that keeps leading to relays that are connected already.
 const MAX_REPEAT_DELAY: Duration = Duration::from_secs(120);
+/// A lead that is met late has probably just restarted, and its relay gets little processor time while it catches up. For
+/// this long it is only a fallback.
+const WARM_UP: Duration = Duration::from_secs(30);
+/// A lead is met late if another relay has been connected for this long.
+const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Address {
@@ -54,6 +59,8 @@ struct Connection {
     rtt_us: u32,
     revoked: RevokedList,
     since: Duration,
+    /// The end of its [`WARM_UP`].
+    warm_at: Duration,
     heard: Duration,
     /// The peers at this relay, with their round trips to it.
     present: BTreeMap<u32, u32>,
@@ -258,6 +265,8 @@ impl Relays {
         tracing::info!(relay, %observed, rtt_us, "connected to a relay");
         self.observed.insert(relay.clone(), observed);
         self.last_number += 1;
+        let mut others = self.connections.values();
+        let is_late = dialled.is_lead && others.any(|it| now - it.since >= SETTLED);
         let connection = Connection {
             number: self.last_number,
             is_lead: dialled.is_lead,
@@ -265,6 +274,7 @@ impl Relays {
             rtt_us,
             revoked: dialled.revoked.clone(),
             since: now,
+            warm_at: if is_late { now + WARM_UP } else { now },
             heard: now,
             present: BTreeMap::new(),
             sender: Sender::start(dialled, self.last_number, self.frames.0.clone()),
@@ -278,7 +288,8 @@ impl Relays {
     pub(super) fn best(&self, peer: u32, now: Duration) -> Option<(&str, &Sender)> {
         let ranked = self.connections.iter().filter_map(|(name, it)| {
             let rtt_us = it.rtt_us.saturating_add(*it.present.get(&peer)?);
-            Some(((!it.is_healthy(now), it.is_lead, rtt_us, name), it))
+            let is_cold = now < it.warm_at;
+            Some(((!it.is_healthy(now), it.is_lead, is_cold, rtt_us, name), it))
         });
         let ((.., name), connection) = ranked.min_by_key(|(rank, _)| *rank)?;
         Some((name, &connection.sender))
