@@ -118,9 +118,15 @@ impl Daemon {
         let places = async {
             // Only a first start needs them all.
             let is_first = !self.data.join(DATABASE).exists();
-            let peers = addresses(peers, self.listen, is_first).await;
+            let is_name = |host: &HostPort| host.to_string().parse::<SocketAddr>().is_err();
+            let is_listed_by_name = peers.get(&self.name).is_some_and(is_name);
+            let mut peers = addresses(peers, self.listen, is_first).await;
             let join = addresses(join, self.listen, is_first).await;
             let own = addresses(own, self.listen, true).await.remove(&self.name);
+            // After a move its name may still lead to its old address, as a cached record of its last pod does.
+            if let Some(own) = own.filter(|_| is_listed_by_name && !is_first) {
+                peers.insert(self.name.clone(), own);
+            }
             let listed = peers.get(&self.name).copied();
             let own = own.or(listed.filter(|_| self.listen.ip().is_unspecified()));
             (peers, join, own)

@@ -106,6 +106,16 @@ pub(super) fn of_berlin(bed: &Testbed) -> Result<()> {
     let (drained, calling) = (&bed.berlin, &bed.paris);
     let goal = in_paris("drained", 0).replace(r#""fr""#, r#""de""#);
     let told = show(bed, Sides { drained, calling }, &goal);
+    bed.check(
+        "every lead started at the first try on its new node",
+        || {
+            for pod in drained.list("pods -n weft-system -l app.kubernetes.io/name=weft-lead")? {
+                let status = &pod["status"]["containerStatuses"][0];
+                ensure!(status["restartCount"] == 0, "{status}");
+            }
+            Ok("")
+        },
+    );
     told.and(bed.forward_leads_to("n1"))
 }
 
