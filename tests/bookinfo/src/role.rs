@@ -49,6 +49,9 @@ pub(crate) struct ServiceArgs {
     /// The time that each answer takes, milliseconds.
     #[arg(long, default_value_t = 0)]
     pub(crate) delay_ms: u64,
+    /// The timeout of its own calls, seconds.
+    #[arg(long, default_value_t = crate::fetch::DEADLINE.as_secs())]
+    pub(crate) within: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -157,7 +157,7 @@ impl Service {
         )
         .parse()
         .map_err(|error| format!("{service}: {error}"))?;
-        fetch::fetch(&url, fetch::DEADLINE)
+        fetch::fetch(&url, Duration::from_secs(self.args.within))
             .await
             .map_err(|failure| format!("{service}: {failure}"))
     }

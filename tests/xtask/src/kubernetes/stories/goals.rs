@@ -67,6 +67,12 @@ pub(super) fn apply(bed: &Testbed) -> Result<()> {
             "      command:",
             &format!("      image: {BOOKINFO}\n      command:"),
         )
+        // The loads' own timeout: pods that start in an upgrade starve the relays for seconds.
+        .replace(
+            "bookinfo, productpage",
+            "bookinfo, productpage, --within=10",
+        )
+        .replace("bookinfo, reviews", "bookinfo, reviews, --within=10")
         .replace("0m,", "m,")
         .replace("maxLatency: 100ms, ", "")
         .replace("latency: 1,", "latency: 0,")
