@@ -35,7 +35,7 @@ const TRUE_RATES: [(&str, &str); 3] = [
 
 /// redis-cli ends at its first error, and writes nothing else to the log.
 const PINGS: &str = "
-  weights: { latency: 20, cost: 1 }
+  weights: { latency: 5, cost: 1 }
   services:
     - name: store
       command: [redis-server, --save, '', --protected-mode, 'no', --loglevel, warning]
