@@ -309,7 +309,7 @@ impl Node {
         self.measured.traffic.as_ref().filter(|_| is_current)
     }
 
-    /// Whether its kernel may forward calls: it has a table, and has not been away for so long that its instances were
+    /// True if its kernel may forward calls: it has a table, and has not been away for so long that its instances were
     /// given up.
     #[must_use]
     pub fn may_have_callers(&self, now: Instant) -> bool {

@@ -193,7 +193,7 @@ pub struct Welcome {
     /// Whether the lead takes [`FromAgent::Volumes`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_volumes: bool,
-    /// Whether the lead takes [`FromAgent::Usage`], and [`FromAgent::Facts`] with an uplink and sources.
+    /// True if the lead takes [`FromAgent::Usage`], and [`FromAgent::Facts`] with an uplink and sources.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_usage: bool,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.

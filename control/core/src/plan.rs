@@ -93,7 +93,7 @@ pub enum Failover {
     Paused,
 }
 
-/// Whether slots move only because another cluster serves their goals better.
+/// True if slots move only because another cluster serves their goals better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Optimisation {
     Run,
@@ -101,7 +101,7 @@ pub enum Optimisation {
     Paused,
 }
 
-/// Whether an application without a `partition` gets one in a large mesh.
+/// True if an application without a `partition` gets one in a large mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Partitions {
     Derived,

@@ -10,7 +10,7 @@ const CELL_BYTES: usize = 500;
 /// A kind of thing that can be listed.
 pub(crate) trait Rows {
     const HEADER: &'static [&'static str];
-    /// Whether the first column begins with a namespace.
+    /// True if the first column begins with a namespace.
     const IS_NAMESPACED: bool = false;
     /// One thing, column by column.
     fn row(&self) -> Vec<String>;

@@ -51,7 +51,7 @@ pub struct Score {
     pub forecast_error_permille: u32,
     /// The same for expecting the load of the period before.
     pub reaction_error_permille: u32,
-    /// Whether the forecast is used.
+    /// True if the forecast is used.
     pub wins: bool,
 }
 

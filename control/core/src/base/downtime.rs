@@ -22,7 +22,7 @@ pub struct Downtime {
     share_ppb: u64,
     /// Log time at which the share held.
     at_ms: u64,
-    /// Whether the present outage began together with many others.
+    /// True if the present outage began together with many others.
     is_excused: bool,
 }
 

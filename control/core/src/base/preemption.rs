@@ -44,7 +44,7 @@ impl KnowledgeBase {
         service.preempted.get(&slot.instance)
     }
 
-    /// Whether `by` may take the room of `victim`'s instances. A namespace with a quota is a tenant, whose priorities
+    /// True if `by` may take the room of `victim`'s instances. A namespace with a quota is a tenant, whose priorities
     /// count only among its own applications.
     #[must_use]
     pub fn may_preempt(&self, by: &AppName, victim: &AppName) -> bool {

@@ -17,13 +17,13 @@ pub struct Autoscale {
     /// Target of the calls per second that one instance takes; not 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls_per_instance: Option<u32>,
-    /// Whether it scales ahead of the daily pattern.
+    /// True if it scales ahead of the daily pattern.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub predict: bool,
 }
 
 impl Autoscale {
-    /// Whether `replicas` is within its bounds.
+    /// True if `replicas` is within its bounds.
     #[must_use]
     pub fn allows(&self, replicas: u32) -> bool {
         (self.min..=self.max).contains(&replicas)

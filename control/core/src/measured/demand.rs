@@ -23,10 +23,10 @@ pub(crate) struct Demand {
     pub(crate) ready: u32,
     /// The use of each instance that has a reading, by epoch.
     pub(crate) cpu_milli: BTreeMap<u64, u64>,
-    /// Whether an instance that should have a reading has none.
+    /// True if an instance that should have a reading has none.
     pub(crate) lacks_cpu: bool,
     pub(crate) milli_calls_s: u64,
-    /// Whether calls may be uncounted, so that `milli_calls_s` is a lower bound.
+    /// True if calls may be uncounted, so that `milli_calls_s` is a lower bound.
     pub(crate) lacks_calls: bool,
 }
 

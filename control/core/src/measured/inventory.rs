@@ -160,7 +160,7 @@ impl Inventory {
         self.instances(service).iter().map(|it| &it.cluster)
     }
 
-    /// Whether a service wants instances and none serves. Its traffic then says nothing about its callers' needs.
+    /// True if a service wants instances and none serves. Its traffic then says nothing about its callers' needs.
     pub(super) fn is_down(&self, service: &ServiceName) -> bool {
         let serves = self.instances(service).iter().any(|it| it.health.serves());
         !serves && self.goal(service).is_none_or(|goal| goal.replicas > 0)

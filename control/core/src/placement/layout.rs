@@ -129,7 +129,7 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// Whether the uplinks at both ends can carry an unplaced slot's links, as far as their other ends are placed.
+    /// True if the uplinks at both ends can carry an unplaced slot's links, as far as their other ends are placed.
     fn has_bandwidth(&self, service: usize, cluster: usize) -> bool {
         let carries = |(end, bps): (usize, u64)| {
             let uplink_bps = self.problem.sites.get(end).and_then(|it| it.uplink_bps);

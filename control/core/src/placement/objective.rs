@@ -240,7 +240,7 @@ impl Traffic {
         }
     }
 
-    /// Whether another caller only adds paths, and leaves those of the others as they are.
+    /// True if another caller only adds paths, and leaves those of the others as they are.
     pub(super) fn callers_add_up(&self) -> bool {
         self.division != Division::NearestFree
     }

@@ -113,13 +113,13 @@ pub enum Quantity {
 /// A slot's move to its runner-up, as the planner would judge it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Prospect {
-    /// Whether the slot breaks a constraint where it is.
+    /// True if the slot breaks a constraint where it is.
     pub(crate) must_leave: bool,
-    /// Whether the runner-up is outside the application's partition.
+    /// True if the runner-up is outside the application's partition.
     pub(crate) is_outside: bool,
-    /// Whether it covers its price and margins.
+    /// True if it covers its price and margins.
     pub(crate) pays: bool,
-    /// Whether it pays by enough to end a rest.
+    /// True if it pays by enough to end a rest.
     pub(crate) is_large: bool,
     /// The log time until which it is held back as possible noise.
     pub(crate) doubted_until_ms: Option<u64>,
@@ -209,7 +209,7 @@ fn score(verdict: &Verdict) -> Option<u64> {
 /// The move of one slot from its cluster to the runner-up.
 struct Comparison {
     runner_up: Option<Name>,
-    /// Whether the runner-up scores better.
+    /// True if the runner-up scores better.
     is_better: bool,
     must_leave: bool,
     payoff: Option<Payoff>,

@@ -66,7 +66,7 @@ fn book_links<'n>(
     }
 }
 
-/// Whether any cluster limits bandwidth.
+/// True if any cluster limits bandwidth.
 pub(crate) fn has_uplinks(kb: &KnowledgeBase) -> bool {
     let mut clusters = kb.clusters.values();
     kb.supports(Feature::Uplinks) && clusters.any(|it| it.facts.uplink_bps.is_some())

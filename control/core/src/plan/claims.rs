@@ -32,7 +32,7 @@ pub(super) fn cleared_cluster<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<
     (is_arriving || claim(kb, by) == Some(cluster)).then_some(cluster)
 }
 
-/// Whether a cluster would take the slot if it had more free capacity.
+/// True if a cluster would take the slot if it had more free capacity.
 pub(super) fn is_lack_of_room(reason: &Unfit) -> bool {
     matches!(reason, Unfit::Room { .. } | Unfit::Node { .. })
 }
@@ -53,7 +53,7 @@ pub(super) fn occupants<'a>(
     occupants
 }
 
-/// Whether a binding ends without any further decision.
+/// True if a binding ends without any further decision.
 pub(super) fn is_leaving(
     kb: &KnowledgeBase,
     (slot, epoch, binding): (&Slot, u64, &Binding),

@@ -69,7 +69,7 @@ enum Work {
 }
 
 impl Step {
-    /// Whether it binds the slots of lost clusters. Such a step is neither interrupted nor cut short.
+    /// True if it binds the slots of lost clusters. Such a step is neither interrupted nor cut short.
     #[must_use]
     pub fn is_failover(&self) -> bool {
         matches!(self.work, Work::Failover(_))

@@ -215,7 +215,7 @@ impl PlacementNeeds {
     }
 }
 
-/// Whether the application's goal has changed since the slot was bound.
+/// True if the application's goal has changed since the slot was bound.
 fn is_goal_newer(state: &AppState, binding: &Binding) -> bool {
     binding.since_ms < state.changed_ms || binding.generation < state.generation
 }

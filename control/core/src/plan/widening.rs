@@ -69,7 +69,7 @@ pub(super) fn place_in_partition(
     }
 }
 
-/// Whether an application is searched among only some of the clusters.
+/// True if an application is searched among only some of the clusters.
 pub(super) fn is_partitioned(
     view: &View<'_>,
     (kb, inputs): (&KnowledgeBase, &Inputs),
@@ -132,7 +132,7 @@ fn widen<'v>(
 }
 
 impl Attempt<'_> {
-    /// Whether `wider` adds a cluster that takes a stuck slot, at least after its partners have moved. This spares a
+    /// True if `wider` adds a cluster that takes a stuck slot, at least after its partners have moved. This spares a
     /// slot that no cluster can run the search of all of them.
     fn may_gain(&self, view: &View<'_>, wider: &Scope) -> bool {
         let is_open =

@@ -41,7 +41,7 @@ pub struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppOutcome {
     pub is_new: bool,
-    /// Whether its goal gets a new generation.
+    /// True if its goal gets a new generation.
     pub is_changed: bool,
     pub diff: Vec<FieldChange>,
     pub instances: Vec<InstanceChange>,

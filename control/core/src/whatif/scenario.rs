@@ -220,7 +220,7 @@ impl Scenario {
         services.map(|service| service.app()).collect()
     }
 
-    /// Whether a cluster gets better, which concerns the applications outside it too.
+    /// True if a cluster gets better, which concerns the applications outside it too.
     pub(super) fn attracts(&self, kb: &KnowledgeBase) -> bool {
         self.settings.iter().any(|it| {
             let cluster = kb.clusters.get(&it.cluster);

@@ -13,12 +13,12 @@ use crate::{
 };
 
 impl View<'_> {
-    /// Whether the mesh has too many clusters to search them all for each application.
+    /// True if the mesh has too many clusters to search them all for each application.
     pub(crate) fn is_large(&self) -> bool {
         self.is.grounds.clusters.len() > SMALL_MESH
     }
 
-    /// Whether a named partition excludes the cluster from this search.
+    /// True if a named partition excludes the cluster from this search.
     #[must_use]
     pub fn is_outside_partition(&self, cluster: &Name) -> bool {
         self.outside.contains(cluster)

@@ -20,7 +20,7 @@ pub(super) struct Room {
     floating: Load,
     /// The instances that stay unless they are made to leave.
     pub(super) tenants: Vec<Tenant>,
-    /// Whether an instance is leaving already.
+    /// True if an instance is leaving already.
     pub(super) is_emptying: bool,
 }
 

@@ -30,14 +30,14 @@ fn unattached<'a>(kb: &'a KnowledgeBase, tenant: &Tenant) -> Option<&'a Binding>
     (!is_attached && !is_busy).then_some(binding)
 }
 
-/// Whether `by` may stop the tenant. An `emptyDir` ends with its instance, so it counts as data.
+/// True if `by` may stop the tenant. An `emptyDir` ends with its instance, so it counts as data.
 pub(super) fn may_stop(kb: &KnowledgeBase, tenant: &Tenant, by: &AppName) -> bool {
     let has_scratch = |it: &Binding| it.template.runtime.volumes.iter().any(|it| it.empty_dir);
     kb.may_preempt(by, &tenant.slot.service.app())
         && unattached(kb, tenant).is_some_and(|it| !has_scratch(it))
 }
 
-/// Whether the tenant may move for `by`. The instance of an unreachable host moves any other, and a new one only those
+/// True if the tenant may move for `by`. The instance of an unreachable host moves any other, and a new one only those
 /// that it could preempt.
 pub(super) fn may_move(kb: &KnowledgeBase, tenant: &Tenant, by: &Slot) -> bool {
     let is_stranded = kb.live(by).is_some_and(|(_, it)| !kb.is_in_touch(it));
@@ -46,7 +46,7 @@ pub(super) fn may_move(kb: &KnowledgeBase, tenant: &Tenant, by: &Slot) -> bool {
             .is_some_and(|it| kb.is_ready(it) && kb.is_current(&tenant.slot.service, it))
 }
 
-/// Whether the budgets of the slot's application and service allow its move, beside the `chosen` ones.
+/// True if the budgets of the slot's application and service allow its move, beside the `chosen` ones.
 pub(super) fn has_turn<'a>(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     slot: &Slot,

@@ -133,7 +133,7 @@ impl<'a> Waits<'a> {
     }
 }
 
-/// Whether a tie holds even a slot that must leave its cluster.
+/// True if a tie holds even a slot that must leave its cluster.
 fn holds_always(cause: WaitCause) -> bool {
     matches!(cause, WaitCause::Volume | WaitCause::Job)
 }
