@@ -137,11 +137,16 @@ impl Site {
         fs::read_to_string(self.pod(id).join("log")).unwrap_or_default()
     }
 
-    /// The process that an instance's state names.
+    /// The process that an instance's state names. A process may print before the driver has recorded it.
     fn pid(&self, id: &InstanceId) -> i64 {
-        let state = fs::read(self.pod(id).join("state.json")).unwrap();
-        let state: serde_json::Value = serde_json::from_slice(&state).unwrap();
-        state["process"]["pid"].as_i64().unwrap()
+        let mut pid = None;
+        wait_for("the record of its process", || {
+            let state = fs::read(self.pod(id).join("state.json")).unwrap();
+            let state: serde_json::Value = serde_json::from_slice(&state).unwrap();
+            pid = state["process"]["pid"].as_i64();
+            pid.is_some()
+        });
+        pid.unwrap()
     }
 
     fn calls(&self) -> String {
