@@ -1,19 +1,28 @@
 //! Startup with the Kubernetes driver, after a wait on standby where agents elect the active one.
 
-use std::future::pending;
+use std::{convert::Infallible, future::pending, time::Duration};
 
-use tokio::sync::watch;
+use kube::Client;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{Args, CommandError, bind, load_credentials, prepare, until_signal};
 use crate::{
     config::{Config, KubernetesConfig},
-    driver::kubernetes::{Acquired, Election, KubernetesDriver, TermFiles},
+    driver::kubernetes::{
+        Acquired, Election, Informers, KubernetesDriver, KubernetesError, TermFiles,
+    },
     lease, metrics,
 };
 
 /// The folder, in the state directory, that is emptied whenever another agent has been active.
 const TERM_STATE: &str = "active";
+/// A standby's lists are dropped after this long. That covers the holder's grace period, and ends before a silent holder's
+/// Lease does.
+const PREFETCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(
     mut args: Args,
@@ -22,8 +31,12 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let shutdown = CancellationToken::new();
     let serving = watch::Sender::new(false);
+    let client = Client::try_default().await;
+    let client = client.map_err(KubernetesError::Client)?;
+    let empty = || Informers::new(client.clone(), kubernetes);
+    let mut informers = empty();
     let Some(settings) = &kubernetes.election else {
-        let work = serve(args, kubernetes, None, &serving, &shutdown);
+        let work = serve(args, (kubernetes, informers), None, &serving, &shutdown);
         return until_signal(&shutdown, work).await;
     };
     args.state = args.state.map(|it| it.join(TERM_STATE));
@@ -32,9 +45,14 @@ pub(super) async fn run(
         lease: kubernetes.run_dir.join(lease::FILE),
     };
     let listener = bind(settings.listen).await?;
-    let election = Election::open(listener, settings.listen.ip(), files).await?;
+    let election = Election::open(client.clone(), listener, settings.listen.ip(), files)?;
     let work = async {
-        let waiting = stand_by(&election, &args, &config.cluster);
+        let waiting = async {
+            tokio::select! {
+                acquired = stand_by(&election, &args, &config.cluster) => acquired,
+                never = prefetch(&election, &mut informers, empty) => match never {},
+            }
+        };
         let Some(acquired) = shutdown.run_until_cancelled(waiting).await.transpose()? else {
             // A request that was under way may have taken the Lease.
             election.release().await;
@@ -44,7 +62,7 @@ pub(super) async fn run(
         let result = tokio::select! {
             error = election.hold(&acquired) => return Err(error.into()),
             never = election.publish(serving.subscribe()) => match never {},
-            result = serve(args.clone(), kubernetes, silent_node, &serving, &shutdown) => result,
+            result = serve(args.clone(), (kubernetes, informers), silent_node, &serving, &shutdown) => result,
         };
         election.release().await;
         result
@@ -69,17 +87,36 @@ async fn stand_by(
     }
 }
 
+/// Lists the cluster's objects ahead of a hand-over. A standby keeps no cache for longer: one that had silently gone stale
+/// would withdraw the Services and goals that it has missed.
+async fn prefetch(
+    election: &Election,
+    informers: &mut Informers,
+    empty: impl Fn() -> Informers,
+) -> Infallible {
+    loop {
+        election.expect_hand_over().await;
+        tracing::info!("another agent is terminating: listing the cluster's objects");
+        let followed = timeout(PREFETCH_TIMEOUT, informers.follow()).await;
+        *informers = empty();
+        if let Ok(Err(error)) = followed {
+            tracing::warn!(%error, "failed to list the cluster's objects ahead of a hand-over");
+            sleep(PREFETCH_TIMEOUT).await;
+        }
+    }
+}
+
 /// Reads the facts and the credentials anew: the kubelet may have replaced them during the wait.
 async fn serve(
     args: Args,
-    kubernetes: &KubernetesConfig,
+    (kubernetes, informers): (&KubernetesConfig, Informers),
     silent_node: Option<String>,
     serving: &watch::Sender<bool>,
     shutdown: &CancellationToken,
 ) -> Result<(), CommandError> {
     let mut config = Config::load(&args.config)?;
     let credentials = load_credentials(&args)?;
-    let opening = shutdown.run_until_cancelled(KubernetesDriver::open(kubernetes));
+    let opening = shutdown.run_until_cancelled(KubernetesDriver::open(kubernetes, informers));
     let Some(driver) = opening.await.transpose()? else {
         return Ok(());
     };

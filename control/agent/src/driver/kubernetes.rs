@@ -18,33 +18,24 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use control_core::{
     assignment::Run, name::ServiceName, publish::Publication, report::InstanceId, volume::VolumeId,
 };
-use futures::StreamExt;
 use ipnet::IpNet;
-use kube::Client;
-use tokio::{
-    sync::{Notify, watch},
-    task::AbortHandle,
-};
+use tokio::{sync::watch, task::AbortHandle};
 
 use self::{
     access::PodAccess,
-    controller::Controller,
     fleet::Order,
     logs::PodLogs,
-    manifest::Attach,
-    namespace_rules::NamespaceRules,
     ports::PortPublisher,
     shared::{Shared, is_over, status},
     usage::CpuCounters,
     variants::Variants,
-    worker::{Worker, changes},
 };
 use crate::{
     config::KubernetesConfig,
@@ -73,6 +64,7 @@ mod fleet;
 mod goals;
 mod hosts;
 mod image_user;
+mod informers;
 mod instance_pods;
 mod logs;
 mod manifest;
@@ -96,6 +88,7 @@ mod writes;
 pub use controller::withdraw;
 pub use election::ElectionError;
 pub(crate) use election::{Acquired, Election, TermFiles};
+pub(crate) use informers::Informers;
 pub(crate) use storage::{ConfigMapStorage, keep_credentials};
 
 /// Timeout for the initial lists.
@@ -138,44 +131,26 @@ pub struct KubernetesDriver {
 }
 
 impl KubernetesDriver {
-    /// Finds the API server, and takes over what runs there.
-    ///
-    /// # Errors
-    /// If it cannot be found or does not answer.
-    pub async fn open(config: &KubernetesConfig) -> Result<Self, KubernetesError> {
+    /// Takes over what runs in the cluster; fails if the API server does not answer.
+    pub(crate) async fn open(
+        config: &KubernetesConfig,
+        mut informers: Informers,
+    ) -> Result<Self, KubernetesError> {
         fs::create_dir_all(&config.run_dir).map_err(|source| KubernetesError::RunDir {
             path: config.run_dir.clone(),
             source,
         })?;
-        let client = Client::try_default().await;
-        let client = client.map_err(KubernetesError::Client)?;
-        let shared = Arc::new(Shared {
-            attach: match &config.network {
-                Some(network) => Attach::Multus(network.clone()),
-                None => Attach::Chained,
-            },
-            orders: Mutex::default(),
-            ordered: Notify::new(),
-            open: watch::Sender::default(),
-            restricted: watch::Sender::default(),
-            statuses: watch::Sender::new(Statuses::new()),
-            volumes: watch::Sender::default(),
-            unwanted_volumes: watch::Sender::default(),
-            pod_template_namespaces: config.pod_template_namespaces.clone(),
-        });
-        let rules = NamespaceRules::new(config, client.default_namespace());
-        let mut worker = Worker::new(shared.clone(), client.clone(), rules);
-        let mut changes = changes(&client).boxed();
-        let listed = async {
-            while !worker.seen.is_complete() {
-                if let Some(Err(error)) = changes.next().await.map(|change| worker.take(change)) {
-                    tracing::warn!(%error, "waiting for the API server");
-                }
-            }
-        };
-        tokio::time::timeout(FIRST_LISTS, listed)
+        tokio::time::timeout(FIRST_LISTS, informers.sync())
             .await
             .map_err(|_| KubernetesError::Lists)?;
+        let Informers {
+            client,
+            shared,
+            mut worker,
+            worker_changes,
+            controller,
+            controller_changes,
+        } = informers;
         worker.work().await;
         let prefixes = prefixes::discover(&client, &worker.seen.nodes).await;
         let prefixes = prefixes.map_err(KubernetesError::Prefixes)?;
@@ -197,8 +172,7 @@ impl KubernetesDriver {
         }));
         let autoscalers = autoscalers::refuse(client.clone());
         let (counters, cpu) = watch::channel(CpuCounters::default());
-        let usage = usage::poll(client.clone(), worker.instance_pods.subscribe(), counters);
-        let controller = Controller::new(client, worker.residents.subscribe(), config);
+        let usage = usage::poll(client, worker.instance_pods.subscribe(), counters);
         let scheduler = Scheduler {
             nodes: worker.nodes.subscribe(),
             pods: worker.pods.subscribe(),
@@ -208,8 +182,8 @@ impl KubernetesDriver {
         let external_ips = worker.external_ips.subscribe();
         let terminating = worker.terminating.subscribe();
         let tasks = [
-            tokio::spawn(worker.run(changes)),
-            tokio::spawn(controller.run()),
+            tokio::spawn(worker.run(worker_changes)),
+            tokio::spawn(controller.run(controller_changes)),
             tokio::spawn(publisher.run()),
             tokio::spawn(usage),
             tokio::spawn(autoscalers),

@@ -3,12 +3,18 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use control_api::declared::{Addresses, Exports, Goals};
-use futures::{StreamExt, stream};
-use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use k8s_openapi::api::{
+    core::v1::{Endpoints, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::{
     Api, Client,
     api::{DynamicObject, ListParams},
-    runtime::watcher::Event,
+    runtime::watcher::{self, Event},
 };
 use tokio::{
     sync::watch,
@@ -35,10 +41,33 @@ use crate::{
 /// Minimum interval between rounds; changes within it are batched.
 const PACE: Duration = Duration::from_millis(100);
 
-enum Change {
+pub(super) enum Change {
     Service(Box<Event<Service>>),
     Slice(Box<Event<EndpointSlice>>),
     Goal(Box<Event<DynamicObject>>),
+    Endpoints(Box<Event<Endpoints>>),
+    Multicluster(multicluster::Change),
+}
+
+/// All changes that the controller follows, for ever.
+pub(super) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watcher::Error>> {
+    let goals = Api::all_with(client.clone(), &Kind::MeshApplication.resource());
+    let endpoints = NameEndpoints::changes(client.clone());
+    let multicluster = Multicluster::changes(client);
+    stream::select_all([
+        follow(Api::all(client.clone()), "", |it| {
+            Change::Service(Box::new(it))
+        }),
+        follow(Api::all(client.clone()), "", |it| {
+            Change::Slice(Box::new(it))
+        }),
+        follow(goals, "", |it| Change::Goal(Box::new(it))),
+        endpoints
+            .map(|it| Ok(Change::Endpoints(Box::new(it))))
+            .boxed(),
+        multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
+    ])
+    .boxed()
 }
 
 pub(super) struct Controller {
@@ -86,31 +115,20 @@ impl Controller {
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(mut self) {
-        let client = || self.client.clone();
-        let mut changes = stream::select_all([
-            follow(Api::all(client()), "", |it| Change::Service(Box::new(it))),
-            follow(Api::all(client()), "", |it| Change::Slice(Box::new(it))),
-            follow(
-                Api::all_with(client(), &Kind::MeshApplication.resource()),
-                "",
-                |it| Change::Goal(Box::new(it)),
-            ),
-        ]);
-        let mut endpoints = NameEndpoints::changes(client());
-        let mut multicluster = Multicluster::changes(&self.client);
-        let (writer, mut queue) = (Writer::new(client()), WriteQueue::default());
+    pub(super) async fn run(
+        mut self,
+        mut changes: BoxStream<'static, Result<Change, watcher::Error>>,
+    ) {
+        let (writer, mut queue) = (Writer::new(self.client.clone()), WriteQueue::default());
         let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
         let mut denials = Denials::default();
-        let (mut due, mut earliest) = (None, Instant::now());
+        let (mut due, mut earliest) = (Some(Instant::now()), Instant::now());
         loop {
             tokio::select! {
                 Some(change) = changes.next() => match change {
                     Ok(change) => self.take(change),
                     Err(error) => tracing::warn!(%error, "a watch of the API server broke: what is known stays"),
                 },
-                Some(event) = endpoints.next() => self.services.endpoints.take(event),
-                Some(change) = multicluster.next() => self.multicluster.take(change),
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}
                 _ = answers.changed() => {}
@@ -125,11 +143,13 @@ impl Controller {
         }
     }
 
-    fn take(&mut self, change: Change) {
+    pub(super) fn take(&mut self, change: Change) {
         match change {
             Change::Service(event) => self.services.services.take(*event, exports::service),
             Change::Slice(event) => self.services.slices.take(*event, exports::slice),
             Change::Goal(event) => self.applications.take(*event, goals::goal),
+            Change::Endpoints(event) => self.services.endpoints.take(*event),
+            Change::Multicluster(change) => self.multicluster.take(change),
         }
     }
 

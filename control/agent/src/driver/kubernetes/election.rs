@@ -64,15 +64,13 @@ const PROBE_LEASE: &str = "weft-agent-standby";
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// Timeout for one read and write. A standby must notice an outage before the holder's term ends.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval at which the holder checks its term.
+/// Interval at which the holder checks its term, and a standby its cache of the pods.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the EndpointSlice is written again: the garbage collector may take it with the previous holder.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ElectionError {
-    #[error("found no Kubernetes API server: run in a pod")]
-    Client(#[source] kube::Error),
     #[error("failed to read the host name, which is the pod's name")]
     Hostname(#[source] nix::Error),
     #[error("the request failed")]
@@ -142,14 +140,13 @@ pub(crate) struct Election {
 
 impl Election {
     /// Starts the watches, and answers the kubelet and the other agents on `listener`, which is bound to `listen`.
-    pub(crate) async fn open(
+    pub(crate) fn open(
+        client: Client,
         listener: TcpListener,
         listen: IpAddr,
         files: TermFiles,
     ) -> Result<Self, ElectionError> {
         let name = nix::unistd::gethostname().map_err(ElectionError::Hostname)?;
-        let client = Client::try_default().await;
-        let client = client.map_err(ElectionError::Client)?;
         let leases: Api<Lease> = Api::default_namespaced(client.clone());
         let (pods, writer) = reflector::store::<Pod>();
         let released = Arc::new(Notify::new());
@@ -180,6 +177,13 @@ impl Election {
 
     pub(crate) fn set_ready(&self) {
         self.status.send_modify(|it| it.is_ready = true);
+    }
+
+    /// Returns when another agent's pod is being deleted. The holder works on through its `preStop` sleep.
+    pub(crate) async fn expect_hand_over(&self) {
+        while !self.peers().has_terminating() {
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Stands by until this pod holds the Lease.

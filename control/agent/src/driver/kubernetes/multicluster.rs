@@ -21,10 +21,8 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use self::{
-    imports::IMPORT_OF,
-    watch::{Change, is_not_found},
-};
+pub(super) use self::watch::Change;
+use self::{imports::IMPORT_OF, watch::is_not_found};
 use super::{
     attach::PodInventory,
     exports::Services,

@@ -41,6 +41,12 @@ impl Peers<'_> {
         older.metadata.name.as_deref()
     }
 
+    /// True while another agent's pod is being deleted and still runs.
+    pub(super) fn has_terminating(&self) -> bool {
+        let mut others = self.ready_others();
+        others.any(|it| it.metadata.deletion_timestamp.is_some())
+    }
+
     /// The status ports of the pods that may take over.
     pub(super) fn standbys(&self) -> Vec<SocketAddr> {
         let address = |pod: &Pod| Some(SocketAddr::new(ip(pod)?, port(pod, ELECTION_PORT)?));
