@@ -1314,6 +1314,7 @@ spec:
             - --credentials=/etc/weft/leads/$(NAME)
             - --mesh=/etc/weft/leads/$(NAME)/mesh.json
             - --listen=0.0.0.0:7000
+            - --health=0.0.0.0:7002
             # Its name may still lead to its last pod.
             - --advertise=$(POD):7000
             - --lease=30s
@@ -1323,9 +1324,11 @@ spec:
             - --peer=weft-lead-2=weft-lead-2.weft-lead.weft-system.svc:7000
           ports:
             - { name: weft, containerPort: 7000 }
-          # It serves on until kube-proxy sends no new connection here, and an evicted predecessor is back in the group.
+            - { name: health, containerPort: 7002 }
+          # It serves on until kube-proxy sends no new connection here.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
-          readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
+          # The disruption budget lets the next lead go only once this one is back in the group.
+          readinessProbe: { httpGet: { port: health, path: /readyz }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {"requests":{"cpu":"100m","memory":"128Mi"}}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:

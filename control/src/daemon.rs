@@ -53,6 +53,10 @@ pub(crate) struct Daemon {
     /// Serve Prometheus metrics on this address, without authentication; off by default.
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
+    /// Serve GET /readyz on this address, without authentication: 200 once this lead has caught up with its group; off by
+    /// default.
+    #[arg(long, value_name = "IP:PORT")]
+    health: Option<SocketAddr>,
     /// The file of trusted OpenID Connect issuers and the access that their tokens grant on --listen-tokens
     /// (docs/security.md); none by default.
     #[arg(long, value_name = "FILE", requires = "listen_tokens")]
@@ -140,6 +144,7 @@ impl Daemon {
             advertise,
             tokens: self.listen_tokens,
             metrics: self.metrics,
+            health: self.health,
             oidc: self.oidc,
             mesh: self.mesh,
             peers,

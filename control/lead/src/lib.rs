@@ -16,6 +16,7 @@
 mod descriptors;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
+mod health;
 mod listener;
 mod replacement;
 mod running;
@@ -65,6 +66,8 @@ pub struct Options {
     /// Address of the token listener.
     pub tokens: Option<SocketAddr>,
     pub metrics: Option<SocketAddr>,
+    /// Address of `GET /readyz`.
+    pub health: Option<SocketAddr>,
     /// The OIDC configuration file for the token listener.
     pub oidc: Option<PathBuf>,
     /// The mesh file; only used by the first command of the log.
@@ -167,7 +170,7 @@ impl LeadError {
     }
 }
 
-/// Runs a lead until `shutdown`.
+/// Runs a lead until `shutdown`, at which a leader first transfers its leadership.
 ///
 /// # Errors
 /// When something it needs is missing or wrong (nothing runs then), or when the disk fails later.
@@ -177,8 +180,13 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Le
         door,
         tokens: options.tokens.map(listen).transpose()?,
         metrics: options.metrics.map(listen).transpose()?,
+        health: options.health.map(listen).transpose()?,
     };
-    serve(options, listeners, shutdown).await
+    let stop = Stop {
+        graceful: shutdown,
+        ..Stop::default()
+    };
+    serve(options, listeners, stop).await
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, LeadError> {
@@ -194,17 +202,24 @@ pub struct Listeners {
     pub tokens: Option<TcpListener>,
     /// For scrapers.
     pub metrics: Option<TcpListener>,
+    /// For readiness probes.
+    pub health: Option<TcpListener>,
+}
+
+/// The two ways to stop a lead.
+#[derive(Clone, Debug, Default)]
+pub struct Stop {
+    /// A leader first transfers its leadership, which spares the group an election timeout.
+    pub graceful: CancellationToken,
+    pub immediate: CancellationToken,
 }
 
 /// Runs a lead on sockets that listen already.
 ///
 /// # Errors
 /// As [`run`].
-pub async fn serve(
-    options: Options,
-    listeners: Listeners,
-    shutdown: CancellationToken,
-) -> Result<(), LeadError> {
+pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result<(), LeadError> {
+    let shutdown = stop.immediate;
     let connections = descriptors::raise(options.relay.map_or(0, |it| it.connections))?;
     let bad_credentials = |source| LeadError::Credentials {
         dir: options.credentials.clone(),
@@ -252,12 +267,17 @@ pub async fn serve(
             LeadError::from(error).with(|| Replacement::new(&said, control_raft::members_in(storage)))
         })?,
         () = shutdown.cancelled() => return Ok(()),
+        () = stop.graceful.cancelled() => return Ok(()),
     };
     tracing::info!(name = options.name, listen = %options.listen, "lead started");
     running.follow_revocations(revoked.clone());
     running.sign_with(options.credentials, revoked.clone());
     running.clusters.relay_with(credentials.clone());
     running.follow_moves(own, options.hosts);
+    running.step_down_at(stop.graceful);
+    if let Some(listener) = listeners.health {
+        running.serve_health(listener);
+    }
     let end = shutdown.clone();
     let following = async move { end.run_until_cancelled(following).await };
     running.tasks.spawn(following);

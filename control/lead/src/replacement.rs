@@ -13,6 +13,7 @@ pub struct Replacement {
     advertise: Option<SocketAddr>,
     tokens: Option<SocketAddr>,
     metrics: Option<SocketAddr>,
+    health: Option<SocketAddr>,
     oidc: Option<PathBuf>,
     shares: Vec<crate::Share>,
     /// The other leads, as far as they are known.
@@ -39,6 +40,7 @@ impl Replacement {
             advertise: options.advertise.filter(|it| *it != options.listen),
             tokens: options.tokens,
             metrics: options.metrics,
+            health: options.health,
             oidc: options.oidc.clone(),
             shares: options.shares.clone(),
             others,
@@ -82,6 +84,9 @@ impl fmt::Display for Replacement {
         if let Some(metrics) = self.metrics {
             write!(f, " --metrics {metrics}")?;
         }
+        if let Some(health) = self.health {
+            write!(f, " --health {health}")?;
+        }
         writeln!(f, " --join {join}")?;
         let address = self.advertise.unwrap_or(*listen);
         write!(
@@ -109,6 +114,7 @@ mod tests {
             advertise: None,
             tokens: None,
             metrics: None,
+            health: None,
             oidc: None,
             mesh: None,
             peers: BTreeMap::new(),

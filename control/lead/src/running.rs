@@ -28,12 +28,14 @@ use weft_lead_users::{api::Users, watches::Watches};
 use weft_relay::RelayThread;
 
 use crate::{
-    LeadError, StartError,
+    LeadError, StartError, health,
     listener::{self, LeadRelay},
 };
 
 /// Timeout for the tasks to stop.
 const END: Duration = Duration::from_secs(5);
+/// Timeout for the leadership transfer of a lead that stops. The other leads may be stopping too.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct Running {
@@ -132,6 +134,27 @@ impl Running {
         };
         let serving = metrics::serve(listener, scrape);
         self.tasks.spawn(until(self.shutdown.clone(), serving));
+    }
+
+    pub(crate) fn serve_health(&self, listener: TcpListener) {
+        let serving = health::serve(listener, self.lead.clone());
+        self.tasks.spawn(until(self.shutdown.clone(), serving));
+    }
+
+    /// Waits for `signal`, transfers the leadership if this lead has it, and shuts down.
+    pub(crate) fn step_down_at(&self, signal: CancellationToken) {
+        let (lead, shutdown) = (self.lead.clone(), self.shutdown.clone());
+        self.tasks.spawn(until(self.shutdown.clone(), async move {
+            signal.cancelled().await;
+            if lead.leads() && lead.has_majority() && lead.members().len() > 1 {
+                match tokio::time::timeout(STEP_DOWN_TIMEOUT, lead.hand_over(None)).await {
+                    Ok(Ok(successor)) => tracing::info!(successor, "transferred leadership"),
+                    Ok(Err(error)) => tracing::warn!(%error, "failed to transfer leadership"),
+                    Err(_) => tracing::warn!("failed to transfer leadership in time"),
+                }
+            }
+            shutdown.cancel();
+        }));
     }
 
     /// Tells agents of the relay, and returns the listener's way to it.

@@ -88,6 +88,7 @@ spec:
             - --credentials=/etc/weft/leads/$(NAME)
             - --mesh=/etc/weft/leads/$(NAME)/mesh.json
             - --listen={{ $family.any }}:7000
+            - --health={{ $family.any }}:7002
             # Its name may still lead to its last pod.
             - --advertise={{ printf $family.host "$(POD)" }}:7000
             {{- if $hasMetrics }}
@@ -112,12 +113,14 @@ spec:
             {{- end }}
           ports:
             - { name: weft, containerPort: 7000 }
+            - { name: health, containerPort: 7002 }
             {{- if $hasMetrics }}
             - { name: metrics, containerPort: 9101 }
             {{- end }}
-          # It serves on until kube-proxy sends no new connection here, and an evicted predecessor is back in the group.
+          # It serves on until kube-proxy sends no new connection here.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
-          readinessProbe: { tcpSocket: { port: weft }, periodSeconds: 2 }
+          # The disruption budget lets the next lead go only once this one is back in the group.
+          readinessProbe: { httpGet: { port: health, path: /readyz }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ .Values.leads.resources | default (dict "requests" (dict "cpu" "100m" "memory" "128Mi")) | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
           volumeMounts:

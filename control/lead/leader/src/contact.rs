@@ -76,6 +76,20 @@ pub async fn watch(lead: Arc<Lead>) {
     }
 }
 
+/// Returns once a leader has reached this lead, or a majority this leader, and the replica is current.
+pub async fn rejoined(lead: &Lead) {
+    // Raft counts its own start as contact.
+    let start = Instant::now();
+    loop {
+        sleep(lead.pace.lease() / 3).await;
+        let waited = start.elapsed();
+        let is_heard = lead.group.unheard().await.is_some_and(|it| it < waited);
+        if is_heard && lead.catch_up_now().await.is_ok() {
+            return;
+        }
+    }
+}
+
 /// Returns when the group says that this lead is not a member any more. A lead that hears its leader is one; one that
 /// stopped before it heard of any member asks those it was started with.
 pub async fn removed(lead: &Lead) {

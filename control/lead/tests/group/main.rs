@@ -25,6 +25,7 @@ mod placement;
 mod publish;
 mod relay;
 mod relaying;
+mod restarts;
 mod rollouts;
 mod rotation;
 mod security;

@@ -19,7 +19,6 @@ use tokio::{
     task::JoinHandle,
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use weft_lead::{
     LeadError, Listeners, Options, REQUESTS, Recovery, Survivor, Timers,
@@ -48,7 +47,7 @@ pub(crate) async fn wait_for(
 }
 
 struct Running {
-    shutdown: CancellationToken,
+    stop: weft_lead::Stop,
     task: JoinHandle<Result<(), LeadError>>,
 }
 
@@ -61,6 +60,7 @@ pub(crate) struct TestMesh {
     relays: BTreeMap<String, Relay>,
     tokens: BTreeMap<String, SocketAddr>,
     metrics: BTreeMap<String, SocketAddr>,
+    health: BTreeMap<String, SocketAddr>,
     /// The leads that formed the group.
     first: BTreeMap<String, SocketAddr>,
     /// Those that joined later.
@@ -137,6 +137,7 @@ impl TestMesh {
             relays,
             tokens: BTreeMap::new(),
             metrics: BTreeMap::new(),
+            health: BTreeMap::new(),
             joining: BTreeSet::new(),
             running: BTreeMap::new(),
             reserve: None,
@@ -203,7 +204,7 @@ impl TestMesh {
     }
 
     fn run(&mut self, name: &str, listener: TcpListener) {
-        let shutdown = CancellationToken::new();
+        let stop = weft_lead::Stop::default();
         let options = Options {
             name: name.to_owned(),
             data: self.dir.path().join(format!("data-{name}")),
@@ -212,6 +213,7 @@ impl TestMesh {
             advertise: Some(self.advertised[name]),
             tokens: None,
             metrics: None,
+            health: None,
             oidc: self.oidc.clone(),
             relay: self.relay,
             mesh: Some(self.dir.path().join("ca/mesh.json")),
@@ -236,20 +238,19 @@ impl TestMesh {
                 .map(|it| it.parse().expect("it is a share"))
                 .into(),
         };
-        let tokens = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        tokens.set_nonblocking(true).unwrap();
-        let address = tokens.local_addr().unwrap();
-        self.tokens.insert(name.to_owned(), address);
-        let metrics = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        metrics.set_nonblocking(true).unwrap();
-        let address = metrics.local_addr().unwrap();
-        self.metrics.insert(name.to_owned(), address);
+        let listen = |addresses: &mut BTreeMap<String, SocketAddr>| {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            listener.set_nonblocking(true).unwrap();
+            addresses.insert(name.to_owned(), listener.local_addr().unwrap());
+            TcpListener::from_std(listener).unwrap()
+        };
         let listeners = Listeners {
             door: listener,
-            tokens: Some(TcpListener::from_std(tokens).unwrap()),
-            metrics: Some(TcpListener::from_std(metrics).unwrap()),
+            tokens: Some(listen(&mut self.tokens)),
+            metrics: Some(listen(&mut self.metrics)),
+            health: Some(listen(&mut self.health)),
         };
-        let serving = weft_lead::serve(options, listeners, shutdown.clone());
+        let serving = weft_lead::serve(options, listeners, stop.clone());
         let own = name.to_owned();
         let task = tokio::spawn(async move {
             let ended = serving.await;
@@ -258,8 +259,7 @@ impl TestMesh {
             }
             ended
         });
-        self.running
-            .insert(name.to_owned(), Running { shutdown, task });
+        self.running.insert(name.to_owned(), Running { stop, task });
     }
 
     /// Starts a lead again, where it was.
@@ -280,6 +280,21 @@ impl TestMesh {
 
     pub(crate) fn token_address(&self, name: &str) -> SocketAddr {
         self.tokens[name]
+    }
+
+    /// The answer of `GET /readyz`.
+    pub(crate) async fn is_ready(&self, name: &str) -> bool {
+        let mut stream = TcpStream::connect(self.health[name]).await.unwrap();
+        let request = b"GET /readyz HTTP/1.1\r\nHost: lead\r\nConnection: close\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.is_ok() && text.starts_with("HTTP/1.1 200")
+    }
+
+    /// Stops a lead as SIGTERM does.
+    pub(crate) async fn terminate(&mut self, name: &str) {
+        self.running[name].stop.graceful.cancel();
+        self.ended(name).await.unwrap();
     }
 
     /// The value of each metric series.
@@ -316,7 +331,7 @@ impl TestMesh {
 
     pub(crate) async fn stop(&mut self, name: &str) {
         let running = self.running.remove(name).unwrap();
-        running.shutdown.cancel();
+        running.stop.immediate.cancel();
         running.task.await.unwrap().unwrap();
         // Raft's own tasks let go of it a moment later.
         let database = self.dir.path().join(format!("data-{name}/lead.redb"));

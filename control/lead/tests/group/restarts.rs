@@ -1,0 +1,57 @@
+//! A lead's part in a drain or a rollout: it leaves without an election, and is ready only when it is back.
+
+use http::StatusCode;
+
+use crate::mesh::{LIMIT, TestMesh, wait_for};
+
+async fn leads(mesh: &TestMesh, name: &str) -> bool {
+    mesh.scrape(name).await[&format!("weft_lead_is_leader{{lead=\"{name}\"}}")] > 0.0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lead_is_ready_once_the_leader_reaches_it_and_stays_so() {
+    let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+    let leader = mesh.leader().await;
+    let [unreached, other] = mesh.others(&leader);
+    mesh.stop(&unreached).await;
+    mesh.hears(&unreached, false);
+    mesh.start_lead(&unreached).await;
+    // This one starts later, and is ready earlier.
+    mesh.stop(&other).await;
+    mesh.start_lead(&other).await;
+    wait_for("readiness", LIMIT, async || mesh.is_ready(&other).await).await;
+    // It can still dial the others, so it may have won the election.
+    assert!(!mesh.is_ready(&unreached).await || leads(&mesh, &unreached).await);
+
+    mesh.hears(&unreached, true);
+    wait_for("readiness", LIMIT, async || mesh.is_ready(&unreached).await).await;
+    mesh.stop(&leader).await;
+    mesh.stop(&other).await;
+    wait_for("the loss of the group", LIMIT, async || {
+        let (status, _) = mesh
+            .ask_now(&unreached, ("GET", "/v1/applications"), "", None)
+            .await;
+        status == StatusCode::SERVICE_UNAVAILABLE
+    })
+    .await;
+    assert!(mesh.is_ready(&unreached).await);
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_terminated_leader_has_a_successor_when_it_exits() {
+    let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+    // A stalled machine can make one transfer fail.
+    wait_for("a transfer", LIMIT, async || {
+        let leader = mesh.leader().await;
+        mesh.terminate(&leader).await;
+        let mut has_successor = false;
+        for other in mesh.others(&leader) {
+            has_successor |= leads(&mesh, &other).await;
+        }
+        mesh.start_lead(&leader).await;
+        has_successor
+    })
+    .await;
+    mesh.end().await;
+}
