@@ -39,6 +39,8 @@ const SLOTS: usize = 8;
 const CLUSTERS: usize = 16;
 /// No further clusters are tried once their tenants have this many slots, because those are copied.
 const COPIED: usize = 2_048;
+/// An instance displaces no others once a cluster has refused it this often. One refusal may be a lost race for the node.
+const MAX_REFUSALS: u32 = 2;
 
 /// Splits slots that are sorted by application into the groups of one rescue each. The first replicas stand for the others.
 pub(super) fn groups(slots: &[Slot]) -> Vec<Vec<Slot>> {
@@ -75,7 +77,9 @@ pub(super) fn entitled(
             Some(it) => {
                 let refusals = kb.services.get(&slot.service).into_iter();
                 let mut refusals = refusals.flat_map(|it| it.refused_by.values());
-                outranks && it.has_ended() && !refusals.any(|it| it.counts(now_ms))
+                outranks
+                    && it.has_ended()
+                    && !refusals.any(|it| it.counts(now_ms) || it.times >= MAX_REFUSALS)
             }
         };
         is_entitled

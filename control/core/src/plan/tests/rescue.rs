@@ -164,6 +164,23 @@ fn a_higher_priority_stops_only_the_lowest_that_it_needs_to_and_that_ends_it() {
     assert_eq!(run(&mut world, 5), []);
 }
 
+#[test]
+fn an_instance_that_its_agent_keeps_refusing_stops_preempting() {
+    let mut world = mesh(&["e1"]);
+    deploy(&mut world, ("low", 0), 3_000, "");
+    let refuses = &mut world.agent("e1").refuses;
+    refuses.insert("default/new/a".to_owned());
+    apply(&mut world, ("new", 5), 3_000, "");
+    let mut victims = Vec::new();
+    for _ in 0..5 {
+        victims.extend(preempted(&run(&mut world, 40)));
+        // Longer than the back-off of these refusals.
+        world.now_ms += 24 * 3_600_000;
+    }
+    assert_eq!(victims, ["low", "low"]);
+    assert_eq!(place(&world, "low"), "e1");
+}
+
 /// One cluster of two nodes, which new instances take in turn.
 fn two_nodes() -> World {
     let mut world = mesh(&[]);
