@@ -38,8 +38,6 @@ enum Bound {
     /// Units of the metric more than the reference.
     MoreAtMost(f64),
     /// Units of the metric.
-    AtLeast(f64),
-    /// Units of the metric.
     AtMost(f64),
     /// Units of the metric, in every round.
     NeverMore(f64),
@@ -157,15 +155,14 @@ const fn at_most(metric: &'static str, most: f64) -> Gate {
 pub(crate) const CONTROL: &[Gate] = &[
     weft(
         control::WRITES,
-        GateBaseline::Nothing,
-        Bound::AtLeast(2_500.0),
+        GateBaseline::Case(control::ETCD),
+        Bound::RatioAtLeast(1.0),
     ),
     weft(
-        control::WRITES,
+        control::P99,
         GateBaseline::Case(control::ETCD),
-        Bound::RatioAtLeast(0.7),
+        Bound::RatioAtMost(1.1),
     ),
-    weft(control::P99, GateBaseline::Nothing, Bound::AtMost(50.0)),
     weft(
         control::LEADER_KILLED,
         GateBaseline::Nothing,
@@ -289,7 +286,7 @@ impl Gate {
         let compare = match self.bound {
             Bound::RatioAtLeast(_) | Bound::RatioAtMost(_) => |own: f64, other: f64| own / other,
             Bound::MoreAtMost(_) => |own: f64, other: f64| own - other,
-            Bound::AtLeast(_) | Bound::AtMost(_) | Bound::NeverMore(_) => |own: f64, _| own,
+            Bound::AtMost(_) | Bound::NeverMore(_) => |own: f64, _| own,
         };
         let value = match self.bound {
             Bound::NeverMore(_) => figures.range(own)?,
@@ -299,7 +296,6 @@ impl Gate {
             Bound::RatioAtLeast(least) => (format!(">= {least:.2}"), value.low >= least),
             Bound::RatioAtMost(most) => (format!("<= {most:.2}"), value.high <= most),
             Bound::MoreAtMost(most) => (format!("+{most:.1} at most"), value.high <= most),
-            Bound::AtLeast(least) => (format!(">= {least:.0}"), value.low >= least),
             Bound::AtMost(most) => (format!("<= {most:.0}"), value.high <= most),
             Bound::NeverMore(most) => (format!("always <= {most:.0}"), value.high <= most),
         };
@@ -397,12 +393,8 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_judged_by_their_number_and_beside_etcd() {
-        for (weft, etcd, passes) in [
-            (2_500.0, 3_500.0, [true, true]),
-            (2_499.0, 3_500.0, [false, true]),
-            (2_500.0, 3_600.0, [true, false]),
-        ] {
+    fn writes_are_judged_only_by_their_ratio_to_etcd() {
+        for (weft, etcd, passes) in [(1_500.0, 1_500.0, [true]), (4_900.0, 5_000.0, [false])] {
             let mut figures = Figures::default();
             for (case, value) in [(control::WEFT, weft), (control::ETCD, etcd)] {
                 let series = Series {
