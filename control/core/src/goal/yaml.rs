@@ -46,8 +46,11 @@ fn read<T>(
     deserialize: impl FnOnce(&str, Options) -> Result<T, serde_saphyr::Error>,
 ) -> Result<T, GoalErrors> {
     let text = without_bom(text);
-    scan(text)?;
-    // The scan has enforced the stated limits; the parser's own must not be lower.
+    let needs_scan = !is_small(text.as_bytes()) || commas::may_split(text);
+    if needs_scan {
+        scan(text)?;
+    }
+    // The scan enforces the stated limits; the parser's own must not be lower.
     let options = serde_saphyr::options! {
         with_snippet: false,
         budget: serde_saphyr::budget! {
@@ -60,7 +63,24 @@ fn read<T>(
             max_documents: MAX_DOCUMENTS,
         },
     };
-    deserialize(text, options).map_err(|error| messages::explain(text, &error).into())
+    deserialize(text, options).or_else(|error| {
+        if !needs_scan {
+            // It has the better message for too deep a nesting.
+            scan(text)?;
+        }
+        Err(messages::explain(text, &error).into())
+    })
+}
+
+/// True for a file that is short and has no aliases. It is read in well under a millisecond.
+#[must_use]
+pub fn is_small(file: &[u8]) -> bool {
+    file.len() <= 2 << 10 && !file.contains(&b'*')
+}
+
+/// Refuses any YAML text that is past the limits of goal files on depth, documents and expanded size.
+pub fn check_limits(text: &str) -> Result<(), GoalErrors> {
+    measure(without_bom(text), |_| {})
 }
 
 fn without_bom(text: &str) -> &str {
@@ -68,9 +88,15 @@ fn without_bom(text: &str) -> &str {
 }
 
 fn scan(text: &str) -> Result<(), GoalErrors> {
-    let (mut expansion, mut commas) = (Expansion::default(), Commas::new(text));
+    let mut commas = Commas::new(text);
+    measure(text, |step| commas.see(step))?;
+    commas.finish()
+}
+
+fn measure(text: &str, mut visit: impl FnMut(&walk::Step<'_, '_>)) -> Result<(), GoalErrors> {
+    let mut expansion = Expansion::default();
     let excess = walk::walk(text, |step| {
-        commas.see(step);
+        visit(step);
         match expansion.see(step) {
             Some(message) => {
                 ControlFlow::Break(GoalError::new(&step.path(), step.line(), &message))
@@ -78,10 +104,7 @@ fn scan(text: &str) -> Result<(), GoalErrors> {
             None => ControlFlow::Continue(()),
         }
     });
-    match excess {
-        Some(error) => Err(error.into()),
-        None => commas.finish(),
-    }
+    excess.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// The line of the field at `path`, as in `nodes[1].name`; 0 if the text does not spell it out.

@@ -17,6 +17,13 @@ pub(crate) struct Jobs {
     permits: Arc<Semaphore>,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum JobSize {
+    /// It costs about as much as waking a worker and being woken by it.
+    Small,
+    Unknown,
+}
+
 /// Tells a running job whether its caller has left.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cancellation(Arc<AtomicBool>);
@@ -40,6 +47,18 @@ impl Jobs {
     pub(crate) fn new(workers: WorkerPool, at_once: usize) -> Self {
         let permits = Arc::new(Semaphore::new(at_once));
         Self { workers, permits }
+    }
+
+    /// Like [`Self::run`], but a small job runs at once on the caller's thread.
+    pub(crate) async fn run_sized<R: Send + 'static>(
+        &self,
+        size: JobSize,
+        job: impl FnOnce(Cancellation) -> R + Send + 'static,
+    ) -> Result<R, Refusal> {
+        match size {
+            JobSize::Small => Ok(job(Cancellation::default())),
+            JobSize::Unknown => self.run(job).await,
+        }
     }
 
     /// Runs `job` when its turn comes. Dropping the future takes it out of the queue, or cancels it.

@@ -10,6 +10,10 @@ use crate::Entry;
 
 /// Cache capacity in bytes of encoded entries.
 const LIMIT: usize = 8 << 20;
+/// The capacity for more than [`IN_FLIGHT`] entries. Decoded, small goals take 30 times their encoded size.
+const SOFT_LIMIT: usize = 128 << 10;
+/// Entries that a peer which keeps up may still need.
+const IN_FLIGHT: usize = 8;
 
 /// Limits the encoded bytes of one read. The first entry is always admitted.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +66,7 @@ impl EntryCache {
 
     /// Evicts the oldest entries down to the limit. Keeps those from `unwritten` on, which are not on disk yet.
     pub(crate) fn shrink(&mut self, unwritten: Option<u64>) {
-        while self.size > LIMIT
+        while (self.size > LIMIT || self.size > SOFT_LIMIT && self.entries.len() > IN_FLIGHT)
             && let Some(oldest) = self.entries.first_entry()
             && unwritten.is_none_or(|unwritten| *oldest.key() < unwritten)
         {
@@ -196,6 +200,16 @@ mod tests {
         assert_eq!(found(&recent, 1..5), None);
         assert_eq!(found(&recent, 9..10), Some(vec![9]));
         assert_eq!(recent.size, 10);
+    }
+
+    #[test]
+    fn beyond_the_soft_limit_only_the_entries_in_flight_stay() {
+        let mut recent = recent(1..20);
+        recent.shrink(None);
+        assert_eq!(recent.entries.len(), 19);
+        recent.push(entry(1, 20), SOFT_LIMIT);
+        recent.shrink(None);
+        assert_eq!(recent.entries.len(), IN_FLIGHT);
     }
 
     #[test]

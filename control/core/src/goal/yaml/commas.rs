@@ -92,6 +92,16 @@ impl<'a> Commas<'a> {
     }
 }
 
+/// False if [`Commas`] can find nothing: there are no braces, or a key with its colon follows every comma.
+pub(super) fn may_split(text: &str) -> bool {
+    let begins_with_key = |rest: &str| {
+        let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '_';
+        let after = rest.trim_start_matches(' ').trim_start_matches(is_letter);
+        after.starts_with(": ")
+    };
+    text.contains('{') && !text.split(',').skip(1).all(begins_with_key)
+}
+
 /// Warnings about commands in brackets that have a comma without a blank among commas with one.
 #[must_use]
 pub fn split_arguments(text: &str) -> Vec<GoalError> {

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     idempotency::{Key, Request},
-    jobs::Cancellation,
+    jobs::{Cancellation, JobSize},
 };
 
 /// The largest goal file, bytes: axum's default body limit.
@@ -63,7 +63,11 @@ pub(super) async fn apply(
     let body = body.map_err(|error| Refusal::bytes(&error, GOALS, hint))?;
     let mut deadline = Instant::now() + PREVIEW_TIME;
     let lead = users.lead.clone();
-    let checked = users.jobs.run(move |_| {
+    let size = match goal::yaml::is_small(&body) {
+        true => JobSize::Small,
+        false => JobSize::Unknown,
+    };
+    let checked = users.jobs.run_sized(size, move |_| {
         let goals = Goals::from(goal::parse(&goal::decode(&body)?)?);
         for goal in &*goals {
             asking.within(goal.name.namespace.as_str())?;
@@ -94,8 +98,20 @@ pub(super) async fn apply(
     }
     let results = commit(&users.lead, &request, &goals, recalled).await?;
     let lead = users.lead.clone();
+    let size = lead.replica.read(|base| response_size(base, &goals));
     let show = move |cancellation| committed(&lead, &goals, &results, Budget::new(cancellation));
-    users.jobs.run(show).await.map(Json)
+    users.jobs.run_sized(size, show).await.map(Json)
+}
+
+/// A response evaluates slots on every cluster, against the mesh's bindings. Links bring in other applications.
+fn response_size(base: &KnowledgeBase, goals: &[Goal]) -> JobSize {
+    let services = goals.iter().flat_map(|goal| goal.services.values());
+    let slots: u32 = services.map(|service| service.replicas.max(1)).sum();
+    let has_links = goals.iter().any(|goal| !goal.links.is_empty());
+    match slots <= 4 && !has_links && base.clusters.len() <= 16 && base.slots.len() <= 1_000 {
+        true => JobSize::Small,
+        false => JobSize::Unknown,
+    }
 }
 
 /// A goal file applied to a copy of the Knowledge Base, so that all of it is accepted or none.
