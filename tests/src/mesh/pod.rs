@@ -50,6 +50,9 @@ impl PlainPod {
                 format!("address add {gateway6}/128 dev {link} nodad"),
                 format!("route add {own4}/32 dev {link}"),
                 format!("route add {own6}/128 dev {link}"),
+                // As under Calico: a late reply to a deleted pod does not take the default route.
+                format!("route add blackhole {own4}/32 metric 4096"),
+                format!("route add blackhole {own6}/128 metric 4096"),
             ])
             .unwrap();
         netns
