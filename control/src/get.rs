@@ -53,12 +53,19 @@ pub(crate) struct Get {
     /// Stream changes, failing over between leads; with -o json, print one API event per line.
     #[arg(short, long, conflicts_with = "stale")]
     watch: bool,
+    /// With links: print those that were used, to take the place of `links: all` in a goal file.
+    #[arg(long, conflicts_with_all = ["watch", "output"])]
+    suggest: bool,
     #[command(flatten)]
     common: Common,
 }
 
 impl Get {
     pub(crate) fn run(self) -> anyhow::Result<()> {
+        ensure!(
+            !self.suggest || self.kind == Kind::Links,
+            "--suggest is about links: use weft get links --suggest"
+        );
         match self.kind {
             Kind::Applications => self.list::<http::Application>("applications"),
             // The load is in the leader's memory, outside the log that watches and stale reads show.
@@ -71,7 +78,7 @@ impl Get {
             Kind::Volumes if self.watch => bail!("volumes cannot be watched: leave --watch out"),
             Kind::Volumes => self.list::<control_api::volume::Volume>("volumes"),
             Kind::Links if self.watch => bail!("links cannot be watched: leave --watch out"),
-            Kind::Links => self.list::<http::Link>("links"),
+            Kind::Links => self.links(),
             Kind::Partitions if self.watch => {
                 bail!("partitions cannot be watched: leave --watch out")
             }
@@ -96,6 +103,22 @@ impl Get {
             Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
         };
         watch::run::<T>(&self.common.leads, kind, form, self.prefix())
+    }
+
+    fn links(&self) -> anyhow::Result<()> {
+        let mut found = self.fetch::<http::Link>("links", "")?;
+        if !self.suggest {
+            if matches!(self.common.output, Format::Table) {
+                found.items.retain(|it| it.used || !it.implied);
+            }
+            return self.write(found);
+        }
+        if let Some(warning) = found.warnings.first() {
+            bail!("no links can be suggested: {warning}");
+        }
+        let within = self.prefix().unwrap_or_default();
+        found.items.retain(|it| it.from.starts_with(&within));
+        self.common.write(&found, show::suggested_links)
     }
 
     /// Lists the services even if their load is not to be had.

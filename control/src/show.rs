@@ -15,6 +15,7 @@ mod plan;
 mod refusals;
 mod report;
 mod scores;
+mod suggest;
 mod table;
 mod units;
 
@@ -23,6 +24,7 @@ pub(crate) use self::{
     explain::{Detail, explained},
     leads::{lead_added, status},
     load::LoadedService,
+suggest::suggested_links,
     plan::planned,
     report::{report, report_csv, report_gaps},
     table::{Rows, list, or_dash, rows, table, wide_list},

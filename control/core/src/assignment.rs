@@ -5,7 +5,7 @@
 //! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
 //! stopped and that no list names.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -147,7 +147,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
             let id = slot.at(*epoch);
             if binding.state == BindingState::Stopping {
                 stops.push(stop(id, &binding.template.runtime));
-            } else {
+            } else if !binding.is_withheld {
                 runs.push(Assignment {
                     want: Want::Run(Box::new(run(kb, slot, *epoch, binding))),
                     id,
@@ -163,8 +163,16 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
 
 fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     let template = &binding.template;
-    let Callees { mut env, hosts, .. } =
-        Callees::of(kb, &slot.service, &binding.cluster, &template.calls);
+    let mut calls = Cow::Borrowed(&template.calls);
+    if template.calls_all
+        && let Some(state) = kb.applications.get(&slot.service.app())
+    {
+        let names = state.spec.services.keys();
+        calls
+            .to_mut()
+            .extend(names.map(|it| state.spec.name.service(it)));
+    }
+    let Callees { mut env, hosts, .. } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
     env.extend(template.env.clone());
     env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());

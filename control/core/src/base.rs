@@ -50,6 +50,7 @@ use crate::{
 };
 
 mod cluster;
+mod dependencies;
 mod downtime;
 mod excerpt;
 mod history;
@@ -307,6 +308,9 @@ pub struct Service {
     /// The instances that gave way to a higher priority and have not been bound since.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted: BTreeMap<u32, Preemption>,
+    /// Whether the current version still waits for its `dependsOn`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_dependencies: bool,
 }
 
 /// A cluster's refusal of a service, with its back-off.
@@ -343,6 +347,9 @@ pub struct Template {
     pub writers: Writers,
     /// The services that it calls and gets the addresses of.
     pub calls: BTreeSet<ServiceName>,
+    /// With `links: all`, it gets the addresses of its whole application too. A new service there replaces no instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub calls_all: bool,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
     /// Whether its replicas need a node each.
@@ -384,6 +391,9 @@ pub struct Binding {
     /// As last reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<TerminatingPod>,
+    /// Whether it is kept from its agent until its service's `dependsOn` is met.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_withheld: bool,
 }
 
 impl Binding {
@@ -437,6 +447,8 @@ impl KnowledgeBase {
             .map(|command| self.apply_one(command))
             .collect();
         self.rest();
+        self.settle();
+        self.start_dependants();
         self.settle();
         outcomes
     }

@@ -25,10 +25,7 @@ use crate::{
     base::KnowledgeBase,
     command::{Applied, Outcome, Refusal},
     feature::Feature,
-    goal::{
-        Application, Constraints, Grant, Grantee, PolicyName, Port, Requests, Runtime, Service,
-        Weights, Writers,
-    },
+    goal::{Application, Grant, Grantee, PolicyName, Port, Service, Weights},
     index::{NodeKey, ObjectKey, Touch},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
@@ -272,7 +269,7 @@ impl Declared {
         let mut services: BTreeMap<Name, Service> = BTreeMap::new();
         let mut grants: BTreeMap<Grantee, BTreeSet<Name>> = BTreeMap::new();
         for (name, cluster, export) in self.parts(app) {
-            let service = services.entry(name.clone()).or_insert_with(without_slots);
+            let service = services.entry(name.clone()).or_default();
             service.policies.extend(&export.policies);
             for port in &export.ports {
                 let is_same = |it: &Port| (it.protocol, it.port) == (port.protocol, port.port);
@@ -297,30 +294,9 @@ impl Declared {
                 .collect(),
             priority: 0,
             partition: None,
+            domain: None,
+            budget: None,
         }
-    }
-}
-
-fn without_slots() -> Service {
-    Service {
-        image: None,
-        command: Vec::new(),
-        ports: Vec::new(),
-        replicas: 0,
-        requests: Requests::default(),
-        env: BTreeMap::new(),
-        writers: Writers::Many,
-        constraints: Constraints::default(),
-        policies: BTreeSet::new(),
-        vips: BTreeMap::new(),
-        ingress: Vec::new(),
-        splice: false,
-        pinned: false,
-        runtime: Runtime::default(),
-        update: crate::goal::UpdatePolicy::default(),
-        spread: None,
-        published: Vec::new(),
-        autoscale: None,
     }
 }
 

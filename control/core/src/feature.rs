@@ -76,6 +76,11 @@ features! {
     12 Uplinks "links book clusters' uplinks; a new `bandwidth` above 800Gbps is refused",
     12 Availability "clusters' outages are remembered and count under `performance`",
     12 MoveHistory "`weft history` lists moves",
+    12 OpenCalls "`links: all` and `anyPort`",
+    12 Aliases "`aliases`, `backends` and `domain`",
+    12 Dependencies "`dependsOn`",
+    12 Supervision "probes by gRPC and with headers; `ports[].readiness`; `limits.memory: none`",
+    12 Budgets "`budget` and `ingress[].maxLatency`",
 }
 
 impl KnowledgeBase {

@@ -20,6 +20,7 @@ pub(crate) use self::check::image::is_digest;
 pub use self::{
     autoscale::Autoscale,
     errors::{ErrorList, GoalError, GoalErrors},
+    graph::{Condition, Implied},
     runtime::{Restart, Runtime},
     size::MAX_REPLICAS,
     unit::{Bandwidth, Bytes, Cpu, Latency},
@@ -41,6 +42,7 @@ mod check;
 pub mod crd;
 mod document;
 mod errors;
+mod graph;
 pub mod runtime;
 pub mod size;
 #[cfg(test)]
@@ -60,6 +62,7 @@ pub const KIND: &str = "MeshApplication";
 pub struct Application {
     pub name: AppName,
     pub services: BTreeMap<Name, Service>,
+    /// The written ones, then the implied ones.
     pub links: Vec<Link>,
     pub weights: Weights,
     pub grants: Vec<Grant>,
@@ -69,6 +72,19 @@ pub struct Application {
     /// Labels of the clusters among which it is planned first; never empty. Other clusters stay allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<BTreeMap<String, String>>,
+    /// Its services' names also resolve below this domain, and below each beginning of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<Budget>,
+}
+
+/// Limits for all instances of an application together; at least one is set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    pub watts: Option<u32>,
+    /// Grams of CO2e per hour.
+    pub carbon_g_h: Option<u32>,
 }
 
 fn is_zero(number: &i32) -> bool {
@@ -91,6 +107,9 @@ impl Application {
             }
             if service.writers == Writers::One && service.replicas > 1 {
                 return invalid(path, "is more than 1 with writers: one: set replicas: 1");
+            }
+            if service.replicas > 0 && !service.backends.is_empty() {
+                return invalid(path, "must be 0 for a service with backends: scale those");
             }
             if let Some((field, problem)) = service.autoscale_problem() {
                 return invalid(format!("spec.services.{name}.{field}"), &problem);
@@ -137,7 +156,13 @@ impl Application {
         let bandwidths = self.excessive_bandwidths();
         let bandwidths = bandwidths.map(|(_, path, problem)| format!("{path}: {problem}"));
         let warnings = spliced.chain(unsaid).chain(starts).chain(bandwidths);
-        warnings.collect()
+        let uncounted = self.services.iter().filter(|(_, it)| {
+            self.budget.is_some() && it.replicas > 0 && it.requests.cpu.as_milli() == 0
+        });
+        let uncounted = uncounted.map(|(name, _)| {
+            format!("spec.services.{name} does not count against the budget: give it requests.cpu")
+        });
+        warnings.chain(uncounted).collect()
     }
 
     /// One message for each service that may run a program of the host although it names an image.
@@ -161,19 +186,22 @@ impl Application {
             [
                 is_to_itself.then_some(Feature::RuntimeFields),
                 link.policy.map(|_| Feature::LinkPolicies),
+                link.implied.map(|_| Feature::OpenCalls),
             ]
         });
         let services = self.services.values().flat_map(Service::features);
         let own = [
             (self.priority != 0).then_some(Feature::Priorities),
             self.partition.is_some().then_some(Feature::Partitions),
+            self.domain.is_some().then_some(Feature::Aliases),
+            self.budget.map(|_| Feature::Budgets),
         ];
         let features = services.chain(links.chain(own).flatten());
         features.map(Feature::level).max().unwrap_or(0)
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Container image, for drivers that have containers.
     pub image: Option<String>,
@@ -211,6 +239,17 @@ pub struct Service {
     pub published: Vec<PublishedPort>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<Autoscale>,
+    /// Whether undeclared ports of its VIPs lead to the same port of an instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_port: bool,
+    /// Further host names, for callers in its application.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+    /// The services whose instances its VIPs lead to. With any, it has no instances of its own.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub backends: BTreeSet<Name>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub depends_on: BTreeMap<Name, Condition>,
 }
 
 impl Service {
@@ -236,6 +275,20 @@ impl Service {
             (!self.constraints.clusters.is_empty(), Feature::Hosts),
             (!self.published.is_empty(), Feature::PublishedPorts),
             (self.autoscale.is_some(), Feature::Autoscaling),
+            (self.any_port, Feature::OpenCalls),
+            (
+                !self.aliases.is_empty() || !self.backends.is_empty(),
+                Feature::Aliases,
+            ),
+            (!self.depends_on.is_empty(), Feature::Dependencies),
+            (
+                self.runtime.supervision_field().is_some(),
+                Feature::Supervision,
+            ),
+            (
+                self.ingress.iter().any(|it| it.max_latency.is_some()),
+                Feature::Budgets,
+            ),
         ];
         let used = used.into_iter().filter(|(is_used, _)| *is_used);
         used.map(|(_, feature)| feature)
@@ -352,6 +405,9 @@ pub struct Ingress {
     pub cluster: Name,
     /// Calls per second.
     pub rate: u32,
+    /// The longest round trip from there to any replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_latency: Option<Latency>,
 }
 
 /// One service calls another.
@@ -370,6 +426,8 @@ pub struct Link {
     /// The policy of the VIP that the callee's plain name leads to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub implied: Option<Implied>,
 }
 
 /// Weights of the objective's terms, in thousandths; not all are zero.
@@ -430,6 +488,13 @@ pub fn parse(text: &str) -> Result<Vec<Application>, GoalErrors> {
             check.errors.push("metadata.name", line, &message);
         }
         applications.push(application);
+    }
+    if applications.iter().map(|it| it.links.len()).sum::<usize>() > size::MAX_LINKS {
+        let message = size::too_many(
+            "links, with one for each of a callee's backends,",
+            size::MAX_LINKS,
+        );
+        check.errors.push("spec.links", 0, &message);
     }
     if documents.is_empty() {
         check.errors.push("", 0, NO_DOCUMENT);

@@ -20,6 +20,7 @@ use self::{measured::ClusterRtts, promised::ReservedCapacity};
 pub use self::{query::DirtyTables, trail::ObjectKey};
 use crate::{
     base::{AppState, BindingState, KnowledgeBase, SlotBindings},
+    goal::{Implied, size::MAX_ALL_LINKED},
     name::{AppName, Atom, Name, ServiceName},
     peers,
     placement::Load,
@@ -54,6 +55,10 @@ pub struct Index {
     calls: Links,
     /// The callees whose addresses each service's instances get.
     told: Links,
+    /// From each service with `backends` to those. It counts as being wherever they are.
+    members: Links,
+    /// The services that wait for their `dependsOn`.
+    awaiting: BTreeSet<ServiceName>,
     /// The applications that grant something.
     granting: BTreeSet<AppName>,
     /// The label keys in each application's node selectors; without empty entries.
@@ -122,6 +127,8 @@ impl Default for Index {
             bound: BTreeMap::new(),
             calls: Links::default(),
             told: Links::default(),
+            members: Links::default(),
+            awaiting: BTreeSet::new(),
             granting: BTreeSet::new(),
             selected: BTreeMap::new(),
             published: PublishedServices::default(),
@@ -259,6 +266,14 @@ impl Index {
         }
         for (service, touch) in &touched.services {
             self.replace(kb, service, *touch);
+            for group in self
+                .members
+                .callers_of(service)
+                .cloned()
+                .collect::<Vec<_>>()
+            {
+                self.replace(kb, &group, Touch::Backends);
+            }
         }
         let is_gone = |(cluster, node): &NodeKey| {
             let cluster = kb.clusters.get(cluster);
@@ -291,6 +306,8 @@ impl Index {
         assert_eq!(self.bound, new.bound);
         assert_eq!(self.calls, new.calls);
         assert_eq!(self.told, new.told);
+        assert_eq!(self.members, new.members);
+        assert_eq!(self.awaiting, new.awaiting);
         assert_eq!(self.granting, new.granting);
         assert_eq!(self.selected, new.selected);
         assert_eq!(self.published, new.published);
@@ -364,7 +381,26 @@ impl Index {
                 self.calls.put(&caller, called);
             }
         }
+        self.rebuild_groups(kb);
         self.rebuild_published(kb);
+        let awaiting = kb.services.iter().filter(|(_, it)| it.awaits_dependencies);
+        self.awaiting = awaiting.map(|(name, _)| name.clone()).collect();
+    }
+
+    fn rebuild_groups(&mut self, kb: &KnowledgeBase) {
+        self.members = Links::default();
+        for (app, state) in &kb.applications {
+            let services = state.spec.services.iter();
+            for (name, _) in services.filter(|(_, it)| !it.backends.is_empty()) {
+                let group = app.service(name);
+                self.members.put(&group, kb.members(&group).collect());
+                let bound = BindingSummary::of(kb, &group);
+                if bound.families == Some(Families::Only6) {
+                    self.only6.insert(group.clone());
+                }
+                self.put_places(&group, bound.places);
+            }
+        }
     }
 
     fn select(&mut self, kb: &KnowledgeBase, application: &AppName) {
@@ -430,6 +466,7 @@ impl Index {
             self.mark_dirty_around(kb, service);
             let called = links.remove(service).unwrap_or_default();
             self.calls.put(service, called);
+            self.members.put(service, kb.members(service).collect());
         }
         for service in &services {
             self.replace(kb, service, Touch::Bindings);
@@ -446,6 +483,14 @@ impl Index {
             is_draining,
             families,
         } = BindingSummary::of(kb, service);
+        match kb
+            .services
+            .get(service)
+            .is_some_and(|it| it.awaits_dependencies)
+        {
+            true => self.awaiting.insert(service.clone()),
+            false => self.awaiting.remove(service),
+        };
         if is_draining {
             self.draining.insert(service.clone());
         } else {
@@ -457,6 +502,16 @@ impl Index {
         };
         if is_other {
             self.mark_dirty_callers(kb, service);
+            // With `links: all`, callers get its address without naming it.
+            if let Some(state) = kb
+                .applications
+                .get(&service.app())
+                .filter(|it| it.spec.services.len() <= MAX_ALL_LINKED)
+            {
+                for caller in state.spec.services.keys() {
+                    self.mark_dirty_orders(kb, &state.spec.name.service(caller));
+                }
+            }
         }
         let before = self.places.get(service);
         let moved = before.map_or(!places.is_empty(), |before| {
@@ -539,6 +594,19 @@ enum Families {
 
 impl BindingSummary {
     fn of(kb: &KnowledgeBase, service: &ServiceName) -> Self {
+        let mut bound = Self::of_own(kb, service);
+        for member in kb.members(service).map(|it| Self::of_own(kb, &it)) {
+            for place in member.places.into_keys() {
+                bound.places.entry(place).or_default();
+            }
+            if bound.families != Some(Families::Both) {
+                bound.families = member.families.or(bound.families);
+            }
+        }
+        bound
+    }
+
+    fn of_own(kb: &KnowledgeBase, service: &ServiceName) -> Self {
         let slots = kb.slots.range(service.slots());
         let bindings = slots.flat_map(|(_, bindings)| bindings.values());
         let mut bound = Self {
@@ -591,7 +659,7 @@ fn links(kb: &KnowledgeBase, name: &AppName) -> BTreeMap<ServiceName, BTreeSet<S
     let mut links: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let state = kb.applications.get(name);
     for link in state.into_iter().flat_map(|state| &state.spec.links) {
-        if link.to.namespace == name.namespace {
+        if link.to.namespace == name.namespace && link.implied != Some(Implied::Backend) {
             let called = links.entry(name.service(&link.from)).or_default();
             called.insert(link.to.clone());
         }

@@ -20,7 +20,7 @@ pub(crate) use self::{
 pub use self::{
     demand::Demands,
     inventory::Inventory,
-    load::{LinkLoad, Loads, Saturation, ServiceLoad},
+    load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
     readings::Readings,
     smoother::Smoother,
 };

@@ -32,6 +32,7 @@ pub use self::{
 };
 
 mod breaks;
+mod budget;
 mod demand;
 mod filter;
 mod footprint;
@@ -191,6 +192,11 @@ fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
             reasons.extend(view.breaks(&slot, cluster));
             view.latency(&slot, cluster, &mut reasons);
             reasons.extend(view.bandwidth(&slot, cluster));
+            reasons.extend(view.over_budget(&slot, cluster));
+            reasons.extend(
+                view.goal(&slot)
+                    .and_then(|it| view.far_from_users(it, cluster)),
+            );
             let reason = reasons.first()?;
             Some(format!("{slot} in {cluster} misses a goal: {reason}"))
         })

@@ -265,6 +265,12 @@ pub fn request_move(
             reasons: reasons.iter().map(ToString::to_string).collect(),
         });
     }
+    if let Err(Hold::Dependencies(reason)) = &way {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("cannot move now: {reason}"),
+        });
+    }
     if let Err(hold @ Hold::Unavailable { .. }) = way {
         return Err(Refusal::WrongEvent {
             slot: slot.clone(),

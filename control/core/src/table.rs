@@ -28,6 +28,7 @@ use crate::{
 };
 
 mod amend;
+mod groups;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -51,10 +52,16 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
     let with4 = here.without_ipv4.is_none();
     let index = kb.index();
     let callable = callable(kb, &index, cluster, index.on(cluster, node));
-    let services: Vec<Service> = callable
+    let mut services: Vec<Service> = callable
         .into_iter()
         .filter_map(|(name, access)| service(kb, &name, &access, with4))
         .collect();
+    for at in 0..services.len() {
+        if !services[at].members.is_empty() {
+            let members = groups::members(&services[at], || services.iter());
+            services[at].backends = groups::merge(members.map(|it| it.backends.clone()));
+        }
+    }
     Some(Table {
         revision: kb.revision(),
         mesh: Mesh {
@@ -140,6 +147,10 @@ fn callable<'a>(
             callers.namespaces.insert(namespace);
         }
     }
+    let members = callable.keys().flat_map(|it| index.members(it));
+    for member in members.cloned().collect::<Vec<_>>() {
+        callable.entry(member).or_default();
+    }
     callable
 }
 
@@ -165,7 +176,11 @@ fn service(
         addr4: vip.addr4.filter(|_| with4),
     };
     let vips = kb.vips(name).into_iter().chain(kb.pod_vips(name));
-    let mut backends = backends(kb, name, access);
+    let mut backends = match goal.backends.is_empty() {
+        true => backends(kb, name, access),
+        // `project` fills them in.
+        false => Vec::new(),
+    };
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
     }
@@ -175,6 +190,12 @@ fn service(
         ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
         vips: vips.map(vip).collect(),
         backends,
+        any_port: goal.any_port,
+        members: goal
+            .backends
+            .iter()
+            .map(|it| name.app().service(it).to_string())
+            .collect(),
         callers: Some(Callers {
             services: access.services.iter().map(ToString::to_string).collect(),
             namespaces: access.namespaces.iter().map(ToString::to_string).collect(),

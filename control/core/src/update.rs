@@ -111,7 +111,7 @@ pub struct FailedUpdates {
 
 impl KnowledgeBase {
     /// The bindings that run a service's current version in reachable clusters.
-    fn current_bindings<'a>(
+    pub(crate) fn current_bindings<'a>(
         &'a self,
         name: &ServiceName,
     ) -> impl Iterator<Item = &'a Binding> + use<'a> {

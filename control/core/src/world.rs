@@ -415,8 +415,8 @@ impl World {
         }
         let refusals = |view: View<'_>| {
             let mut refusals = view.refusals(slot, cluster, Reservation::New);
-            // Only the planner keeps bandwidth.
-            refusals.retain(|it| !matches!(it, Unfit::Bandwidth { .. }));
+            // Only the planner keeps bandwidth and budgets.
+            refusals.retain(|it| !matches!(it, Unfit::Bandwidth { .. } | Unfit::Budget { .. }));
             refusals
         };
         let whole = refusals(View::new(&self.kb, self.now_ms));

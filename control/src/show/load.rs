@@ -21,6 +21,9 @@ impl Rows for Link {
 
     fn row(&self) -> Vec<String> {
         let declared = self.declared.as_ref().map(|it| {
+            if self.implied {
+                return "implied".to_owned();
+            }
             let bandwidth = it.bandwidth_bps.map(|bps| format!(", {}", bandwidth(bps)));
             format!("{} calls/s{}", it.calls_s, bandwidth.unwrap_or_default())
         });

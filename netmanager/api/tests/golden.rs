@@ -134,6 +134,8 @@ fn the_table_is_written_as_before() {
                 backend(1, BackendState::Draining),
                 backend(2, BackendState::Probing),
             ],
+            any_port: false,
+            members: Vec::new(),
             callers: None,
         }],
     };

@@ -69,6 +69,8 @@ mod tests {
                 ports: Vec::new(),
                 vips: Vec::new(),
                 backends,
+                any_port: false,
+                members: Vec::new(),
                 callers: None,
             }],
         })

@@ -87,6 +87,8 @@ fn table(backends: Vec<table::Backend>) -> Table {
                 addr4: Some(Ipv4Addr::new(10, 24, 0, 5)),
             }],
             backends,
+            any_port: false,
+            members: Vec::new(),
             callers: None,
         }],
     }

@@ -60,6 +60,8 @@ pub fn service(number: u32, backends: Vec<Backend>) -> Service {
         ],
         vips: policies.chain(instances).collect(),
         backends,
+        any_port: false,
+        members: Vec::new(),
         callers: None,
     }
 }

@@ -82,6 +82,8 @@ pub(crate) fn table_of(number: u32, index: u64, backends: Vec<Backend>) -> Table
                 vip(Policy::Instance, Some(1)),
             ],
             backends,
+            any_port: false,
+            members: Vec::new(),
             callers: None,
         }],
     }

@@ -96,6 +96,8 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             ports: Vec::new(),
             vips: Vec::new(),
             backends: Vec::new(),
+            any_port: false,
+            members: Vec::new(),
             callers: None,
         }],
     };

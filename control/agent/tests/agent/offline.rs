@@ -38,6 +38,8 @@ async fn a_host_that_reboots_without_leads_reaches_its_own_instance() {
         ports: Vec::new(),
         vips: Vec::new(),
         backends: Vec::new(),
+        any_port: false,
+        members: Vec::new(),
         callers: None,
     });
     let last = BTreeMap::from([("n1".to_owned(), last)]);

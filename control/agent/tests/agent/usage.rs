@@ -33,6 +33,8 @@ async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
         ports: Vec::new(),
         vips: Vec::new(),
         backends: Vec::new(),
+        any_port: false,
+        members: Vec::new(),
         callers: None,
     });
     let tables = BTreeMap::from([("n1".to_owned(), linked)]);

@@ -18,7 +18,7 @@ use std::{
 use super::HostLine;
 use crate::{
     base::{KnowledgeBase, Vip},
-    goal::PolicyName,
+    goal::{Application, PolicyName},
     name::{Name, ServiceName},
 };
 
@@ -55,16 +55,33 @@ impl Callees {
             .get(cluster)
             .is_none_or(|it| it.without_ipv4.is_none());
         let policies = link_policies(kb, caller);
+        let own = kb.applications.get(&caller.app()).map(|it| &it.spec);
         for callee in callees {
             let short = short(caller, callee);
             let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
             let (vips, named) = (kb.vips(callee), policies.get(callee));
             let plain = vips.iter().position(|vip| Some(&vip.policy) == named);
             for (i, vip) in vips.iter().enumerate() {
-                told.name(callee, &short, (vip, by4), i == plain.unwrap_or(0));
+                let (is_plain, first) = (i == plain.unwrap_or(0), told.hosts.len());
+                told.name(callee, &short, (vip, by4), is_plain);
+                if let Some(spec) = own.filter(|it| callee.is_of(&it.name)) {
+                    let replica = vip.instance.filter(|_| spec.domain.is_some());
+                    let replica = replica.map(|it| format!("{short}-{it}."));
+                    for prefix in is_plain.then(String::new).into_iter().chain(replica) {
+                        told.add_names(first, further_names(spec, &callee.service, &prefix));
+                    }
+                }
             }
         }
         told
+    }
+
+    /// Gives the lines from `first` on those of `names` that are free.
+    fn add_names(&mut self, first: usize, mut names: Vec<String>) {
+        names.retain(|name| self.names.insert(name.clone()));
+        for line in &mut self.hosts[first..] {
+            line.names.extend_from_slice(&names);
+        }
     }
 
     /// Names an address. `by4` is true if some backend serves its IPv4 half.
@@ -124,6 +141,28 @@ impl Callees {
             None => self.env.remove(&format!("{key}4")),
         };
     }
+}
+
+/// A service's name and aliases after `prefix`: alone, and below each beginning of the application's domain.
+fn further_names(spec: &Application, service: &Name, prefix: &str) -> Vec<String> {
+    let aliases = spec
+        .services
+        .get(service)
+        .into_iter()
+        .flat_map(|it| &it.aliases);
+    let mut names = Vec::new();
+    for stem in [service.as_str()]
+        .into_iter()
+        .chain(aliases.map(String::as_str))
+    {
+        let mut name = format!("{prefix}{stem}");
+        for label in spec.domain.iter().flat_map(|it| it.split('.')) {
+            names.push(name.clone());
+            name = format!("{name}.{label}");
+        }
+        names.push(name);
+    }
+    names
 }
 
 /// The policies that the caller's links name, by callee. They are not in the template, so a change restarts nothing.

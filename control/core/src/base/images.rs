@@ -139,6 +139,9 @@ impl KnowledgeBase {
     /// Log time from which the deadline of a binding's phase counts: the start of the phase, put off by pulls since.
     #[must_use]
     pub fn phase_clock_ms(&self, binding: &Binding, now_ms: u64) -> u64 {
+        if binding.is_withheld {
+            return now_ms;
+        }
         let before_ms = binding.pull.as_ref().map_or(0, |it| it.before_phase_ms);
         let pulled_ms = self.pulled_ms(binding, now_ms).saturating_sub(before_ms);
         binding.phase_since_ms.saturating_add(pulled_ms)

@@ -249,6 +249,7 @@ impl KnowledgeBase {
             self.stop_binding(slot, epoch);
         }
         let binding = Binding {
+            is_withheld: false,
             cluster: cluster.clone(),
             session,
             generation,

@@ -231,6 +231,7 @@ impl KnowledgeBase {
             }
         }
         Ok(Service {
+            awaits_dependencies: self.must_await(name, goal, &template),
             restarts: template.restarts,
             number6,
             number4,
@@ -425,6 +426,16 @@ impl KnowledgeBase {
         }
     }
 
+    /// The `backends` of a service.
+    pub fn members<'a>(
+        &'a self,
+        group: &ServiceName,
+    ) -> impl Iterator<Item = ServiceName> + use<'a> {
+        let (app, goal) = (group.app(), self.goal(group).into_iter());
+        goal.flat_map(|it| &it.backends)
+            .map(move |it| app.service(it))
+    }
+
     /// The VIPs of a service, by policy and instance; none when there is no such service.
     #[must_use]
     pub fn vips(&self, name: &ServiceName) -> Vec<Vip> {
@@ -493,6 +504,7 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
     for volume in &mut runtime.volumes {
         volume.shared.take_if(|shared| *shared);
     }
+    let links = || spec.links.iter().filter(|link| link.from == name.service);
     Template {
         image: goal.image.clone(),
         command: goal.command.clone(),
@@ -500,12 +512,11 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
         ports: goal.ports.clone(),
         requests: goal.requests,
         writers: goal.writers,
-        calls: spec
-            .links
-            .iter()
-            .filter(|link| link.from == name.service)
+        calls: links()
+            .filter(|link| link.implied.is_none())
             .map(|link| link.to.clone())
             .collect(),
+        calls_all: links().any(|link| link.implied == Some(goal::Implied::All)),
         one_per_node: goal.spread == Some(goal::Spread::Node),
         runtime,
         restarts: 0,

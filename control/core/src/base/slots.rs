@@ -16,7 +16,7 @@ use crate::{
     index::{ObjectKey, Touch},
     migration::{self, Action, Event, EventTime, Migration, State},
     name::{Atom, Name, Slot},
-    placement::{Load, Reservation, View},
+    placement::{Load, Reservation, Unfit, View},
     publish::{self, Obstacle},
     report::{InstanceId, Phase},
 };
@@ -550,7 +550,9 @@ impl KnowledgeBase {
     ) -> Result<(), Refusal> {
         let planned = self.moves.remove(slot);
         let view = View::around(self, self.log_time_ms, slot, cluster);
-        let reasons = view.refusals(slot, cluster, held);
+        let mut reasons = view.refusals(slot, cluster, held);
+        // This view lacks the application's other slots.
+        reasons.retain(|it| !matches!(it, Unfit::Budget { .. }));
         if reasons.is_empty() {
             return Ok(());
         }
@@ -572,7 +574,9 @@ impl KnowledgeBase {
         ) else {
             return;
         };
+        let wait = self.dependency_wait(&slot.service);
         let binding = Binding {
+            is_withheld: wait.is_some(),
             cluster: cluster.clone(),
             session: to.session,
             generation: app.generation,
@@ -581,7 +585,7 @@ impl KnowledgeBase {
             since_ms: self.log_time_ms,
             phase: Phase::Starting,
             phase_since_ms: self.log_time_ms,
-            reason: Atom::default(),
+            reason: wait.as_deref().map_or_else(Atom::default, Atom::from),
             node: Atom::default(),
             endpoint: None,
             digest: Atom::default(),

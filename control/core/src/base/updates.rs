@@ -9,7 +9,7 @@ use super::{AppState, Binding, BindingState, KnowledgeBase, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
     feature::Feature,
-    goal::{Application, Spread, Writers},
+    goal::{Application, Implied, Spread, Writers},
     index::ObjectKey,
     migration::{Migration, UPDATE_UNDONE},
     name::{AppName, ServiceName, Slot},
@@ -342,8 +342,15 @@ impl KnowledgeBase {
 fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Application {
     let mut spec = state.written().clone();
     let template = (*version.template).clone();
-    spec.links
-        .retain(|link| link.from != name.service || template.calls.contains(&link.to));
+    spec.links.retain(|link| {
+        let was_written = template.calls.contains(&link.to);
+        link.from != name.service
+            || match link.implied {
+                None => was_written,
+                Some(Implied::All) => template.calls_all && !was_written,
+                Some(Implied::Backend) => false,
+            }
+    });
     for link in &version.links {
         let exists = !link.to.is_of(&spec.name) || spec.services.contains_key(&link.to.service);
         let mut known = spec.links.iter();
@@ -352,6 +359,10 @@ fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Appl
         }
     }
     if let Some(goal) = spec.services.get_mut(&name.service) {
+        // A version with a program may be from before the service had backends.
+        if template.image.is_some() || !template.command.is_empty() {
+            goal.backends.clear();
+        }
         goal.published = goal.published_at(version);
         goal.image = template.image;
         goal.command = template.command;

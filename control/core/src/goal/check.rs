@@ -28,10 +28,12 @@ use crate::{
 mod autoscale;
 mod calls;
 mod container;
+mod graph;
 pub(super) mod image;
 mod placement;
 mod pod_template;
 mod policy;
+mod probe;
 mod process;
 mod publish;
 mod runtime;
@@ -137,15 +139,19 @@ impl Check {
             .filter_map(|(i, grant)| self.grant(&format!("spec.grants[{i}]"), grant, &declared))
             .collect();
         let (priority, partition) = (self.priority(spec), self.partition(spec));
-        Some(Application {
+        let mut application = Application {
+            domain: None,
+            budget: self.budget(spec),
             priority,
             partition,
             name: app,
             services,
             links,
-            weights: weights?,
+            weights: weights.unwrap_or_default(),
             grants,
-        })
+        };
+        self.graph(spec, &mut application, &declared);
+        Some(application)
     }
 
     fn services(&mut self, spec: &SpecDoc) -> BTreeMap<Name, Service> {
@@ -179,7 +185,11 @@ impl Check {
 
     fn service(&mut self, path: &str, document: &ServiceDoc) -> Option<Service> {
         let line = document.name.referenced.line();
-        if document.image.is_none() && document.command.is_empty() && document.entrypoint.is_none()
+        let is_group = !document.backends.is_empty();
+        if !is_group
+            && document.image.is_none()
+            && document.command.is_empty()
+            && document.entrypoint.is_none()
         {
             self.error(
                 path,
@@ -195,7 +205,7 @@ impl Check {
                 number,
                 0..=i64::from(MAX_REPLICAS),
             ),
-            None => Some(autoscale.map_or(1, |it| it.min)),
+            None => Some(autoscale.map_or(u32::from(!is_group), |it| it.min)),
         };
         let writers = match &document.writers {
             Some(text) => self.word(
@@ -250,6 +260,8 @@ impl Check {
             spread,
             published,
             autoscale,
+            any_port: document.any_port,
+            ..Service::default()
         };
         self.autoscale_fits(path, document, &service);
         Some(service)
@@ -437,8 +449,14 @@ impl Check {
             let path = format!("{path}.ingress[{i}]");
             let cluster = self.parse(&format!("{path}.cluster"), &entry.cluster);
             let rate = self.whole(&format!("{path}.rate"), &entry.rate, 0..=1_000_000_000);
+            let limit = entry.max_latency.as_ref();
+            let max_latency = limit.and_then(|it| self.parse(&format!("{path}.maxLatency"), it));
             if let (Some(cluster), Some(rate)) = (cluster, rate) {
-                entries.push(Ingress { cluster, rate });
+                entries.push(Ingress {
+                    cluster,
+                    rate,
+                    max_latency,
+                });
             }
         }
         entries

@@ -10,8 +10,9 @@ use serde_saphyr::Spanned;
 
 pub(super) use self::{
     autoscale::AutoscaleDoc,
+    graph::LinksDoc,
     lists::{SecretName, Words},
-    runtime::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, VolumeDoc},
+    runtime::{FileDoc, HeaderDoc, LimitsDoc, ProbeDoc, SecretDoc, VolumeDoc},
     variables::{Value, Variable, Variables},
 };
 
@@ -21,6 +22,7 @@ use super::{
 };
 
 mod autoscale;
+mod graph;
 mod lists;
 mod publish;
 mod runtime;
@@ -95,9 +97,9 @@ const LABEL: &str = "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$";
 pub(super) struct SpecDoc {
     /// Its services.
     pub(super) services: Vec<ServiceDoc>,
-    /// Calls between services; a link also permits the call.
+    /// Calls between services; a link also permits the call. `all` links every pair of its services.
     #[serde(default)]
-    pub(super) links: Vec<LinkDoc>,
+    pub(super) links: LinksDoc,
     /// Weights of the placement goals; equal when it is left out.
     #[serde(default)]
     pub(super) weights: Option<WeightsDoc>,
@@ -112,6 +114,27 @@ pub(super) struct SpecDoc {
     #[serde(default)]
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub(super) partition: Option<Spanned<BTreeMap<String, String>>>,
+    /// Its services' names also resolve below this domain and its beginnings, as in Kubernetes: `shop.svc.cluster.local`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) domain: Option<Text>,
+    /// Limits for all its instances together.
+    #[serde(default)]
+    pub(super) budget: Option<BudgetDoc>,
+}
+
+/// Limits on the draw of the CPU that an application requests.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BudgetDoc {
+    /// Power, W.
+    #[serde(default)]
+    #[schemars(with = "Option<u32>")]
+    pub(super) watts: Option<Whole>,
+    /// Grams of CO2e per hour.
+    #[serde(default)]
+    #[schemars(with = "Option<u32>")]
+    pub(super) carbon: Option<Whole>,
 }
 
 /// One service.
@@ -154,6 +177,21 @@ pub(super) struct ServiceDoc {
     /// The ports that its addresses answer.
     #[serde(default)]
     pub(super) ports: Vec<PortDoc>,
+    /// Undeclared TCP and UDP ports of its addresses lead to the same port of an instance.
+    #[serde(default)]
+    pub(super) any_port: bool,
+    /// Further host names, for callers in the application.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub(super) aliases: Vec<Text>,
+    /// The services whose instances its addresses lead to; it then has none of its own.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub(super) backends: Vec<Text>,
+    /// The services that each of its versions waits for.
+    #[serde(default)]
+    #[schemars(with = "Vec<graph::Dependency>")]
+    pub(super) depends_on: Vec<Spanned<graph::Dependency>>,
     /// The number of instances; 1 when it is left out. With `autoscale`, the number at the start.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 0, "maximum" = super::MAX_REPLICAS))]
@@ -298,6 +336,9 @@ pub(super) struct PortDoc {
     #[serde(default)]
     #[schemars(with = "Option<publish::Publish>")]
     pub(super) publish: Option<Spanned<publish::Publish>>,
+    /// `false`: an instance without a readiness probe is ready even if it does not listen here.
+    #[serde(default)]
+    pub(super) readiness: Option<bool>,
 }
 
 /// Resources that one instance needs.
@@ -359,7 +400,7 @@ pub(super) struct VipDoc {
 
 /// Calls of users from outside the application.
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct IngressDoc {
     /// The cluster in which they enter.
     #[schemars(with = "String")]
@@ -367,6 +408,10 @@ pub(super) struct IngressDoc {
     /// Calls per second.
     #[schemars(with = "u32")]
     pub(super) rate: Whole,
+    /// The longest round trip from there to any replica: `20ms`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) max_latency: Option<Text>,
 }
 
 /// One service calls another.

@@ -76,6 +76,12 @@ pub struct Runtime {
     /// Only Kubernetes clusters run a service that has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
+    /// The target ports that an instance without a readiness probe need not listen on.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unprobed_ports: BTreeSet<u16>,
+    /// Whether an instance may use more memory than it requests, without any limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncapped_memory: bool,
 }
 
 /// A part of a Kubernetes pod template, which the agent merges into its own. JSON text with sorted keys.
@@ -150,6 +156,20 @@ impl Runtime {
         arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
     }
 
+    /// The first field that is set of [`Feature::Supervision`](crate::feature::Feature::Supervision), likewise.
+    #[must_use]
+    pub fn supervision_field(&self) -> Option<&'static str> {
+        let mut probes = self.readiness.iter().chain(&self.liveness);
+        let probe = probes.find_map(|probe| match &probe.check {
+            ProbeCheck::Grpc { .. } => Some("grpc"),
+            ProbeCheck::Http { headers, .. } if !headers.is_empty() => Some("httpHeaders"),
+            _ => None,
+        });
+        probe
+            .or((!self.unprobed_ports.is_empty()).then_some("ports[].readiness"))
+            .or(self.uncapped_memory.then_some("limits.memory: none"))
+    }
+
     /// True if a field is set that only Kubernetes reads.
     pub(super) fn has_kubernetes_field(&self) -> bool {
         let describes_claim = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
@@ -211,6 +231,9 @@ pub enum ProbeCheck {
         path: String,
         /// The instance's port.
         port: u16,
+        /// Names and values, valid in an HTTP request. A name may come twice.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        headers: Vec<(String, String)>,
     },
     /// A TCP connection that is accepted.
     Tcp {
@@ -221,6 +244,13 @@ pub enum ProbeCheck {
     Exec {
         /// Program and arguments.
         command: Vec<String>,
+    },
+    /// `grpc.health.v1.Health/Check` answers `SERVING`, without TLS.
+    Grpc {
+        /// The instance's port.
+        port: u16,
+        /// Empty means the server as a whole.
+        service: String,
     },
 }
 

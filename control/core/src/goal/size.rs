@@ -21,6 +21,10 @@ pub const MAX_DEPTH: usize = 64;
 pub const MAX_DOCUMENTS: usize = 1_024;
 pub const MAX_SERVICES: usize = 2_000;
 pub const MAX_LINKS: usize = 20_000;
+/// Services of an application with `links: all`, which links each pair.
+pub const MAX_ALL_LINKED: usize = 100;
+pub const MAX_ALIASES: usize = 32;
+pub const MAX_BACKENDS: usize = 16;
 /// Replicas of all services together. The state machine checks it for `weft scale`, so another value needs a feature.
 pub const MAX_SLOTS: usize = 10_000;
 /// The most slots that one service may have.
@@ -83,12 +87,19 @@ impl Application {
 /// Refuses documents that together have too many services, links or slots, at the first one too many.
 pub(super) fn check(documents: &[Document]) -> Result<(), GoalError> {
     let services = || documents.iter().flat_map(|it| &it.spec.services);
-    let links = documents.iter().flat_map(|it| &it.spec.links);
+    let links = documents.iter().flat_map(|it| it.spec.links.written());
     let line = |service: &ServiceDoc| service.name.referenced.line();
     let each_service = services().map(|service| (1, line(service)));
     within("spec.services", "services", MAX_SERVICES, each_service)?;
-    let each_link = links.map(|link| (1, link.from.referenced.line()));
-    within("spec.links", "links", MAX_LINKS, each_link)?;
+    let each_link = links.map(|(_, link)| (1, link.from.referenced.line()));
+    let pairs = documents
+        .iter()
+        .filter(|it| it.spec.links.has_all())
+        .map(|it| {
+            let services = it.spec.services.len().min(MAX_ALL_LINKED);
+            (services * services, it.metadata.name.referenced.line())
+        });
+    within("spec.links", "links", MAX_LINKS, each_link.chain(pairs))?;
     let replicas = services().map(|service| (slots(service), line(service)));
     within("spec.services", "replicas", MAX_SLOTS, replicas)
 }

@@ -98,6 +98,23 @@ impl Index {
 
     /// The nodes whose tables hold `service`.
     pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
+        let mut nodes = self.calling(kb, service);
+        for group in self.members.callers_of(service) {
+            nodes.extend(self.calling(kb, group));
+        }
+        nodes
+    }
+
+    pub(crate) fn members(&self, group: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.members.called_by(group)
+    }
+
+    pub(crate) fn awaiting(&self) -> impl Iterator<Item = &ServiceName> {
+        self.awaiting.iter()
+    }
+
+    /// The nodes from which `service` may be called.
+    fn calling(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
         let callers = self.linked_to(kb, service);
         let mut nodes: BTreeSet<NodeKey> = callers
             .flat_map(|caller| self.nodes_with(caller))

@@ -11,6 +11,7 @@ use crate::{
     goal::{self, Grantee, Link},
     name::{AppName, Name, ServiceName},
     report::{ClusterFacts, Phase},
+    usage::Rate,
 };
 
 /// An instance's CPU use counts once it has been ready this long, so that no reading includes its start.
@@ -179,12 +180,36 @@ impl Inventory {
             .any(|to| matches!(to, Grantee::Namespace(it) if it == namespace))
     }
 
+    /// The share of a group's traffic that each of its `backends` gets, by their replicas.
+    pub(super) fn shares(&self, group: &ServiceName, rate: Rate) -> Vec<(ServiceName, Rate)> {
+        let replicas = |it: &ServiceName| self.goal(it).map_or(0, |it| u64::from(it.replicas));
+        let all: u64 = self.members(group).map(|it| replicas(&it)).sum();
+        let share = |member: ServiceName| {
+            let part = |whole: u64| whole.saturating_mul(replicas(&member)) / all.max(1);
+            let rate = Rate {
+                milli_calls_s: part(rate.milli_calls_s),
+                bytes_s: part(rate.bytes_s),
+            };
+            (member, rate)
+        };
+        self.members(group).map(share).collect()
+    }
+
+    pub(super) fn members(&self, group: &ServiceName) -> impl Iterator<Item = ServiceName> {
+        let members = self.goal(group).into_iter().flat_map(|it| &it.backends);
+        members.map(|it| group.app().service(it))
+    }
+
     /// The clusters from which a published port or a grant leads to a service.
     pub(super) fn entrances(&self, service: &ServiceName) -> BTreeSet<Name> {
         let mut clusters = BTreeSet::new();
         for port in self.goal(service).into_iter().flat_map(|it| &it.published) {
             match port.clusters.is_empty() {
-                true => clusters.extend(self.clusters_of(service).cloned()),
+                true => {
+                    for serving in self.members(service).chain([service.clone()]) {
+                        clusters.extend(self.clusters_of(&serving).cloned());
+                    }
+                }
                 false => clusters.extend(port.clusters.iter().cloned()),
             }
         }

@@ -1,6 +1,9 @@
 //! The present load of services and links, as users see it.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,6 +29,15 @@ pub struct Loads {
     pub services: BTreeMap<ServiceName, ServiceLoad>,
     /// By caller and callee.
     pub links: BTreeMap<ServiceName, BTreeMap<ServiceName, LinkLoad>>,
+    pub callers: BTreeMap<ServiceName, CallHistory>,
+}
+
+/// A service's calls since this leader began to measure.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallHistory {
+    /// The intervals in which all of its instances were counted.
+    pub intervals: u32,
+    pub called: BTreeSet<ServiceName>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +115,7 @@ impl Loads {
         let mut loads = Self {
             services: services.collect(),
             links: BTreeMap::new(),
+            callers: self.next_callers(readings),
         };
         for (from, link) in inventory.links() {
             let Some(reading) = readings.complete_link(&from, &link.to) else {
@@ -122,6 +135,21 @@ impl Loads {
             links.insert(link.to.clone(), LinkLoad { rate, policy });
         }
         loads
+    }
+
+    fn next_callers(&self, readings: &Readings) -> BTreeMap<ServiceName, CallHistory> {
+        let histories = readings.links.iter().map(|(from, links)| {
+            let mut history = self.callers.get(from).cloned().unwrap_or_default();
+            let is_counted = links
+                .keys()
+                .any(|to| readings.complete_link(from, to).is_some());
+            history.intervals = history.intervals.saturating_add(is_counted.into());
+            history.called.retain(|to| links.contains_key(to));
+            let called = links.iter().filter(|(_, it)| it.is_called);
+            history.called.extend(called.map(|(to, _)| to.clone()));
+            (from.clone(), history)
+        });
+        histories.collect()
     }
 
     #[must_use]

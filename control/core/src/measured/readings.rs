@@ -28,6 +28,8 @@ pub(super) struct LinkReading {
     pub(super) by_policy: BTreeMap<PolicyName, Rate>,
     /// The clusters with an instance of the caller.
     pub(super) clusters: BTreeSet<Name>,
+    /// Whether any of the traffic went to the callee's own VIPs, and not to those of a group.
+    pub(super) is_called: bool,
 }
 
 impl LinkReading {
@@ -53,6 +55,7 @@ impl Readings {
             if to.namespace == *namespace || inventory.is_granted(to, namespace) {
                 let reading = LinkReading {
                     by_policy: BTreeMap::new(),
+                    is_called: false,
                     clusters: inventory.clusters_of(&from).cloned().collect(),
                 };
                 let links = readings.links.entry(from).or_default();
@@ -66,8 +69,10 @@ impl Readings {
             ready.extend(instances.map(|it| (it.epoch, &it.cluster)));
             let entrances = inventory.entrances(&service);
             if !entrances.is_empty() {
-                let idle = entrances.into_iter().map(|it| (it, Rate::default()));
-                readings.entering.insert(service, idle.collect());
+                for reached in inventory.members(&service).chain([service.clone()]) {
+                    let idle = entrances.iter().map(|it| (it.clone(), Rate::default()));
+                    readings.entering.entry(reached).or_default().extend(idle);
+                }
             }
         }
         for (cluster, usage) in reports {
@@ -92,23 +97,34 @@ impl Readings {
             match links.and_then(|links| links.get_mut(&row.to)) {
                 Some(link) if link.clusters.contains(cluster) => {
                     *link.by_policy.entry(row.policy).or_default() += row.rate;
+                    link.is_called = true;
+                    for (member, rate) in inventory.shares(&row.to, row.rate) {
+                        let links = self.links.get_mut(&row.from);
+                        if let Some(link) = links.and_then(|it| it.get_mut(&member)) {
+                            *link.by_policy.entry(row.policy).or_default() += rate;
+                        }
+                    }
                 }
                 // An instance of a granted namespace needs no link.
                 None if inventory.is_granted(&row.to, &row.from.namespace) => {
-                    self.enter(&row.to, cluster, row.rate);
+                    self.enter(inventory, &row.to, cluster, row.rate);
                 }
                 _ => {}
             }
         }
         for row in &usage.entering {
-            self.enter(&row.service, cluster, row.rate);
+            self.enter(inventory, &row.service, cluster, row.rate);
         }
     }
 
-    fn enter(&mut self, service: &ServiceName, cluster: &Name, rate: Rate) {
+    fn enter(&mut self, inventory: &Inventory, service: &ServiceName, cluster: &Name, rate: Rate) {
         let entrances = self.entering.get_mut(service);
         if let Some(total) = entrances.and_then(|it| it.get_mut(cluster)) {
             *total += rate;
+            for (member, rate) in inventory.shares(service, rate) {
+                let entrances = self.entering.entry(member).or_default();
+                *entrances.entry(cluster.clone()).or_default() += rate;
+            }
         }
     }
 

@@ -202,3 +202,35 @@ fn noise_on_two_policies_changes_no_measurement() {
         }
     });
 }
+
+#[test]
+fn calls_to_one_name_load_its_backends_and_are_remembered() {
+    let mut world = plain_shop();
+    let goal = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: shop }\nspec:\n  links: all\n  services:
+    - { name: client, command: [x], constraints: { tier: [edge] } }
+    - { name: web, backends: [v1, v2] }
+    - { name: v1, command: [x] }
+    - { name: v2, command: [x], replicas: 2 }";
+    world.apply(goal).unwrap();
+    world.settle();
+    let (inventory, client) = (inventory(&world), of_shop("client"));
+    let loads = Reports::idle()
+        .link("edge", ("client", "web"), BALANCED, 30)
+        .loads(&inventory);
+    let rates = ["v1", "v2"].map(|it| loads.link(&client, &of_shop(it)).unwrap().rate);
+    assert_eq!(rates, [calls(10), calls(20)]);
+    let idle = Reports::idle();
+    let later = loads.next(
+        &inventory,
+        &idle.read(&inventory),
+        &idle.demands(&inventory),
+    );
+    let called = [of_shop("web")].into();
+    assert_eq!(
+        later.callers[&client],
+        CallHistory {
+            intervals: 2,
+            called
+        }
+    );
+}

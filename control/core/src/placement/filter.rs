@@ -144,6 +144,20 @@ pub enum Unfit {
         free: Bandwidth,
         of: Bandwidth,
     },
+    #[error("latency: ingress from {cluster} needs {need}, RTT is {}", rtt.map_or_else(|| "not measured yet".to_owned(), |it| it.to_string()))]
+    Ingress {
+        cluster: Name,
+        need: Latency,
+        rtt: Option<Latency>,
+    },
+    #[error(
+        "budget: needs {needs}, {free} free of {of} (raise spec.budget, or lower requests.cpu)"
+    )]
+    Budget {
+        needs: String,
+        free: String,
+        of: u32,
+    },
 }
 
 fn tier_name(tier: Tier) -> &'static str {
@@ -203,6 +217,7 @@ impl View<'_> {
         reasons.extend(self.stranded_users(slot, name));
         self.latency(slot, name, &mut reasons);
         reasons.extend(self.bandwidth(slot, name));
+        reasons.extend(self.over_budget(slot, name));
         reasons
     }
 
@@ -281,6 +296,7 @@ impl View<'_> {
         let Some(site) = self.site(name) else {
             return;
         };
+        reasons.extend(self.far_from_users(goal, name));
         let want = &goal.constraints;
         if !want.clusters.is_empty() && !want.clusters.contains(name) {
             let names = listed(want.clusters.iter().map(Name::as_str));

@@ -151,6 +151,7 @@ impl<'p> Layout<'p> {
             && self.is_near(slot, cluster)
             && self.is_connected(slot, cluster)
             && self.has_bandwidth(slot.service, cluster)
+            && self.is_within_budget(slot, cluster)
     }
 
     /// True if no break keeps the slot out of the cluster, as far as the other ends of its links are placed.

@@ -49,6 +49,7 @@ pub(super) struct Problem<'v> {
     pub(super) services: Vec<Service<'v>>,
     pub(super) links: Vec<Link>,
     pub(super) rates: Rates,
+    pub(super) budget: Option<goal::Budget>,
 }
 
 /// A service with what its slots have in common.
@@ -197,10 +198,12 @@ impl<'v> Problem<'v> {
             services: Vec::new(),
             links: Vec::new(),
             rates: Rates::default(),
+            budget: None,
         };
         let Some(state) = view.kb.applications.get(app) else {
             return problem;
         };
+        problem.budget = state.spec.budget;
         problem.rates = Rates::of(&state.spec.weights);
         for (name, goal) in &state.spec.services {
             let service = problem.own(app.service(name), goal);

@@ -8,7 +8,7 @@ use super::{Unfit, View, demand::measurement};
 use crate::{
     base::KnowledgeBase,
     feature::Feature,
-    goal::{Latency, Link, PolicyName},
+    goal::{Latency, Link, PolicyName, Service},
     measured::AppMeasurements,
     name::{Name, ServiceName, Slot},
 };
@@ -112,6 +112,21 @@ impl View<'_> {
             reasons.extend(paths.filter_map(|path| self.too_long(link, need, path)));
         }
         reasons.dedup();
+    }
+
+    /// The first limit of a service's `ingress` that a replica in `name` would miss.
+    pub(super) fn far_from_users(&self, goal: &Service, name: &Name) -> Option<Unfit> {
+        goal.ingress.iter().find_map(|users| {
+            let need = users
+                .max_latency
+                .filter(|_| self.is_there(&users.cluster))?;
+            let rtt = self.rtt_us(&users.cluster, name).map(Latency::us);
+            rtt.is_none_or(|rtt| rtt > need).then(|| Unfit::Ingress {
+                cluster: users.cluster.clone(),
+                need,
+                rtt,
+            })
+        })
     }
 
     /// Whether the links with a limit are short enough for a slot in a cluster.

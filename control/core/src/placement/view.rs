@@ -144,6 +144,13 @@ impl<'a> View<'a> {
             near.extend(is.placed.values().flat_map(BTreeMap::values).cloned());
             near.insert(cluster.clone());
         }
+        let ingress = kb
+            .goal(&slot.service)
+            .into_iter()
+            .flat_map(|it| &it.ingress);
+        for users in ingress.filter(|it| it.max_latency.is_some()) {
+            near.extend([users.cluster.clone(), cluster.clone()]);
+        }
         is.grounds = Arc::new(Grounds::around(kb, now_ms, slot, (cluster, &near)));
         if is.has_breaks() {
             let calls = Call::around(kb, &slot.service);

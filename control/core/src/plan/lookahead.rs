@@ -92,7 +92,12 @@ impl Lookahead {
                 continue;
             };
             let reasons = view.refusals(slot, &live.cluster, Reservation::Already);
-            let is_broken = |it: &&Unfit| !matches!(it, Unfit::Drained | Unfit::Unmeasured { .. });
+            let is_broken = |it: &&Unfit| {
+                !matches!(
+                    it,
+                    Unfit::Drained | Unfit::Unmeasured { .. } | Unfit::Ingress { rtt: None, .. }
+                )
+            };
             let reasons: Vec<_> = reasons
                 .iter()
                 .filter(is_broken)

@@ -12,6 +12,7 @@ mod calm;
 mod data;
 mod drains;
 mod footprint;
+mod graph;
 mod hosts;
 mod images;
 mod jobs;

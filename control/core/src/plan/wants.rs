@@ -220,7 +220,7 @@ fn is_goal_newer(state: &AppState, binding: &Binding) -> bool {
     binding.since_ms < state.changed_ms || binding.generation < state.generation
 }
 
-/// The services of an application that a latency limit, or bandwidth on limited uplinks, joins with others of it.
+/// The services of an application that a latency limit, a budget, or bandwidth on limited uplinks joins with others of it.
 fn joined<'a>(kb: &KnowledgeBase, spec: &'a Application) -> BTreeSet<&'a Name> {
     let has_uplinks = LazyCell::new(|| placement::has_uplinks(kb));
     let links = spec.links.iter();
@@ -228,6 +228,7 @@ fn joined<'a>(kb: &KnowledgeBase, spec: &'a Application) -> BTreeSet<&'a Name> {
         links.filter(|link| link.max_latency.is_some() || link.bandwidth.is_some() && *has_uplinks);
     links
         .flat_map(|link| [&link.from, &link.to.service])
+        .chain(spec.budget.iter().flat_map(|_| spec.services.keys()))
         .collect()
 }
 
@@ -236,6 +237,15 @@ fn broken(
     slot: &Slot,
     binding: &Binding,
 ) -> Option<RebindScope> {
+    // It never started, and a newer version has taken its place or its cluster is to be empty.
+    let must_leave = || is_drained(kb, binding) && !kb.is_tied(slot, &binding.cluster);
+    if binding.is_withheld
+        && (!kb.is_current(&slot.service, binding)
+            || kb.dependency_wait(&slot.service).is_none()
+            || must_leave())
+    {
+        return Some(RebindScope::Anywhere);
+    }
     // It does not serve, so its replacement need not wait for it.
     if matches!(binding.phase, Phase::Starting | Phase::NotReady)
         && kb.must_leave_node(slot, binding)

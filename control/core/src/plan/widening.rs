@@ -140,7 +140,10 @@ impl Attempt<'_> {
         let is_about_partners = |it: &Unfit| {
             matches!(
                 it,
-                Unfit::Latency { .. } | Unfit::Unreachable { .. } | Unfit::Bandwidth { .. }
+                Unfit::Latency { .. }
+                    | Unfit::Unreachable { .. }
+                    | Unfit::Bandwidth { .. }
+                    | Unfit::Budget { .. }
             )
         };
         let mut services = BTreeSet::new();

@@ -19,7 +19,7 @@ use std::{
 
 use netmanager_table::{Backend, BackendState, Callers, Peer, Service, Table};
 
-use super::{Health, keeps_connections, ports, unnamed_ports};
+use super::{Health, groups, keeps_connections, ports, unnamed_ports};
 use crate::{
     assignment::{Assignment, Want},
     base::BindingState,
@@ -208,6 +208,20 @@ impl<'a> LocalCluster<'a> {
 
     /// The backends of a service in a table, if they must change.
     fn backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {
+        if service.members.is_empty() {
+            return self.own_backends(table, service);
+        }
+        // A group that was carried here from another node's table has its members there.
+        let others = || self.sources.iter().rev().flat_map(|(_, it)| &it.services);
+        let members = groups::members(service, || table.services.iter().chain(others()));
+        let amended = |it: &Service| {
+            self.own_backends(table, it)
+                .unwrap_or_else(|| it.backends.clone())
+        };
+        Some(groups::merge(members.map(amended))).filter(|it| *it != service.backends)
+    }
+
+    fn own_backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {
         let instances = self.instances.get(&*service.name);
         let export = self.exports.get(&service.name);
         if instances.is_none() && export.is_none() {

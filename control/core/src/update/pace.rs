@@ -7,10 +7,12 @@
 //!
 //! Replacing an instance that is not ready costs nothing, so it needs no budget.
 
+use ebpf_common::addr::Policy;
+
 use crate::{
     base::{Binding, KnowledgeBase},
     feature::Feature,
-    goal::Portion,
+    goal::{PolicyName, Portion},
     migration::State,
     name::{ServiceName, Slot},
     report::Phase,
@@ -38,6 +40,8 @@ pub enum Hold {
     Unavailable { slot: Slot, limit: u32 },
     #[error("there is no room for a second copy, and maxUnavailable is 0: raise it, or make room")]
     NoRoom,
+    #[error("{0}")]
+    Dependencies(String),
 }
 
 /// One service's budget at one moment.
@@ -75,7 +79,8 @@ impl<'a> Pace<'a> {
         };
         let (update, replicas) = (goal.update, goal.replicas);
         let is_stateful = goal.runtime.volumes.iter().any(|it| !it.empty_dir)
-            || service.template.calls.contains(name);
+            || service.template.calls.contains(name)
+            || service.template.calls_all && goal.policies.contains(&PolicyName(Policy::Instance));
         let max_surge = update.max_surge.map(|it| it.ceil(replicas));
         pace.max_surge = max_surge.or(is_stateful.then_some(1));
         pace.max_unavailable = update.max_unavailable.map(|it: Portion| it.floor(replicas));
@@ -133,6 +138,9 @@ impl<'a> Pace<'a> {
     /// # Errors
     /// The reason why it must wait.
     pub fn way(&self, slot: &Slot) -> Result<Way, Hold> {
+        if let Some(reason) = self.kb.dependency_wait(&slot.service) {
+            return Err(Hold::Dependencies(reason));
+        }
         let must_stop = self.kb.must_stop_first(slot) || self.max_surge == Some(0);
         if self.is_free(slot) {
             return Ok(if must_stop {

@@ -38,6 +38,7 @@ struct Work {
 
 /// Lets each cluster that is not lost act and report once. Returns true if that changed anything.
 pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
+    kb.skip_dependencies();
     let mut has_changed = false;
     for (cluster, work) in work(kb) {
         for (node, slot, epoch) in &work.watchers {

@@ -128,6 +128,8 @@ fn fields(goal: &Application) -> Values {
         grants,
         priority,
         partition,
+        domain,
+        budget,
     } = goal;
     let mut values = BTreeMap::new();
     let mut all = Fields {
@@ -137,7 +139,11 @@ fn fields(goal: &Application) -> Values {
     for (name, goal) in services {
         service(all.below(format_args!("services.{name}")), goal);
     }
-    for it in links {
+    all.option("links", goal.links_all().then_some("all"));
+    all.option("domain", domain.as_ref());
+    all.option("budget.watts", budget.and_then(|it| it.watts));
+    all.option("budget.carbon", budget.and_then(|it| it.carbon_g_h));
+    for it in links.iter().filter(|it| it.implied.is_none()) {
         let Link {
             from,
             to,
@@ -145,6 +151,7 @@ fn fields(goal: &Application) -> Values {
             bandwidth,
             rate,
             policy,
+            implied: _,
         } = it;
         let to = match to.app() == *name {
             true => to.service.to_string(),
@@ -201,7 +208,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     let Service {
         image,
         command,
-        ports,
+        ports: _,
         replicas,
         requests,
         env,
@@ -226,29 +233,19 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
                 max_surge,
             },
         spread,
-        published,
+        published: _,
         autoscale,
+        any_port,
+        aliases,
+        backends,
+        depends_on,
     } = goal;
     fields.option("image", image.as_ref());
     match runtime.in_image {
         true => fields.put("entrypoint", serde_json::json!(command)),
         false => fields.flow("command", command),
     }
-    for it in ports {
-        let mut port = fields.below(format_args!("ports.{}", it.name));
-        port.put("port", it.port);
-        port.option(
-            "targetPort",
-            Some(it.target_port).filter(|port| *port != it.port),
-        );
-        port.flow_unless_default("protocol", &it.protocol);
-        port.unless_default("follow", &it.follow);
-        let own = published.iter();
-        for own in own.filter(|own| (own.protocol, own.vip_port) == (it.protocol, it.port)) {
-            port.put("publish.port", own.port);
-            port.flow("publish.clusters", &own.clusters);
-        }
-    }
+    ports(&mut fields, goal);
     fields.put("replicas", replicas);
     fields.unless_default("requests.cpu", &requests.cpu);
     fields.unless_default("requests.memory", &requests.memory);
@@ -267,6 +264,16 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     }
     for users in ingress {
         fields.put(&format!("ingress.{}.rate", users.cluster), users.rate);
+        fields.option(
+            &format!("ingress.{}.maxLatency", users.cluster),
+            users.max_latency.map(exact),
+        );
+    }
+    fields.unless_default("anyPort", any_port);
+    fields.flow("aliases", aliases);
+    fields.flow("backends", backends);
+    for (name, condition) in depends_on {
+        fields.put(&format!("dependsOn.{name}"), condition);
     }
     fields.unless_default("splice", splice);
     fields.unless_default("pinned", pinned);
@@ -287,6 +294,26 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         autoscale.unless_default("predict", &it.predict);
     }
     runtime_fields(fields, runtime);
+}
+
+fn ports(fields: &mut Fields<'_>, goal: &Service) {
+    for it in &goal.ports {
+        let mut port = fields.below(format_args!("ports.{}", it.name));
+        port.put("port", it.port);
+        port.option(
+            "targetPort",
+            Some(it.target_port).filter(|port| *port != it.port),
+        );
+        port.flow_unless_default("protocol", &it.protocol);
+        port.unless_default("follow", &it.follow);
+        let is_unprobed = goal.runtime.unprobed_ports.contains(&it.target_port);
+        port.option("readiness", is_unprobed.then_some(false));
+        let own = goal.published.iter();
+        for own in own.filter(|own| (own.protocol, own.vip_port) == (it.protocol, it.port)) {
+            port.put("publish.port", own.port);
+            port.flow("publish.clusters", &own.clusters);
+        }
+    }
 }
 
 fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
@@ -311,6 +338,8 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         arch,
         node_selector,
         pod_template,
+        unprobed_ports: _,
+        uncapped_memory,
     } = runtime;
     for (name, it) in [("readiness", readiness), ("liveness", liveness)] {
         if let Some(it) = it {
@@ -337,6 +366,7 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
     }
     fields.unless_default("limits.cpu", &limits.cpu);
     fields.unless_default("limits.memory", &limits.memory);
+    fields.option("limits.memory", uncapped_memory.then_some("none"));
     fields.flow_unless_default("restart", restart);
     fields.flow("args", args);
     fields.unless_default("readOnlyRoot", read_only_root);
@@ -351,7 +381,18 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
 
 fn probe(mut fields: Fields<'_>, probe: &Probe) {
     match &probe.check {
-        ProbeCheck::Http { path, port } => {
+        ProbeCheck::Grpc { port, service } => {
+            fields.put("grpc.port", port);
+            fields.unless_default("grpc.service", service);
+        }
+        ProbeCheck::Http {
+            path,
+            port,
+            headers,
+        } => {
+            for (name, value) in headers {
+                fields.below("httpGet.httpHeaders").hide(name, value);
+            }
             fields.put("httpGet.path", path);
             fields.put("httpGet.port", port);
         }

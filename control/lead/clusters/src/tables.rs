@@ -180,7 +180,7 @@ impl SentState {
             return None;
         }
         let mut list = assignment::project(base, cluster);
-        list.retain(|order| !self.is_old_agent || withheld::reason(order).is_none());
+        list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
         let delete_volumes = base.volumes_to_delete(cluster);
         let nodes = base.node_orders(cluster);
         let published = control_core::publish::project(base, cluster);

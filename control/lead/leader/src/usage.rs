@@ -75,6 +75,7 @@ impl Live {
             loads: Loads {
                 services: only(&self.loads.services, app),
                 links: only(&self.loads.links, app),
+                callers: only(&self.loads.callers, app),
             },
             autoscalers: only(&self.autoscalers, app),
         }

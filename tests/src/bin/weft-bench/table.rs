@@ -362,6 +362,8 @@ fn table(services: u32, backends: u32) -> Result<Table> {
                 .map(Ipv4Addr::from_bits),
         }],
         backends: ((number - 1) * each..number * each).map(backend).collect(),
+        any_port: false,
+        members: Vec::new(),
         callers: Some(Callers {
             services: vec![CALLER.to_owned()],
             ..Callers::default()

@@ -6,7 +6,7 @@ use super::Check;
 use crate::{
     goal::{
         Grant, Grantee, Link,
-        document::{GrantDoc, LinkDoc, Text},
+        document::{GrantDoc, LinkDoc, LinksDoc, Text},
     },
     name::{AppName, Name, ServiceName},
     text::listed,
@@ -16,11 +16,11 @@ impl Check {
     pub(super) fn links(
         &mut self,
         app: &AppName,
-        documents: &[LinkDoc],
+        documents: &LinksDoc,
         declared: &BTreeSet<&str>,
     ) -> Vec<Link> {
         let (mut links, mut pairs) = (Vec::new(), BTreeSet::new());
-        for (i, document) in documents.iter().enumerate() {
+        for (i, document) in documents.written() {
             let path = format!("spec.links[{i}]");
             let Some(link) = self.link(&path, app, document, declared) else {
                 continue;
@@ -60,6 +60,7 @@ impl Check {
         let policy = policy.and_then(|text| self.policy(&format!("{path}.policy"), text));
         Some(Link {
             policy,
+            implied: None,
             from: from?,
             to: to?,
             max_latency: max_latency.flatten(),
@@ -69,7 +70,12 @@ impl Check {
     }
 
     /// The name of a service of this application.
-    fn declared(&mut self, path: &str, text: &Text, declared: &BTreeSet<&str>) -> Option<Name> {
+    pub(super) fn declared(
+        &mut self,
+        path: &str,
+        text: &Text,
+        declared: &BTreeSet<&str>,
+    ) -> Option<Name> {
         if !declared.contains(text.value.as_str()) {
             let known = listed(declared.iter().copied());
             let message = format!("no service {:?}: there are {known}", text.value);

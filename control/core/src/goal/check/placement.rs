@@ -1,10 +1,11 @@
-//! Validates an application's priority and partition.
+//! Validates an application's priority, partition and budget.
 
 use std::collections::BTreeMap;
 
 use super::Check;
 use crate::goal::{
-    document::SpecDoc,
+    Budget,
+    document::{SpecDoc, Whole},
     size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
 };
 
@@ -14,6 +15,14 @@ impl Check {
         let number = spec.priority.as_ref();
         let priority = number.and_then(|it| self.whole("spec.priority", it, range));
         priority.unwrap_or(0)
+    }
+
+    pub(super) fn budget(&mut self, spec: &SpecDoc) -> Option<Budget> {
+        let written = spec.budget.as_ref()?;
+        let mut limit = |path, number: Option<&Whole>| self.whole(path, number?, 1..=1_000_000_000);
+        let watts = limit("spec.budget.watts", written.watts.as_ref());
+        let carbon_g_h = limit("spec.budget.carbon", written.carbon.as_ref());
+        watts.or(carbon_g_h).map(|_| Budget { watts, carbon_g_h })
     }
 
     pub(super) fn partition(&mut self, spec: &SpecDoc) -> Option<BTreeMap<String, String>> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use crate::{
-    goal::{PolicyName, Service, document::LinkDoc},
+    goal::{PolicyName, Service, document::LinksDoc},
     name::{AppName, Name},
 };
 
@@ -13,11 +13,11 @@ impl Check {
     pub(super) fn link_policies(
         &mut self,
         app: &AppName,
-        links: &[LinkDoc],
+        links: &LinksDoc,
         services: &BTreeMap<Name, Service>,
     ) {
         let own = format!("{app}/");
-        for (i, link) in links.iter().enumerate() {
+        for (i, link) in links.written() {
             let to = link.to.value.strip_prefix(&own).unwrap_or(&link.to.value);
             let callee = to.parse().ok().and_then(|to: Name| services.get(&to));
             let (Some(text), Some(callee)) = (&link.policy, callee) else {

@@ -2,24 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Check;
+use super::{Check, probe::unprobed_ports};
 use crate::{
     goal::{
         Port, Requests, Restart, Runtime,
-        document::{
-            FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time, VolumeDoc, Whole,
-        },
-        runtime::{
-            ConfigFile, Limits, MAX_FILES, Probe, ProbeCheck, SecretUse, StopSignal, Volume,
-        },
+        document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time, VolumeDoc},
+        runtime::{ConfigFile, Limits, MAX_FILES, SecretUse, StopSignal, Volume},
         size::{MAX_FILE_NAME_BYTES, MAX_PATH_BYTES},
     },
     name::Name,
-    text::listed,
 };
 
 /// A day.
-const LONGEST: u32 = 86_400;
+pub(super) const LONGEST: u32 = 86_400;
 /// Bounds the leads' wait for a fenced copy, seconds.
 const LONGEST_GRACE: u32 = 3_600;
 /// Forbidden mount points.
@@ -32,6 +27,10 @@ const RESTARTS: [(&str, Restart); 5] = [
     ("on-failure", Restart::OnFailure),
     ("no", Restart::Never),
 ];
+
+fn is_none(text: &Text) -> bool {
+    text.value.eq_ignore_ascii_case("none")
+}
 
 impl Check {
     pub(super) fn runtime(
@@ -85,103 +84,10 @@ impl Check {
                 .as_ref()
                 .and_then(|text| self.word(&format!("{path}.restart"), text, &RESTARTS))
                 .unwrap_or_default(),
+            unprobed_ports: unprobed_ports(&document.ports, ports),
+            uncapped_memory: document.limits.memory.as_ref().is_some_and(is_none),
             ..self.container(path, document)
         }
-    }
-
-    fn probe(
-        &mut self,
-        path: &str,
-        document: &ProbeDoc,
-        ports: &[Port],
-        env: &BTreeMap<String, String>,
-    ) -> Option<Probe> {
-        let ProbeDoc {
-            http_get,
-            tcp_socket,
-            exec,
-            ..
-        } = document;
-        let check = match (http_get, tcp_socket, exec) {
-            (Some(http), None, None) => {
-                let target = match &http.path {
-                    Some(text) => self.request_path(&format!("{path}.httpGet.path"), text),
-                    None => Some("/".to_owned()),
-                };
-                let port = self.probed_port(&format!("{path}.httpGet.port"), &http.port, ports);
-                target
-                    .zip(port)
-                    .map(|(path, port)| ProbeCheck::Http { path, port })
-            }
-            (None, Some(tcp), None) => self
-                .probed_port(&format!("{path}.tcpSocket.port"), &tcp.port, ports)
-                .map(|port| ProbeCheck::Tcp { port }),
-            (None, None, Some(exec)) => {
-                let field = format!("{path}.exec.command");
-                if exec.command.is_empty() {
-                    self.error(&field, 0, "is empty: name the program to run");
-                }
-                let command = self.command(&field, &exec.command, env);
-                Some(ProbeCheck::Exec { command })
-            }
-            _ => {
-                self.error(path, 0, "give exactly one of httpGet, tcpSocket and exec");
-                None
-            }
-        };
-        let mut seconds = |field: &str, time: &Option<Time>, least: u32, usual: u32| match time {
-            Some(time) => self.seconds(&format!("{path}.{field}"), time, least..=LONGEST),
-            None => Some(usual),
-        };
-        let initial_delay_s = seconds("initialDelaySeconds", &document.initial_delay_seconds, 0, 0);
-        let period_s = seconds("periodSeconds", &document.period_seconds, 1, 10);
-        let timeout_s = seconds("timeoutSeconds", &document.timeout_seconds, 1, 1);
-        let mut count = |field: &str, number: &Option<Whole>, usual: u32| match number {
-            Some(number) => self.whole(&format!("{path}.{field}"), number, 1..=LONGEST.into()),
-            None => Some(usual),
-        };
-        let failure_threshold = count("failureThreshold", &document.failure_threshold, 3);
-        let success_threshold = count("successThreshold", &document.success_threshold, 1);
-        Some(Probe {
-            check: check?,
-            initial_delay_s: initial_delay_s?,
-            period_s: period_s?,
-            timeout_s: timeout_s?,
-            failure_threshold: failure_threshold?,
-            success_threshold: success_threshold?,
-        })
-    }
-
-    /// The instance's own port: a number, or the target of a declared one.
-    fn probed_port(&mut self, path: &str, text: &Text, ports: &[Port]) -> Option<u16> {
-        if let Some(port) = ports.iter().find(|port| port.name.as_str() == text.value) {
-            return Some(port.target_port);
-        }
-        let number = text.value.parse().ok().filter(|port| *port > 0);
-        if number.is_none() {
-            let names = ports.iter().map(|port| port.name.as_str());
-            let message = format!(
-                "{:?} is no port: use 1 to 65535 or the name of a declared one ({})",
-                text.value,
-                listed(names)
-            );
-            self.error(path, text.referenced.line(), message);
-        }
-        number
-    }
-
-    /// A path that is valid in an HTTP request line.
-    fn request_path(&mut self, path: &str, text: &Text) -> Option<String> {
-        let is_path =
-            text.value.starts_with('/') && text.value.bytes().all(|byte| byte.is_ascii_graphic());
-        if !is_path {
-            let message = format!(
-                "{:?} is not the path of a request: begin with '/' and escape blanks as %20",
-                text.value
-            );
-            self.error(path, text.referenced.line(), message);
-        }
-        is_path.then(|| text.value.clone())
     }
 
     fn absolute(&mut self, path: &str, text: &Text) -> Option<String> {
@@ -384,8 +290,8 @@ impl Check {
     fn limits(&mut self, path: &str, document: &LimitsDoc, requests: Option<Requests>) -> Limits {
         let cpu = document.cpu.as_ref();
         let cpu = cpu.and_then(|text| self.parse(&format!("{path}.cpu"), text));
-        let memory = document.memory.as_ref();
-        let memory = memory.and_then(|text| self.parse(&format!("{path}.memory"), text));
+        let cap = document.memory.as_ref().filter(|it| !is_none(it));
+        let memory = cap.and_then(|text| self.parse(&format!("{path}.memory"), text));
         let limits = Limits {
             cpu: cpu.unwrap_or_default(),
             memory: memory.unwrap_or_default(),
@@ -394,11 +300,11 @@ impl Check {
             return limits;
         };
         let too_low = [
-            (&document.cpu, "cpu", limits.cpu < requests.cpu),
-            (&document.memory, "memory", limits.memory < requests.memory),
+            (document.cpu.as_ref(), "cpu", limits.cpu < requests.cpu),
+            (cap, "memory", limits.memory < requests.memory),
         ];
         for (text, field, is_less) in too_low {
-            if let Some(text) = text.as_ref().filter(|_| is_less) {
+            if let Some(text) = text.filter(|_| is_less) {
                 let message = format!(
                     "{:?} is less than requests.{field}: raise it or lower the request",
                     text.value

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::{Numeral, Text, Time, Whole};
 
-/// A repeated check: exactly one of `httpGet`, `tcpSocket` and `exec`.
+/// A repeated check: exactly one of `httpGet`, `tcpSocket`, `grpc` and `exec`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(in crate::goal) struct ProbeDoc {
@@ -15,6 +15,9 @@ pub(in crate::goal) struct ProbeDoc {
     /// A TCP connection that is accepted.
     #[serde(default, alias = "tcp")]
     pub(in crate::goal) tcp_socket: Option<TcpDoc>,
+    /// A gRPC health check that answers `SERVING`.
+    #[serde(default)]
+    pub(in crate::goal) grpc: Option<GrpcDoc>,
     /// A command inside the instance that exits with 0.
     #[serde(default)]
     pub(in crate::goal) exec: Option<ExecDoc>,
@@ -42,7 +45,7 @@ pub(in crate::goal) struct ProbeDoc {
 
 /// An HTTP request.
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(in crate::goal) struct HttpDoc {
     /// Path and query; `/` when it is left out.
     #[serde(default)]
@@ -51,6 +54,33 @@ pub(in crate::goal) struct HttpDoc {
     /// The instance's port, or the name of a declared one.
     #[schemars(with = "String")]
     pub(in crate::goal) port: Text,
+    /// Headers of the request.
+    #[serde(default)]
+    pub(in crate::goal) http_headers: Vec<HeaderDoc>,
+}
+
+/// An HTTP header.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::goal) struct HeaderDoc {
+    /// Its name.
+    #[schemars(with = "String")]
+    pub(in crate::goal) name: Text,
+    /// Its value.
+    #[schemars(with = "String")]
+    pub(in crate::goal) value: Text,
+}
+
+/// A call of `grpc.health.v1.Health/Check`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::goal) struct GrpcDoc {
+    /// The instance's port, or the name of a declared one.
+    #[schemars(with = "String")]
+    pub(in crate::goal) port: Text,
+    /// The name to ask for; the whole server when it is left out.
+    #[serde(default)]
+    pub(in crate::goal) service: Option<String>,
 }
 
 /// A TCP connection.
@@ -150,7 +180,7 @@ pub(in crate::goal) struct LimitsDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(in crate::goal) cpu: Option<Text>,
-    /// Memory: `512Mi`; `requests.memory` when it is left out.
+    /// Memory: `512Mi`, or `none`; `requests.memory` when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(in crate::goal) memory: Option<Text>,

@@ -108,7 +108,8 @@ impl<'v> Estimate<'v> {
             }
             let nodes = view.node_needs(&service);
             let nodes = nodes.map(|it| (it.arch, it.labels, it.needs_runtime, it.image_arch));
-            let key = (&goal.constraints, nodes);
+            let limits = goal.ingress.iter().filter(|it| it.max_latency.is_some());
+            let key = (&goal.constraints, nodes, Vec::from_iter(limits));
             let known = classes.iter().position(|(it, _)| key == *it);
             let class = known.unwrap_or(classes.len());
             if known.is_none() {

@@ -359,3 +359,20 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
         assert_eq!(endpoints, [reached], "exported by {exporter}");
     }
 }
+
+#[test]
+fn a_name_over_several_services_follows_their_instances_without_the_leads() {
+    let mut world = World::new();
+    let goal = GOAL.replace(
+        "  links: [{ from: client, to: web }]",
+        "    - { name: any, backends: [web] }\n  links: [{ from: client, to: any }]",
+    );
+    world.apply(&goal).unwrap();
+    world.settle();
+    let mut edge = Edge::of(&world);
+    assert_eq!(edge.amended(), edge.tables);
+    let state = |edge: &mut Edge| edge.backends("default/site/any")[0].state;
+    assert_eq!(state(&mut edge), BackendState::Ready);
+    edge.instance(WEB).phase = Phase::NotReady;
+    assert_eq!(state(&mut edge), BackendState::Draining);
+}

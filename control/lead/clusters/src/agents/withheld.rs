@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use control_core::{
     assignment::{self, Assignment, Want},
-    name::Name,
+    base::KnowledgeBase,
+    name::{Name, ServiceName},
     report::{InstanceId, InstanceReport, Phase, Report},
     table::Table,
 };
@@ -20,14 +21,18 @@ use super::orders_change;
 type Refusals = BTreeMap<InstanceId, String>;
 
 /// The reason why an old agent must not get the order, if there is one.
-pub(crate) fn reason(order: &Assignment) -> Option<String> {
+pub(crate) fn reason(base: &KnowledgeBase, order: &Assignment) -> Option<String> {
     let Want::Run(run) = &order.want else {
         return None;
     };
     let runtime = &run.runtime;
     let (field, ability) = match runtime.restart.is_always() {
         true => (
-            runtime.container_field().or(runtime.node_field())?,
+            runtime
+                .container_field()
+                .or(runtime.node_field())
+                .or(runtime.supervision_field())
+                .or_else(|| callee_field(base, &order.id))?,
             "know this field",
         ),
         false => ("restart", "let a command complete"),
@@ -35,6 +40,26 @@ pub(crate) fn reason(order: &Assignment) -> Option<String> {
     Some(format!(
         "{field}: the agent of this cluster is too old to {ability}: upgrade the agent"
     ))
+}
+
+/// A field of a callee that fails on the caller's side: an old agent drops `anyPort` from its tables, and does not check
+/// an alias against Kubernetes' rules. Only the instance's own application counts, so that no other can evict it.
+fn callee_field(base: &KnowledgeBase, id: &InstanceId) -> Option<&'static str> {
+    let caller: ServiceName = id.service.parse().ok()?;
+    let spec = &base.applications.get(&caller.app())?.spec;
+    let links = spec
+        .links
+        .iter()
+        .filter(|it| it.from == caller.service && it.to.is_of(&spec.name));
+    let mut callees = links.filter_map(|it| spec.services.get(&it.to.service));
+    let is_unusual = |it: char| it == '_' || it.is_ascii_uppercase();
+    callees.find_map(|callee| {
+        let has_unusual = callee.aliases.iter().any(|it| it.contains(is_unusual));
+        callee
+            .any_port
+            .then_some("anyPort of a callee")
+            .or(has_unusual.then_some("aliases of a callee"))
+    })
 }
 
 /// Takes back the hosts' access to published services. An old agent opens no port, and would drop the limit to the
@@ -65,12 +90,12 @@ pub(super) async fn refuse(
         tokio::select! {
             changed = said.changed() => if changed.is_err() { return },
             () = orders_change(lead, cluster, seen) => {
-                let orders = lead.replica.read(|base| {
+                let newer = lead.replica.read(|base| {
                     seen = (base.level, base.index);
-                    assignment::project(base, cluster)
+                    let orders = assignment::project(base, cluster);
+                    orders.iter().filter_map(|it| Some((it.id.clone(), reason(base, it)?))).collect()
                 });
-                let newer = orders.iter().filter_map(|it| Some((it.id.clone(), reason(it)?)));
-                if std::mem::replace(&mut refusals, newer.collect()) == refusals {
+                if std::mem::replace(&mut refusals, newer) == refusals {
                     continue;
                 }
             }

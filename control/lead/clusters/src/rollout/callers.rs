@@ -170,7 +170,10 @@ pub(super) fn slots<'a>(
     base: &'a KnowledgeBase,
     service: &ServiceName,
 ) -> impl Iterator<Item = &'a Slot> {
-    base.slots.range(service.slots()).map(|(slot, _)| slot)
+    let serving = base.members(service).chain([service.clone()]);
+    serving
+        .flat_map(|it| base.slots.range(it.slots()))
+        .map(|(slot, _)| slot)
 }
 
 /// The ready nodes on which these slots are ready.

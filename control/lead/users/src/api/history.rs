@@ -109,10 +109,13 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("nodeSelector", x.node_selector != y.node_selector),
         ("podTemplate", x.pod_template != y.pod_template),
         ("env", a.env != b.env),
-        ("ports", a.ports != b.ports),
+        (
+            "ports",
+            a.ports != b.ports || x.unprobed_ports != y.unprobed_ports,
+        ),
         ("requests", a.requests != b.requests),
         ("writers", a.writers != b.writers),
-        ("links", a.calls != b.calls),
+        ("links", a.calls != b.calls || a.calls_all != b.calls_all),
         ("spread", a.one_per_node != b.one_per_node),
         ("readiness", x.readiness != y.readiness),
         ("liveness", x.liveness != y.liveness),
@@ -124,7 +127,10 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("volumes", x.volumes != y.volumes),
         ("files", x.files != y.files),
         ("secrets", x.secrets != y.secrets),
-        ("limits", x.limits != y.limits),
+        (
+            "limits",
+            x.limits != y.limits || x.uncapped_memory != y.uncapped_memory,
+        ),
         ("restart", x.restart != y.restart || a.restarts < b.restarts),
     ];
     let changed = fields.into_iter().filter(|(_, differs)| *differs);

@@ -18,7 +18,7 @@ use control_core::{
     ledger::{self, Amounts},
     measured::Measurements,
     name::ServiceName,
-    usage::Rate,
+    usage::{INTERVAL, Rate},
 };
 use tokio::time::timeout;
 use weft_lead_access::problem::Refusal;
@@ -114,7 +114,11 @@ fn links_of(goal: &goal::Application, live: &Live, planned: &Measurements) -> Ve
     let mut links = Vec::new();
     for ((from, to), declared) in pairs {
         let planned = planned.and_then(|it| it.links.get(&from.service)?.get(to));
+        let history = live.loads.callers.get(&from);
         links.push(Link {
+            implied: declared.is_some_and(|it| it.implied.is_some()),
+            used: history.is_some_and(|it| it.called.contains(to)),
+            observed_s: history.map_or(0, |it| u64::from(it.intervals) * INTERVAL.as_secs()),
             from: from.to_string(),
             to: to.to_string(),
             declared: declared.map(|it| DeclaredLink {

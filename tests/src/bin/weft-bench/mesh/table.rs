@@ -113,6 +113,8 @@ pub(super) fn table(
                 addr4: Some(VIP4),
             }],
             backends: backends.iter().enumerate().map(backend).collect(),
+            any_port: false,
+            members: Vec::new(),
             callers: Some(Callers {
                 services: vec![CALLER.to_owned()],
                 ..Callers::default()
