@@ -15,6 +15,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
     ("weft-image", &["control-core"]),
+    ("weft-import", &["control-core", "ebpf-common"]),
     ("weft-relay", &["control-api", "netmanager-api"]),
     (
         "weft-lead",
@@ -23,6 +24,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "control-core",
             "control-raft",
             "netmanager-api",
+            "weft-import",
             "weft-relay",
         ],
     ),
@@ -47,6 +49,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "netmanager-api",
             "weft-agent",
             "weft-image",
+            "weft-import",
             "weft-lab",
             "weft-lead",
             "weft-relay",

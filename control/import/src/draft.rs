@@ -1,0 +1,327 @@
+//! An application while it is converted. Finishing it settles what its services compete for: names and ports of nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use control_core::{
+    goal::{
+        self, Application, Link, Protocol, Weights,
+        size::{MAX_FILE_BYTES, MAX_SERVICES},
+    },
+    name::{AppName, Name, ServiceName},
+    publish::PublishedPort,
+    secret::{LONGEST, Value},
+};
+
+use crate::{
+    Input, Secret, Severity,
+    field::Field,
+    names::{hash, unique},
+    report::Report,
+    service::{Content, Publication, ServiceDraft},
+    tree::Origin,
+    writer::{Calls, write_with},
+};
+
+/// Kubernetes' default range of node ports.
+const NODE_PORTS: Range<u16> = 30_000..32_768;
+
+pub(crate) struct Draft<'a> {
+    pub(crate) source: Field<'a>,
+    /// Without services, and with only the links that are spelled out.
+    pub(crate) goal: Application,
+    pub(crate) calls: Calls,
+    pub(crate) services: BTreeMap<Name, ServiceDraft<'a>>,
+    /// Each with its name in the source.
+    secrets: BTreeMap<Name, (String, Value)>,
+}
+
+impl<'a> Draft<'a> {
+    pub(crate) fn new(name: AppName, source: Field<'a>) -> Self {
+        let goal = Application {
+            name,
+            services: BTreeMap::new(),
+            links: Vec::new(),
+            weights: Weights::default(),
+            grants: Vec::new(),
+            priority: 0,
+            partition: None,
+            domain: None,
+            budget: None,
+        };
+        Self {
+            source,
+            goal,
+            calls: Calls::All,
+            services: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, service: ServiceDraft<'a>) {
+        if let Some(first) = self.services.get(&service.name) {
+            let Origin { file, line, .. } = first.source.origin;
+            service.source.refuse(format!(
+                "is called {}, like the one at {}:{line}: rename one, or convert them one by one",
+                service.name, file.name
+            ));
+        } else if self.services.len() == MAX_SERVICES {
+            self.source.refuse(format!(
+                "there are more services than the limit of {MAX_SERVICES}: split the application"
+            ));
+        } else {
+            self.services.insert(service.name.clone(), service);
+        }
+    }
+
+    /// The link between two services, which is added if it is new.
+    pub(crate) fn link(&mut self, from: &Name, to: ServiceName) -> &mut Link {
+        let links = &mut self.goal.links;
+        let is_within = self.source.spend(links.len());
+        match links
+            .iter()
+            .position(|it| !is_within || it.from == *from && it.to == to)
+        {
+            Some(index) => &mut links[index],
+            None => links.push_mut(link(from, to)),
+        }
+    }
+
+    /// Makes a secret whose name begins with the application's, since a namespace's applications share their secrets.
+    pub(crate) fn secret(&mut self, source: Field<'a>, name: &str, bytes: &[u8]) -> Content {
+        if bytes.len() > LONGEST {
+            source.refuse(format!(
+                "the secret is larger than {} KiB: put it on a volume",
+                LONGEST >> 10
+            ));
+        }
+        // Weft has no empty secrets.
+        if bytes.is_empty() || !source.spend(bytes.len() + name.len()) {
+            return Content::Text(String::new());
+        }
+        let entry = (name.to_owned(), Value::new(bytes));
+        let is_taken = |it: &Name| self.secrets.get(it).is_some_and(|known| *known != entry);
+        let name = unique(&format!("{}-{name}", self.goal.name.name), name, is_taken);
+        self.secrets.insert(name.clone(), entry);
+        Content::Secret(name)
+    }
+
+    pub(crate) fn secret_value(&self, name: &Name) -> Option<&[u8]> {
+        self.secrets.get(name).map(|it| it.1.reveal())
+    }
+
+    /// Names a secret whose value the source does not hold.
+    pub(crate) fn external_secret(&self, source: Field<'a>, name: &str) -> Content {
+        let (namespace, name) = (&self.goal.name.namespace, crate::names::label(name));
+        source.info(format!(
+            "its value is not in the files: instances wait for weft secret set {namespace}/{name}"
+        ));
+        Content::Secret(name)
+    }
+
+    pub(crate) fn finish(mut self) -> Converted {
+        self.settle_aliases();
+        let publications = self.services.values().flat_map(|it| &it.publications);
+        let mut ports = NodePorts {
+            wanted: publications.filter_map(|it| it.node_port).collect(),
+            taken: BTreeSet::new(),
+        };
+        let (mut goal, mut origins) = (self.goal, Vec::new());
+        for (name, mut service) in self.services {
+            for publication in std::mem::take(&mut service.publications) {
+                ports.open(&goal.name, &mut service, &publication);
+            }
+            origins.push(service.source.origin.clone());
+            goal.services.insert(name, service.finish());
+        }
+        let used: BTreeSet<_> = goal
+            .services
+            .values()
+            .flat_map(|it| it.runtime.secret_names())
+            .collect();
+        let secrets = self.secrets.into_iter().filter(|it| used.contains(&it.0));
+        let secrets = secrets
+            .map(|(name, (_, value))| Secret {
+                application: goal.name.clone(),
+                name,
+                value,
+            })
+            .collect();
+        Converted {
+            goal,
+            calls: self.calls,
+            secrets,
+            origin: self.source.origin.clone(),
+            origins,
+        }
+    }
+
+    fn settle_aliases(&mut self) {
+        let mut owners: BTreeMap<_, _> = self
+            .services
+            .keys()
+            .map(|it| (it.to_string(), it.clone()))
+            .collect();
+        for service in self.services.values_mut() {
+            for (source, alias) in &service.aliases {
+                let alias = alias.to_ascii_lowercase();
+                let is_new = !owners.contains_key(&alias);
+                let owner = owners
+                    .entry(alias.clone())
+                    .or_insert_with(|| service.name.clone());
+                if alias == "localhost"
+                    || !alias
+                        .bytes()
+                        .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+                {
+                    source.changed(format!(
+                        "{alias:?} cannot be a service's host name, so callers must use {}",
+                        service.name
+                    ));
+                } else if *owner != service.name {
+                    source.changed(format!(
+                        "the name {alias} leads only to {owner}: give each service its own"
+                    ));
+                } else if is_new {
+                    service.goal.aliases.push(alias);
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn link(from: &Name, to: ServiceName) -> Link {
+    Link {
+        from: from.clone(),
+        to,
+        max_latency: None,
+        bandwidth: None,
+        rate: 1,
+        policy: None,
+        implied: None,
+    }
+}
+
+struct NodePorts {
+    /// The numbers that the source names, which are never chosen for another port.
+    wanted: BTreeSet<u16>,
+    taken: BTreeSet<(Protocol, u16)>,
+}
+
+impl NodePorts {
+    fn open(
+        &mut self,
+        application: &AppName,
+        service: &mut ServiceDraft<'_>,
+        publication: &Publication<'_>,
+    ) {
+        let Publication {
+            source,
+            protocol,
+            port: mut vip_port,
+            node_port,
+        } = *publication;
+        if !source.spend(NODE_PORTS.len()) {
+            return;
+        }
+        let earlier = service
+            .goal
+            .published
+            .iter()
+            .find(|it| (it.protocol, it.vip_port) == (protocol, vip_port));
+        if earlier.is_some_and(|it| node_port.is_none_or(|port| port == it.port)) {
+            return;
+        }
+        let is_free = |port: &u16| !self.taken.contains(&(protocol, *port));
+        let start =
+            hash(&format!("{application}/{}/{vip_port}", service.name)) as usize % NODE_PORTS.len();
+        let mut choices = NODE_PORTS
+            .skip(start)
+            .chain(NODE_PORTS)
+            .filter(|it| !self.wanted.contains(it));
+        let Some(port) = node_port.filter(is_free).or_else(|| choices.find(is_free)) else {
+            return source.refuse("no port of the nodes is left for it: publish fewer");
+        };
+        // A declared port is published once, so a second number needs a declared port of its own.
+        if earlier.is_some() {
+            let (Some(target), None) = (
+                service.target_of(protocol, vip_port),
+                service.target_of(protocol, port),
+            ) else {
+                return source.dropped("this port is published under another number already");
+            };
+            service.declare(None, protocol, port, target);
+            vip_port = port;
+        }
+        match node_port {
+            None => source.info(format!("is published at port {port} of the nodes")),
+            Some(wanted) if wanted != port => source.changed(format!(
+                "is published at port {port} of the nodes, because {wanted} leads to another"
+            )),
+            Some(_) => {}
+        }
+        self.taken.insert((protocol, port));
+        service.goal.published.push(PublishedPort {
+            protocol,
+            vip_port,
+            port,
+            clusters: BTreeSet::new(),
+        });
+    }
+}
+
+/// An application that is not validated yet.
+pub(crate) struct Converted {
+    pub(crate) goal: Application,
+    calls: Calls,
+    pub(crate) secrets: Vec<Secret>,
+    pub(crate) origin: Origin,
+    /// Those of its services, in their order.
+    origins: Vec<Origin>,
+}
+
+impl Converted {
+    /// Its goal file. Each error in that is refused at the source of its service.
+    pub(crate) fn validated(&self, report: &Report) -> String {
+        let text = write_with(&self.goal, self.calls);
+        if text.len() > MAX_FILE_BYTES {
+            return text;
+        }
+        for error in goal::parse(&text).err().into_iter().flat_map(|it| it.0) {
+            let service = error.path.strip_prefix("spec.services[").and_then(|rest| {
+                let (index, field) = rest.split_once(']')?;
+                Some((
+                    self.origins.get(index.parse::<usize>().ok()?)?,
+                    field.trim_start_matches('.'),
+                ))
+            });
+            let (origin, field) = service.unwrap_or((&self.origin, &error.path));
+            report.add(
+                Severity::Refused,
+                origin,
+                &format!("as a goal's {field}: {}", error.message),
+            );
+        }
+        text
+    }
+}
+
+/// Refuses applications that together are past the limits of one goal file.
+pub(crate) fn check_size(text: &str, inputs: &[Input], report: &Report) {
+    if text.len() > MAX_FILE_BYTES {
+        report.refuse_all(
+            inputs,
+            &format!(
+                "the goal file would be larger than {} MiB: put large files into the images",
+                MAX_FILE_BYTES >> 20
+            ),
+        );
+    } else if !report.has_refusal()
+        && text.contains("\n---\n")
+        && let Err(errors) = goal::parse(text)
+    {
+        report.refuse_all(inputs, &format!("as a goal file: {errors}"));
+    }
+}

@@ -1,0 +1,207 @@
+//! Kubernetes manifests. All objects form one application, whose services also run on plain hosts.
+
+use std::collections::BTreeMap;
+
+use control_core::name::Name;
+
+pub(crate) use self::{
+    objects::{Object, Objects},
+    workload::Workload,
+};
+use crate::{
+    Input, Options, codeco,
+    draft::{Converted, Draft},
+    field::{Field, Unread},
+    names::{UNNAMED, label},
+    qonnect,
+    report::Report,
+};
+
+mod container;
+mod data;
+mod environment;
+mod objects;
+mod pod;
+mod services;
+mod volumes;
+mod workload;
+
+const UNREAD: Unread = Unread {
+    inert: "labels status uid resourceVersion generation creationTimestamp managedFields ownerReferences selfLink revisionHistoryLimit terminationMessagePath terminationMessagePolicy appProtocol immutable ttlSecondsAfterFinished channelName chanelName",
+    reasons: &[
+        (
+            "annotations",
+            "no controller of Kubernetes reads them here; podTemplate sets a pod's, on Kubernetes only",
+        ),
+        (
+            "serviceAccount serviceAccountName automountServiceAccountToken",
+            "instances get no access to a Kubernetes API; podTemplate sets an account, on Kubernetes only",
+        ),
+        (
+            "capabilities privileged allowPrivilegeEscalation seccompProfile seLinuxOptions appArmorProfile sysctls supplementalGroups",
+            "containers run with Weft's fixed capabilities and seccomp profile",
+        ),
+        (
+            "runAsNonRoot runAsGroup",
+            "without runAsUser, the image's user applies unchecked",
+        ),
+        (
+            "fsGroup fsGroupChangePolicy",
+            "volumes and files belong to the container's user",
+        ),
+        (
+            "affinity tolerations topologySpreadConstraints schedulerName",
+            "Weft places instances: use constraints, nodeSelector and spread in the goal file",
+        ),
+        (
+            "priorityClassName",
+            "a priority is the whole application's: set spec.priority in the goal file",
+        ),
+        (
+            "imagePullPolicy",
+            "each version of a service is pinned to one digest",
+        ),
+        (
+            "preStop postStart",
+            "Weft runs no hooks: do that work in the entrypoint, or on the stop signal",
+        ),
+        (
+            "hostNetwork hostPID hostIPC shareProcessNamespace",
+            "a container shares no namespace with its node: publish its ports",
+        ),
+        (
+            "dnsConfig dnsPolicy hostAliases",
+            "an instance resolves the application's services, and other names as its node does",
+        ),
+        (
+            "hostname subdomain",
+            "an instance's host name is SERVICE-NUMBER",
+        ),
+        (
+            "clusterIP clusterIPs externalIPs loadBalancerIP",
+            "the mesh assigns addresses: call the service by name",
+        ),
+        ("publishNotReadyAddresses", "only ready instances get calls"),
+        (
+            "medium sizeLimit ephemeral-storage",
+            "scratch space is on the node's disk, without a limit",
+        ),
+        (
+            "defaultMode mode",
+            "only the container's user can read a secret's file",
+        ),
+        ("behavior", "Weft's autoscaler has its own pace"),
+        (
+            "nwlatency nwbandwidth",
+            "Weft has such limits per link: use maxDelay and minBandwidth of a channel",
+        ),
+        (
+            "securityClass complianceClass",
+            "CODECO defines no scale to match clusters against: label those that qualify, and set constraints.labels in the goal file",
+        ),
+        (
+            "serviceClass",
+            "Weft books bandwidth, but gives no traffic priority",
+        ),
+        (
+            "appFailureTolerance",
+            "every service fails over: set replicas and spread in the goal file for more",
+        ),
+    ],
+};
+
+/// One application in the making, and the objects that it draws on.
+pub(crate) struct Manifests<'a> {
+    pub(crate) objects: &'a Objects<'a>,
+    pub(crate) draft: Draft<'a>,
+    /// The namespace in the host names that callers use.
+    namespace: String,
+    /// The service that each Kubernetes Service became part of.
+    pub(crate) hosts: BTreeMap<&'a str, Name>,
+    /// A service that mounts each PersistentVolumeClaim.
+    claim_users: BTreeMap<&'a str, Name>,
+}
+
+pub(crate) fn read(inputs: &[Input], options: &Options, report: &Report) -> Option<Vec<Converted>> {
+    let trees = objects::parse(inputs, report)?;
+    let objects = Objects::new(&trees, report);
+    let mut workloads: Vec<_> = objects.iter().filter_map(Workload::of).collect();
+    let mut applications = Vec::new();
+    for object in objects.of_kind(codeco::KIND) {
+        applications.extend(codeco::read(
+            &objects,
+            object,
+            std::mem::take(&mut workloads),
+            options,
+        ));
+    }
+    if let Some(object) = objects.iter().find(|it| qonnect::is_application(it)) {
+        applications.extend(qonnect::read(&objects, object, &workloads, options));
+    } else if let Some(first) = workloads.first() {
+        // Standard input has no path to name it after.
+        let keys = ["app.kubernetes.io/instance", "app.kubernetes.io/part-of"];
+        let labelled = keys
+            .iter()
+            .find_map(|key| first.object.label(key).or(first.labels.get(key).copied()));
+        let name = options
+            .path
+            .is_none()
+            .then(|| labelled.unwrap_or(first.name));
+        applications.extend(Manifests::new(
+            &objects,
+            first.source,
+            name,
+            &workloads,
+            options,
+        ));
+    }
+    objects.sweep(&UNREAD);
+    Some(
+        applications
+            .into_iter()
+            .map(|it| it.draft.finish())
+            .collect(),
+    )
+}
+
+impl<'a> Manifests<'a> {
+    /// Converts the workloads, and the objects that refer to them.
+    pub(crate) fn new(
+        objects: &'a Objects<'a>,
+        source: Field<'a>,
+        name: Option<&str>,
+        workloads: &[Workload<'a>],
+        options: &Options,
+    ) -> Option<Self> {
+        let namespace = workloads.iter().find_map(|it| it.object.namespace);
+        let Some(name) = options.application(namespace, name) else {
+            source.refuse(UNNAMED);
+            return None;
+        };
+        let namespace = namespace.map_or(name.namespace.clone(), label).to_string();
+        let mut draft = Draft::new(name, source);
+        draft.goal.domain = Some(format!("{namespace}.svc.cluster.local"));
+        let mut manifests = Self {
+            objects,
+            draft,
+            namespace,
+            hosts: BTreeMap::new(),
+            claim_users: BTreeMap::new(),
+        };
+        let selections = services::select(objects, workloads);
+        for workload in workloads {
+            manifests.workload(workload, selections.name_of(workload));
+        }
+        manifests.services(&selections);
+        for workload in workloads {
+            if let Some(service) = manifests
+                .draft
+                .services
+                .get_mut(&selections.name_of(workload))
+            {
+                container::ports(service, workload.container);
+            }
+        }
+        Some(manifests)
+    }
+}

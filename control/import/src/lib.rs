@@ -1,0 +1,174 @@
+//! Turns the files of other systems into goal files, and goals into text. `docs/import.md` lists every mapping.
+//!
+//! ```text
+//!  text --tree--> nodes with lines --a format's module--> drafts --writer--> goal file --goal::parse--> accepted
+//!                      `--- every node that the module did not read ---> a note
+//! ```
+//!
+//! The crate does no I/O: referenced files and variables come through [`Host`]. The value of a secret appears only in
+//! [`Secret::value`].
+#![forbid(unsafe_code)]
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use control_core::{
+    name::{AppName, Name},
+    report::Tier,
+    secret,
+};
+
+use self::{draft::Converted, report::Report};
+pub use self::{
+    format::Format,
+    report::{Note, Refused, Severity, summary},
+    writer::write,
+};
+
+mod codeco;
+mod compose;
+mod draft;
+mod field;
+mod format;
+mod kubernetes;
+mod names;
+mod number;
+mod oakestra;
+mod qonnect;
+mod report;
+mod service;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod writer;
+
+/// A file to convert.
+#[derive(Clone)]
+pub struct Input {
+    /// Its name in notes.
+    pub name: String,
+    /// The absolute folder against which its relative paths are resolved.
+    pub folder: PathBuf,
+    pub text: String,
+    /// The tier of its workloads, for Kubernetes objects.
+    pub tier: Option<Tier>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Replaces the application's name.
+    pub name: Option<Name>,
+    /// Replaces its namespace.
+    pub namespace: Option<Name>,
+    /// The absolute path of the file or folder after which an application without a name is called.
+    pub path: Option<PathBuf>,
+    /// Refuses every field that is changed or dropped.
+    pub strict: bool,
+    /// The power of the whole infrastructure, of which CODECO's energy limit is a percentage.
+    pub total_watts: Option<u32>,
+}
+
+/// The machine on which a Compose file is read.
+pub trait Host {
+    fn variable(&self, name: &str) -> Option<String>;
+
+    /// Reads a folder, or at most `limit` bytes of a file.
+    fn read(&self, path: &Path, limit: usize) -> io::Result<Entry>;
+}
+
+pub enum Entry {
+    File {
+        bytes: Vec<u8>,
+        is_executable: bool,
+    },
+    /// The names in it, in any order.
+    Folder(Vec<String>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conversion {
+    /// A valid goal file.
+    pub goal: String,
+    /// The secrets that the goal names and the source gives a value.
+    pub secrets: Vec<Secret>,
+    /// By file and line.
+    pub notes: Vec<Note>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Secret {
+    pub application: AppName,
+    pub name: Name,
+    pub value: secret::Value,
+}
+
+/// Converts files of one format together: later Compose files override earlier ones, and manifests form one application.
+pub fn convert(
+    format: Format,
+    inputs: &[Input],
+    options: &Options,
+    host: &dyn Host,
+) -> Result<Conversion, Refused> {
+    let report = Report::default();
+    let applications = read(format, inputs, options, host, &report);
+    let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for application in applications {
+        let name = &application.goal.name;
+        if !names.insert(name.clone()) {
+            let reason =
+                format!("two applications would be called {name}: rename one, or leave --name out");
+            report.add(Severity::Refused, &application.origin, &reason);
+        }
+        if !report.has_refusal() {
+            texts.push(application.validated(&report));
+        }
+        secrets.extend(application.secrets);
+    }
+    let goal = texts.join("---\n");
+    draft::check_size(&goal, inputs, &report);
+    Ok(Conversion {
+        notes: report.finish(options)?,
+        goal,
+        secrets,
+    })
+}
+
+/// The names that [`convert`] gives the applications, even if it refuses some of their fields.
+pub fn names(
+    format: Format,
+    inputs: &[Input],
+    options: &Options,
+    host: &dyn Host,
+) -> Result<Vec<AppName>, Refused> {
+    let report = Report::default();
+    let applications = read(format, inputs, options, host, &report);
+    if applications.is_empty() {
+        report.finish(options)?;
+    }
+    Ok(applications.into_iter().map(|it| it.goal.name).collect())
+}
+
+fn read(
+    format: Format,
+    inputs: &[Input],
+    options: &Options,
+    host: &dyn Host,
+    report: &Report,
+) -> Vec<Converted> {
+    let applications = match format {
+        Format::Compose => compose::read(inputs, options, host, report).map(|it| vec![it]),
+        Format::Kubernetes => kubernetes::read(inputs, options, report),
+        Format::Oakestra => oakestra::read(inputs, options, report),
+    };
+    let applications = applications.unwrap_or_default();
+    if applications.is_empty() && !report.has_refusal() {
+        report.refuse_all(
+            inputs,
+            "there is nothing to run: pass the files with the services or workloads too",
+        );
+    }
+    applications
+}
