@@ -221,10 +221,12 @@ fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> R
     packet.backend = index;
     let backend = maps::backend(index).ok_or(Reason::Internal)?;
     let address = address_of(backend, packet.family);
-    let target_port_be = if backend.flags & BACKEND_TARGETS == 0 {
-        vip.target_port_be
+    let target_port_be = if backend.flags & BACKEND_TARGETS != 0
+        && let Some(own) = own_target(packet, vip.service, index)
+    {
+        own
     } else {
-        own_target(packet, vip.service, index).unwrap_or(vip.target_port_be)
+        vip.target_be(packet.key.dport_be)
     };
     let now = maps::now_ns();
     // One value serves both entries, first the reverse one: stack is scarce.
@@ -301,7 +303,7 @@ fn own_target(packet: &Packet, service: u32, backend: u32) -> Option<u16> {
     })
 }
 
-/// The declared port that a packet asks for, or why its sender gets none.
+/// The entry for the port that a packet asks for, or why its sender gets none.
 #[inline(never)]
 fn lookup(packet: &mut Packet) -> Result<&'static Vip, Reason> {
     let mut key = VipKey {
@@ -323,7 +325,11 @@ fn lookup(packet: &mut Packet) -> Result<&'static Vip, Reason> {
         Some(vip) => {
             packet.counter = vip.counter;
             admit_caller(packet, vip)?;
-            Err(Reason::UndeclaredPort)
+            if vip.serves_undeclared(packet.key.dport_be) {
+                Ok(vip)
+            } else {
+                Err(Reason::UndeclaredPort)
+            }
         }
         None => Err(Reason::NotLinked),
     }

@@ -89,12 +89,14 @@ impl Op {
             Self::Backend(_, Some(backend)) if backend.flags & layout::BACKEND_LIVE != 0 => 1,
             Self::Local(_, Some(_)) | Self::Run(..) | Self::Caller(_, Some(_)) => 2,
             Self::Endpoint(_, Some(_)) => 3,
-            Self::Vip(_, Some(_)) => 4,
-            Self::Vip(_, None) => 5,
-            Self::Endpoint(_, None) | Self::Local(_, None) | Self::Caller(_, None) => 6,
-            Self::Backend(..) | Self::Target(_, None) => 7,
-            Self::DropRun(_) => 8,
-            Self::Config(None) => 9,
+            Self::Vip(_, Some(vip)) if vip.flags & layout::VIP_ANY_PORT == 0 => 4,
+            // Any earlier, it would serve a declared port that is not written yet.
+            Self::Vip(_, Some(_)) => 5,
+            Self::Vip(_, None) => 6,
+            Self::Endpoint(_, None) | Self::Local(_, None) | Self::Caller(_, None) => 7,
+            Self::Backend(..) | Self::Target(_, None) => 8,
+            Self::DropRun(_) => 9,
+            Self::Config(None) => 10,
         }
     }
 }

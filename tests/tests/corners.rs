@@ -6,6 +6,8 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
+#[path = "corners/any_port.rs"]
+mod any_port;
 #[path = "corners/clear_text.rs"]
 mod clear_text;
 #[path = "corners/clients.rs"]

@@ -253,6 +253,8 @@ pub const VIP_FOLLOW: u8 = 1;
 pub const VIP_CALLERS: u8 = 2;
 /// The node endpoint may not call it, although `CALLERS` names it: it may call only the service's published ports.
 pub const VIP_NO_HOSTS: u8 = 4;
+/// On the entry of the VIP itself: it also serves the undeclared TCP and UDP ports.
+pub const VIP_ANY_PORT: u8 = 8;
 
 /// An endpoint of this node that may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -282,6 +284,25 @@ pub struct Vip {
     pub flags: u8,
     /// Its element of `VIP_COUNTS`, the same for every entry of a service's policy; 0 is shared by what has none.
     pub counter: u32,
+}
+
+impl Vip {
+    /// Whether this entry of a VIP itself serves an undeclared port.
+    #[inline(always)]
+    #[must_use]
+    pub const fn serves_undeclared(&self, port_be: u16) -> bool {
+        self.flags & VIP_ANY_PORT != 0 && port_be != 0
+    }
+
+    /// The backends' port for a call to `port_be`. The entry of the VIP itself keeps the port.
+    #[inline(always)]
+    #[must_use]
+    pub const fn target_be(&self, port_be: u16) -> u16 {
+        match self.target_port_be {
+            0 => port_be,
+            declared => declared,
+        }
+    }
 }
 
 /// New flows may pick it, and its flows go on.

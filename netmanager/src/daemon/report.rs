@@ -74,6 +74,7 @@ impl Node {
     /// The draining backends, with their index in the kernel.
     pub(super) fn draining(&self) -> impl Iterator<Item = (InstanceRef, Option<u32>)> + '_ {
         let services = self.table.iter().flat_map(|table| &table.services);
+        let services = services.filter(|service| service.members.is_empty());
         let backends = services.flat_map(|service| {
             service
                 .backends

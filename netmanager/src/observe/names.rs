@@ -101,6 +101,10 @@ impl Names {
                     names.vips.insert(entry.counter, vip);
                 }
             }
+            if !service.members.is_empty() {
+                // Its backends are named after their own services.
+                continue;
+            }
             for backend in &service.backends {
                 let address = Addr::from_v6(backend.addr6.to_bits());
                 if let Some(index) = indexes.get(&address) {

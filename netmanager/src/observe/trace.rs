@@ -257,7 +257,7 @@ impl<M: Maps> Tracer<'_, M> {
         )
     }
 
-    /// The port on which a backend serves a declared port.
+    /// The port on which a backend serves a port of a VIP.
     fn target(&self, key: &FlowKey, vip: &Vip, index: u32) -> u16 {
         let backend = self.maps.backend(index);
         let has_own = backend.is_some_and(|backend| backend.flags & BACKEND_TARGETS != 0);
@@ -270,7 +270,8 @@ impl<M: Maps> Tracer<'_, M> {
                 pad: 0,
             }))
         });
-        u16::from_be(own.flatten().map_or(vip.target_port_be, |port| port as u16))
+        let own = own.flatten().map(|port| port as u16);
+        u16::from_be(own.unwrap_or(vip.target_be(key.dport_be)))
     }
 
     /// Whether the sender has a link or a grant to a VIP's service.
@@ -284,7 +285,7 @@ impl<M: Maps> Tracer<'_, M> {
             && (vip.flags & VIP_CALLERS == 0 || self.maps.word(Word::Caller(caller)).is_some())
     }
 
-    /// The declared port, or why the sender gets none.
+    /// The port's entry, or why the sender gets none.
     fn lookup(&self, key: &FlowKey) -> Result<Vip, Reason> {
         let declared = VipKey {
             addr: key.dst,
@@ -297,6 +298,7 @@ impl<M: Maps> Tracer<'_, M> {
                 Err(Reason::NotLinked)
             }
             (Some(vip), _) => Ok(vip),
+            (None, Some(vip)) if vip.serves_undeclared(key.dport_be) => Ok(vip),
             (None, Some(_)) => Err(Reason::UndeclaredPort),
             (None, None) => Err(Reason::NotLinked),
         }

@@ -190,7 +190,7 @@ pub(super) fn families(
     ]
 }
 
-/// The key of a VIP address itself, for echoes and refusals.
+/// The key of a VIP address itself, for echoes and undeclared ports.
 pub(super) fn itself(address: Addr) -> VipKey {
     VipKey {
         addr: address,

@@ -155,6 +155,18 @@ fn reason(trace: &Trace) -> &str {
 }
 
 #[test]
+fn with_any_port_only_a_declared_port_is_translated() {
+    let mut maps = maps();
+    for (_, vip) in maps.vips.iter_mut().filter(|(key, _)| key.port_be == 0) {
+        vip.flags = layout::VIP_ANY_PORT;
+    }
+    for (port, target) in [(80, 8080), (81, 81)] {
+        let trace = ask(&maps, |request| request.port = Some(port)).unwrap();
+        assert_eq!(trace.outcome.backends()[0].address.port(), target);
+    }
+}
+
+#[test]
 fn what_is_refused_is_told_with_the_programs_reason() {
     let maps = maps();
     let to = |to: [u8; 4]| ask(&maps, |request| request.to = to.into()).unwrap();

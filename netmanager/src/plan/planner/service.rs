@@ -26,7 +26,7 @@ struct Entries {
 
 /// Whether a service has UDP flows that another instance could take.
 fn balances_datagrams(service: &Service) -> bool {
-    service.ports.iter().any(|it| it.protocol == Protocol::Udp)
+    (service.any_port || service.ports.iter().any(|it| it.protocol == Protocol::Udp))
         && service.vips.iter().any(|it| it.instance.is_none())
 }
 
@@ -90,6 +90,9 @@ impl Planner {
             planned.chosen = chosen;
         }
         let Entries { vips, runs } = wanted;
+        if service.any_port {
+            self.open_undeclared_ports(service, &vips);
+        }
         self.drop_vips(service.number, planned.vips.difference(&vips), now);
         for &base in planned.runs.difference(&runs) {
             self.runs.release(base, now);
@@ -97,6 +100,20 @@ impl Planner {
         planned.vips = vips;
         planned.runs = runs;
         shortage
+    }
+
+    /// Sets `VIP_ANY_PORT` on each address whose declared ports all found room. A missing one would lose its target.
+    fn open_undeclared_ports(&mut self, service: &Service, keys: &BTreeSet<VipKey>) {
+        for key in keys.iter().filter(|it| **it == desired::itself(it.addr)) {
+            let Some(mut itself) = self.want.vips.get(key).copied() else {
+                continue;
+            };
+            let mut ports = service.ports.iter();
+            if ports.all(|port| keys.contains(&desired::declared(key.addr, itself, port).0)) {
+                itself.flags |= layout::VIP_ANY_PORT;
+                self.put_vip(*key, itself);
+            }
+        }
     }
 
     /// Plans the ports of one VIP address that the same backends serve, and the address itself.

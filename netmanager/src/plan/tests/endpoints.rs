@@ -1,6 +1,6 @@
 //! Tests of callers' permissions and backends' target ports.
 
-use ebpf_common::layout::VIP_NO_HOSTS;
+use ebpf_common::layout::{VIP_ANY_PORT, VIP_NO_HOSTS};
 
 use super::*;
 
@@ -175,4 +175,49 @@ fn writes_never_overfill_a_map_whose_entries_are_replaced() {
         assert_eq!(planned.is_ok(), fits, "{planned:?}");
     }
     assert_eq!((kernel.callers.len(), kernel.targets.len()), (1, 1));
+}
+
+#[test]
+fn any_port_never_stands_in_for_a_declared_port() {
+    let mut table = table(vec![backend(0, BackendState::Ready)]);
+    table.services[0].any_port = true;
+    // Each family needs two entries.
+    for (vips, families) in [(4, 2), (3, 1)] {
+        let mut planner = planner(Capacity { vips, ..CAPACITY });
+        let planned = plan_for(&table, &[], &NetworkView::default(), &mut planner, NOW);
+        assert_eq!(planned.is_ok(), families == 2);
+        let (mut kernel, mut opened) = (KernelState::default(), 0);
+        for op in &planner.writes() {
+            if let Op::Vip(key, Some(vip)) = op
+                && vip.flags & VIP_ANY_PORT != 0
+            {
+                assert!(kernel.vips.keys().any(|it| it.addr == key.addr), "{key:?}");
+                opened += 1;
+            }
+            kernel.apply(op);
+        }
+        assert_eq!(opened, families);
+    }
+}
+
+#[test]
+fn a_backend_of_a_group_has_one_index_and_the_name_of_its_own_service() {
+    let mut table = table(vec![backend(0, BackendState::Ready)]);
+    let own = table.services[0].name.clone();
+    let mut group = table::Service {
+        name: "default/shop/group".to_owned(),
+        number: 99,
+        vips: Vec::new(),
+        members: vec![own.clone()],
+        ..table.services[0].clone()
+    };
+    group.backends[0].instance = 1_000;
+    table.services.push(group);
+    let state = plan(&table, &mut planner(CAPACITY), NOW).unwrap();
+    let names = crate::observe::Names::of("n1", &table, &state, &Default::default());
+    let named = names
+        .backends
+        .values()
+        .map(|it| (&*it.service, it.instance));
+    assert_eq!(named.collect::<Vec<_>>(), [(&*own, 0)]);
 }
