@@ -95,7 +95,12 @@ fn sockets_that_open_during_the_readiness_probe_count_at_once() {
                   print $c \"HTTP/1.0 200 OK\\r\\n\\r\\n\"; close $c }'";
     let path = "/".to_owned();
     let mut run = shell(server);
-    run.runtime.readiness = probe(ProbeCheck::Http { path, port: 9090 }, 30).map(|probe| Probe {
+    let check = ProbeCheck::Http {
+        path,
+        port: 9090,
+        headers: Vec::new(),
+    };
+    run.runtime.readiness = probe(check, 30).map(|probe| Probe {
         period_s: 3_600,
         ..probe
     });
@@ -146,7 +151,14 @@ fn a_process_that_hangs_is_started_again_and_the_reason_is_shown() {
     let driver = site.open();
     let get = || {
         let path = "/".to_owned();
-        probe(ProbeCheck::Http { path, port: 8080 }, 3)
+        probe(
+            ProbeCheck::Http {
+                path,
+                port: 8080,
+                headers: Vec::new(),
+            },
+            3,
+        )
     };
     let runtime = Runtime {
         readiness: get(),
@@ -281,6 +293,21 @@ fn a_command_that_was_run_inside_does_not_hold_up_the_next_start() {
     ok("kill", &["-9", &site.pid(&id(1)).to_string()]);
     wait_for("its second life", || status(&driver, &id(1)).life == 2);
     assert_eq!(visit.join().unwrap(), Ok(137));
+    driver.stop(&id(1), GRACE);
+    wait_for_state(&driver, &id(1), State::Gone);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn an_instance_serves_with_a_closed_unprobed_port_and_beyond_an_uncapped_request() {
+    let site = Site::new();
+    let driver = site.open();
+    let mut run = shell("perl -e '$x = \"x\" x (100 << 20)' && echo up && exec sleep 1000");
+    run.runtime.unprobed_ports = [8080].into();
+    run.runtime.uncapped_memory = true;
+    driver.run(&id(1), "edge-1", &run);
+    wait_for_state(&driver, &id(1), State::Serving);
+    wait_until_up(&site);
     driver.stop(&id(1), GRACE);
     wait_for_state(&driver, &id(1), State::Gone);
 }

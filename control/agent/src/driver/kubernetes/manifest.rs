@@ -30,6 +30,7 @@ pub(super) use self::{
     slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name},
 };
 
+mod host_aliases;
 mod image;
 mod pod_template;
 mod security;
@@ -242,7 +243,7 @@ impl Manifest {
         let mut spec = json!({
             "containers": [container],
             "enableServiceLinks": false,
-            "hostAliases": host_aliases(run),
+            "hostAliases": host_aliases::of(&run.hosts)?,
             "terminationGracePeriodSeconds": grace_s,
         });
         if !volumes.is_empty() {
@@ -534,6 +535,9 @@ fn resources(run: &Run) -> Value {
     // The memory limit defaults to the request.
     let memory = Some(limits.memory).filter(|it| *it > Bytes::default());
     let mut most = amounts(limits.cpu, memory.unwrap_or(requests.memory));
+    if run.runtime.uncapped_memory {
+        most.remove("memory");
+    }
     if requests.gpus > 0 {
         most.insert(
             "nvidia.com/gpu".to_owned(),
@@ -549,23 +553,13 @@ fn resources(run: &Run) -> Value {
     resources.into()
 }
 
-/// Names of the services that are called, in /etc/hosts. Kubernetes allows no underscore there, as in `least_loaded`.
-fn host_aliases(run: &Run) -> Value {
-    let lines = run.hosts.iter();
-    lines
-        .map(|line| {
-            let names: Vec<_> = line.names.iter().map(|it| it.replace('_', "-")).collect();
-            json!({ "ip": line.address, "hostnames": names })
-        })
-        .collect()
-}
-
 /// Without a probe of its own an instance is ready when it listens.
 fn readiness(run: &Run) -> Value {
     if run.runtime.readiness.is_some() {
         return probe(run.runtime.readiness.as_ref());
     }
-    let tcp = run.ports.iter().find(|port| port.protocol == Protocol::Tcp);
+    let mut tcp = run.ports.iter().filter(|it| it.protocol == Protocol::Tcp);
+    let tcp = tcp.find(|it| !run.runtime.unprobed_ports.contains(&it.target_port));
     tcp.map_or(
         Value::Null,
         |port| json!({ "tcpSocket": { "port": port.target_port }, "periodSeconds": 1 }),
@@ -614,7 +608,21 @@ fn probe(probe: Option<&Probe>) -> Value {
 
 fn check(check: &ProbeCheck) -> Value {
     match check {
-        ProbeCheck::Http { path, port } => json!({ "httpGet": { "path": path, "port": port } }),
+        ProbeCheck::Http {
+            path,
+            port,
+            headers,
+        } => {
+            let mut get = json!({ "path": path, "port": port });
+            if !headers.is_empty() {
+                let header = |(name, value): &(_, _)| json!({ "name": name, "value": value });
+                get["httpHeaders"] = headers.iter().map(header).collect();
+            }
+            json!({ "httpGet": get })
+        }
+        ProbeCheck::Grpc { port, service } => {
+            json!({ "grpc": { "port": port, "service": service } })
+        }
         ProbeCheck::Tcp { port } => json!({ "tcpSocket": { "port": port } }),
         ProbeCheck::Exec { command } => json!({ "exec": { "command": command } }),
     }

@@ -1,6 +1,7 @@
 //! Lists a network namespace's listening sockets and their families through sock_diag(7), without connecting.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::AsRawFd,
@@ -73,9 +74,10 @@ pub(super) enum PortCheckError {
 }
 
 /// Checks that the TCP ports of `ports` take connections to `addresses` in the calling thread's network namespace, and by
-/// which families.
+/// which families. An `unprobed` port may be closed.
 pub(super) fn listening_families(
     ports: &[Port],
+    unprobed: &BTreeSet<u16>,
     addresses: &[IpAddr],
 ) -> Result<Families, PortCheckError> {
     let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
@@ -83,16 +85,17 @@ pub(super) fn listening_families(
     if tcp.is_empty() {
         return Ok(Families::BOTH);
     }
-    let families = check_ports(&tcp, addresses, &listeners()?)?;
+    let families = check_ports(&tcp, unprobed, addresses, &listeners()?)?;
     if families.v4 {
         return Ok(families);
     }
     // IPv4 is listed first, so a server that starts between the two dumps looks IPv6-only.
-    check_ports(&tcp, addresses, &listeners()?)
+    check_ports(&tcp, unprobed, addresses, &listeners()?)
 }
 
 fn check_ports(
     ports: &[u16],
+    unprobed: &BTreeSet<u16>,
     addresses: &[IpAddr],
     all: &[Listener],
 ) -> Result<Families, PortCheckError> {
@@ -106,6 +109,11 @@ fn check_ports(
         }
         if families != Families::NONE {
             accepted = accepted | families;
+            continue;
+        }
+        if unprobed.contains(&port) {
+            // It may open on either family.
+            accepted = Families::BOTH;
             continue;
         }
         let Some(listener) = on_port().next() else {
@@ -251,7 +259,7 @@ mod tests {
             (vec![on("fd00::22")], false, true),
             (vec![on("127.0.0.1"), on("fd00::22")], false, true),
         ] {
-            let accepted = check_ports(&[80], &own(), &listeners).unwrap();
+            let accepted = check_ports(&[80], &BTreeSet::new(), &own(), &listeners).unwrap();
             assert_eq!(accepted, Families { v4, v6 }, "{listeners:?}");
         }
     }
@@ -271,11 +279,21 @@ mod tests {
             ([80, 80], vec![on("127.0.0.1")], "on 127.0.0.1 alone"),
             ([80, 80], vec![full], "its queue is full"),
         ] {
-            let message = check_ports(&ports, &own(), &listeners)
+            let message = check_ports(&ports, &BTreeSet::new(), &own(), &listeners)
                 .unwrap_err()
                 .to_string();
             assert!(message.contains(reason), "{message}");
         }
+    }
+
+    #[test]
+    fn an_unprobed_port_may_be_closed_and_has_its_families_once_it_is_open() {
+        let check =
+            |ports: &[u16], all: &[Listener]| check_ports(ports, &[80].into(), &own(), all).ok();
+        let open = [on("fd00::22")];
+        assert_eq!(check(&[80], &[]), Some(Families::BOTH));
+        assert_eq!(check(&[80], &open).map(|it| it.v4), Some(false));
+        assert_eq!(check(&[80, 81], &open), None);
     }
 
     #[test]

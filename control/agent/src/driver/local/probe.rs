@@ -27,6 +27,9 @@ use super::{
     process::{describe_status, kill_command},
 };
 
+mod grpc;
+
+const USER_AGENT: &str = concat!("weft-probe/", env!("CARGO_PKG_VERSION"));
 /// Probes have shallow call stacks.
 const STACK_BYTES: usize = 256 << 10;
 /// Bytes of a response that are read, as many as Kubernetes reads.
@@ -79,7 +82,15 @@ impl RunningProbe {
                     ProbeCheck::Tcp { port } => connect(&addresses, port, deadline)
                         .map(drop)
                         .map_err(|error| format!("no connection to TCP port {port}: {error}")),
-                    ProbeCheck::Http { path, port } => get(&addresses, port, &path, deadline),
+                    ProbeCheck::Http {
+                        path,
+                        port,
+                        headers,
+                    } => get(&addresses, port, &path, &headers, deadline),
+                    ProbeCheck::Grpc { port, service } => connect(&addresses, port, deadline)
+                        .map_err(Into::into)
+                        .and_then(|stream| grpc::check(stream, &service, deadline))
+                        .map_err(|error| format!("gRPC health check on port {port}: {error}")),
                     ProbeCheck::Exec { command } => execute(&command, start, deadline, &is_wanted),
                 }
             })?;
@@ -119,9 +130,15 @@ fn remaining(deadline: Instant) -> io::Result<Duration> {
 }
 
 /// Asks for `path` once. A redirect is a success and is not followed.
-fn get(addresses: &[IpAddr], port: u16, path: &str, deadline: Instant) -> Result<(), String> {
+fn get(
+    addresses: &[IpAddr],
+    port: u16,
+    path: &str,
+    headers: &[(String, String)],
+    deadline: Instant,
+) -> Result<(), String> {
     let what = format!("GET {path} on port {port}");
-    match request_status(addresses, port, path, deadline) {
+    match request_status(addresses, port, path, headers, deadline) {
         Ok(200..=399) => Ok(()),
         Ok(status) => Err(format!("{what} was answered with {status}")),
         Err(error) => Err(format!("{what} was not answered: {error}")),
@@ -132,15 +149,11 @@ fn request_status(
     addresses: &[IpAddr],
     port: u16,
     path: &str,
+    headers: &[(String, String)],
     deadline: Instant,
 ) -> io::Result<u16> {
     let mut stream = connect(addresses, port, deadline)?;
-    let host = stream.peer_addr()?;
-    let request = format!(
-        "GET {} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: weft-probe/{}\r\nAccept: */*\r\nConnection: close\r\n\r\n",
-        target(path),
-        env!("CARGO_PKG_VERSION"),
-    );
+    let request = request(&stream.peer_addr()?.to_string(), path, headers);
     stream.set_write_timeout(Some(remaining(deadline)?))?;
     stream.write_all(request.as_bytes())?;
     let mut response = Vec::new();
@@ -164,6 +177,24 @@ fn request_status(
         found = found.or_else(|| status(&response));
     }
     found.ok_or_else(|| io::Error::other("the answer is no HTTP/1.1"))
+}
+
+/// The text of a request. A probe's header replaces the default of its name.
+fn request(host: &str, path: &str, headers: &[(String, String)]) -> String {
+    let defaults = [
+        ("Host", host),
+        ("User-Agent", USER_AGENT),
+        ("Accept", "*/*"),
+        ("Connection", "close"),
+    ];
+    let is_given = |name: &str| headers.iter().any(|(it, _)| it.eq_ignore_ascii_case(name));
+    let defaults = defaults.into_iter().filter(|(name, _)| !is_given(name));
+    let given = headers.iter().map(|(name, value)| (&**name, &**value));
+    let mut text = format!("GET {} HTTP/1.1\r\n", target(path));
+    for (name, value) in defaults.chain(given) {
+        text += &format!("{name}: {value}\r\n");
+    }
+    text + "\r\n"
 }
 
 /// The request target, with characters that would break the request line percent-encoded (RFC 3986 section 2.1).
@@ -299,6 +330,14 @@ mod tests {
         RunningProbe::begin(&probe, &HERE, start).unwrap().result()
     }
 
+    fn http(path: String, port: u16) -> ProbeCheck {
+        ProbeCheck::Http {
+            path,
+            port,
+            headers: Vec::new(),
+        }
+    }
+
     /// Answers one request; gives its first line.
     fn server(response: &'static [u8]) -> (u16, JoinHandle<String>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -335,7 +374,7 @@ mod tests {
         ] {
             let (port, server) = server(response);
             let path = "/ready?a b\r\nX: y".to_owned();
-            let result = probe(ProbeCheck::Http { path, port }, 10);
+            let result = probe(http(path, port), 10);
             let request = server.join().unwrap();
             assert_eq!(request, "GET /ready?a%20b%0D%0AX:%20y HTTP/1.1");
             match (result, failure) {
@@ -346,13 +385,33 @@ mod tests {
     }
 
     #[test]
+    fn a_header_replaces_its_default_and_may_come_twice() {
+        let headers = [
+            ("host", "shop"),
+            ("User-Agent", "a"),
+            ("X", "1"),
+            ("X", "2"),
+        ];
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(
+            request("10.16.0.2:80", "/", &headers),
+            "GET / HTTP/1.1\r\nAccept: */*\r\nConnection: close\r\nhost: shop\r\nUser-Agent: a\r\nX: 1\r\nX: 2\r\n\r\n"
+        );
+    }
+
+    #[test]
     fn a_server_that_hangs_fails_in_time() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         probe(ProbeCheck::Tcp { port }, 10).unwrap();
-        let path = "/".to_owned();
-        let reason = probe(ProbeCheck::Http { path, port }, 1).unwrap_err();
-        assert!(reason.contains("timed out"), "{reason}");
+        let service = String::new();
+        for check in [
+            http("/".to_owned(), port),
+            ProbeCheck::Grpc { port, service },
+        ] {
+            let reason = probe(check, 1).unwrap_err();
+            assert!(reason.contains("timed out"), "{reason}");
+        }
         drop(listener);
         let reason = probe(ProbeCheck::Tcp { port }, 10).unwrap_err();
         assert!(reason.contains("refused"), "{reason}");

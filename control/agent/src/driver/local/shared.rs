@@ -69,6 +69,9 @@ impl Shared {
         if self.cgroups.ended_for_memory(pod.name()) == 0 {
             return how;
         }
+        if run.runtime.uncapped_memory {
+            return format!("out of memory: its node has none left; {how}");
+        }
         let limit = run.runtime.limits.memory;
         let (memory, field) = if limit.get() > 0 {
             (limit, "limits.memory")

@@ -223,15 +223,18 @@ fn sandbox(shared: &Shared, pod: &Pod, record: &PodRecord, private: PathBuf) -> 
     });
     // Without a configured user the command may switch users itself. Only the instance sees these files.
     let mode = if runtime.user.is_some() { 0o400 } else { 0o444 };
+    let mut requests = record.run.requests;
+    if runtime.uncapped_memory {
+        // A cgroup uses the request only as its default limit.
+        requests.memory = Default::default();
+    }
     Sandbox {
         pods: shared.pods.clone(),
         pod: pod.name().to_owned(),
         host: host_name(&record.id),
         data: shared.data.clone(),
         private,
-        groups: shared
-            .cgroups
-            .make(pod.name(), record.run.requests, runtime.limits),
+        groups: shared.cgroups.make(pod.name(), requests, runtime.limits),
         volumes: Vec::new(),
         files: files.chain(secrets::files(&record.run, mode)).collect(),
         account: None,

@@ -50,7 +50,7 @@ fn callee_field(base: &KnowledgeBase, id: &InstanceId) -> Option<&'static str> {
     let links = spec
         .links
         .iter()
-        .filter(|it| it.from == caller.service && it.to.is_of(&spec.name));
+        .filter(|it| it.from == caller.service && it.to.app() == spec.name);
     let mut callees = links.filter_map(|it| spec.services.get(&it.to.service));
     let is_unusual = |it: char| it == '_' || it.is_ascii_uppercase();
     callees.find_map(|callee| {

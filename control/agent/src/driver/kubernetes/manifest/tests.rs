@@ -328,3 +328,31 @@ fn an_empty_dir_becomes_the_pods() {
     assert!(volume["emptyDir"].is_object() && volume["name"] == mount["name"]);
     assert_eq!(mount["mountPath"], "/var/log");
 }
+
+#[test]
+fn an_unprobed_port_gives_no_probe_and_uncapped_memory_no_limit() {
+    let mut run = run();
+    run.runtime.unprobed_ports = [8080].into();
+    run.runtime.uncapped_memory = true;
+    let container = &of(&run).unwrap().template["spec"]["containers"][0];
+    assert_eq!(container.get("readinessProbe"), None);
+    let requests = json!({ "requests": { "cpu": "100m", "memory": "64Mi" } });
+    assert_eq!(container["resources"], requests);
+}
+
+#[test]
+fn grpc_and_headers_are_fields_of_a_kubernetes_probe() {
+    let typed =
+        |it| -> k8s_openapi::api::core::v1::Probe { serde_json::from_value(check(&it)).unwrap() };
+    let (port, service) = (9555, "cart".to_owned());
+    let grpc = typed(ProbeCheck::Grpc { port, service }).grpc.unwrap();
+    assert_eq!((grpc.port, grpc.service.as_deref()), (9555, Some("cart")));
+    let (path, headers) = ("/".into(), vec![("Cookie".into(), "a=b".into())]);
+    let get = typed(ProbeCheck::Http {
+        path,
+        port,
+        headers,
+    });
+    let header = &get.http_get.unwrap().http_headers.unwrap()[0];
+    assert_eq!((&*header.name, &*header.value), ("Cookie", "a=b"));
+}

@@ -87,11 +87,13 @@ impl Supervisor {
     /// The families on which all its TCP ports accept connections, or the reason one port accepts none.
     fn listening_families(&self) -> Result<Families, String> {
         let (ports, addresses) = (&self.record.run.ports, &self.record.addresses);
-        match listening::listening_families(ports, addresses) {
+        let unprobed = &self.record.run.runtime.unprobed_ports;
+        match listening::listening_families(ports, unprobed, addresses) {
             Ok(families) => Ok(families),
             Err(PortCheckError::Unknown(error)) => {
                 tracing::debug!(pod = self.pod.name(), %error, "connecting instead: sock_diag failed");
                 let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+                let tcp = tcp.filter(|port| !unprobed.contains(&port.target_port));
                 for port in tcp.map(|port| port.target_port) {
                     let deadline = Instant::now() + CONNECT_TIMEOUT;
                     probe::connect(addresses, port, deadline).map_err(|error| {
