@@ -164,13 +164,8 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
 fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     let template = &binding.template;
     let mut calls = Cow::Borrowed(&template.calls);
-    if template.calls_all
-        && let Some(state) = kb.applications.get(&slot.service.app())
-    {
-        let names = state.spec.services.keys();
-        calls
-            .to_mut()
-            .extend(names.map(|it| state.spec.name.service(it)));
+    if template.calls_all {
+        calls.to_mut().extend(kb.siblings(&slot.service));
     }
     let Callees { mut env, hosts, .. } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
     env.extend(template.env.clone());

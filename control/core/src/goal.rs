@@ -162,7 +162,10 @@ impl Application {
         let uncounted = uncounted.map(|(name, _)| {
             format!("spec.services.{name} does not count against the budget: give it requests.cpu")
         });
-        warnings.chain(uncounted).collect()
+        warnings
+            .chain(uncounted)
+            .chain(self.restart_warnings())
+            .collect()
     }
 
     /// One message for each service that may run a program of the host although it names an image.

@@ -20,7 +20,7 @@ use self::{measured::ClusterRtts, promised::ReservedCapacity};
 pub use self::{query::DirtyTables, trail::ObjectKey};
 use crate::{
     base::{AppState, BindingState, KnowledgeBase, SlotBindings},
-    goal::{Implied, size::MAX_ALL_LINKED},
+    goal::Implied,
     name::{AppName, Atom, Name, ServiceName},
     peers,
     placement::Load,
@@ -502,16 +502,6 @@ impl Index {
         };
         if is_other {
             self.mark_dirty_callers(kb, service);
-            // With `links: all`, callers get its address without naming it.
-            if let Some(state) = kb
-                .applications
-                .get(&service.app())
-                .filter(|it| it.spec.services.len() <= MAX_ALL_LINKED)
-            {
-                for caller in state.spec.services.keys() {
-                    self.mark_dirty_orders(kb, &state.spec.name.service(caller));
-                }
-            }
         }
         let before = self.places.get(service);
         let moved = before.map_or(!places.is_empty(), |before| {
@@ -615,6 +605,9 @@ impl BindingSummary {
             is_draining: false,
             families: None,
         };
+        if bindings.clone().any(|it| it.template.calls_all) {
+            bound.calls.extend(kb.siblings(service));
+        }
         let mut last = None;
         for binding in bindings {
             let place = (binding.cluster.clone(), binding.node.clone());

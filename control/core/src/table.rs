@@ -59,7 +59,8 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
     for at in 0..services.len() {
         if !services[at].members.is_empty() {
             let members = groups::members(&services[at], || services.iter());
-            services[at].backends = groups::merge(members.map(|it| it.backends.clone()));
+            services[at].backends =
+                groups::merge(&services[at], members.map(|it| it.backends.clone()));
         }
     }
     Some(Table {
@@ -176,11 +177,7 @@ fn service(
         addr4: vip.addr4.filter(|_| with4),
     };
     let vips = kb.vips(name).into_iter().chain(kb.pod_vips(name));
-    let mut backends = match goal.backends.is_empty() {
-        true => backends(kb, name, access),
-        // `project` fills them in.
-        false => Vec::new(),
-    };
+    let mut backends = backends(kb, name, access);
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
     }

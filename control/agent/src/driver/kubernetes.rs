@@ -217,6 +217,10 @@ impl Drop for KubernetesDriver {
 
 impl Driver for KubernetesDriver {
     fn run(&self, id: &InstanceId, _node: &str, run: &Run) {
+        let state = self.shared.statuses.borrow().get(id).map(|it| it.state);
+        let running = state.filter(|it| !is_over(*it));
+        let kept = running.map(|_| manifest::host_aliases::without_refused(run));
+        let run = kept.as_ref().unwrap_or(run);
         let service = id.service.parse::<ServiceName>();
         let manifest = service
             .map_err(|error| error.to_string())

@@ -98,7 +98,7 @@ impl KnowledgeBase {
             }
     }
 
-    fn release(&mut self, name: &ServiceName) {
+    pub(super) fn release(&mut self, name: &ServiceName) {
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else {
             return;
         };
@@ -109,7 +109,8 @@ impl KnowledgeBase {
             if let Some(binding) = binding.filter(|it| it.is_withheld && it.template == template) {
                 let binding = Arc::make_mut(binding);
                 (binding.is_withheld, binding.reason) = (false, Atom::default());
-                binding.phase_since_ms = self.log_time_ms;
+                // Its time to start begins now.
+                (binding.since_ms, binding.phase_since_ms) = (self.log_time_ms, self.log_time_ms);
                 self.mark(ObjectKey::Binding(slot, epoch));
             }
         }

@@ -426,6 +426,12 @@ impl KnowledgeBase {
         }
     }
 
+    /// All services of a service's application.
+    pub(crate) fn siblings(&self, service: &ServiceName) -> impl Iterator<Item = ServiceName> {
+        let state = self.applications.get(&service.app()).into_iter();
+        state.flat_map(|it| services_of(it))
+    }
+
     /// The `backends` of a service.
     pub fn members<'a>(
         &'a self,

@@ -49,6 +49,7 @@ impl KnowledgeBase {
         let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
         let is_kept =
             |it: &Arc<Binding>| it.state != BindingState::Stopping && self.is_current(name, it);
+        let is_group = self.members(name).next().is_some();
         let has_instances = bindings.clone().any(is_kept);
         let serves = bindings.any(|it| it.phase == Phase::Ready && it.template == before);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else {
@@ -96,7 +97,7 @@ impl KnowledgeBase {
             earlier.remove(usize::from(is_fallback(earlier[0].number)));
         }
         // Going back would run a job a second time.
-        let is_server = service.template.runtime.restart.is_always();
+        let is_server = service.template.runtime.restart.is_always() && !is_group;
         if let Some((fallback, restart)) = fallback
             && is_server
             && restart.is_always()
@@ -321,6 +322,15 @@ impl KnowledgeBase {
     fn go_back(&mut self, name: &ServiceName, version: &Version) -> Outcome {
         let unknown = || Refusal::UnknownService(name.clone());
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
+        let was_group = version.template.image.is_none() && version.template.command.is_empty();
+        if was_group == self.members(name).next().is_none() && self.supports(Feature::Aliases) {
+            return Err(Refusal::Invalid {
+                path: "revision".to_owned(),
+                problem:
+                    "is from before the service got or lost its backends: apply that goal file"
+                        .to_owned(),
+            });
+        }
         let mut spec = with_version(state, name, version);
         self.drop_lost_ports(&mut spec, name);
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
@@ -332,6 +342,10 @@ impl KnowledgeBase {
         })?;
         if let (Some(service), Some(image)) = (self.services.get_mut(name), &version.image) {
             Arc::make_mut(service).versions.image = Some(image.clone());
+        }
+        let waits = self.dependency_wait(name).is_some();
+        if waits && version.verdict == Verdict::Worked {
+            self.release(name);
         }
         Ok(applied)
     }
@@ -359,10 +373,6 @@ fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Appl
         }
     }
     if let Some(goal) = spec.services.get_mut(&name.service) {
-        // A version with a program may be from before the service had backends.
-        if template.image.is_some() || !template.command.is_empty() {
-            goal.backends.clear();
-        }
         goal.published = goal.published_at(version);
         goal.image = template.image;
         goal.command = template.command;

@@ -191,7 +191,11 @@ fn loosen(schema: &mut Value, field: &str) {
             loosen(inner, name);
         }
         for (name, alias) in ALIASES {
-            if let Some(inner) = fields.get(name).cloned() {
+            if let Some(inner) = fields
+                .get(name)
+                .filter(|it| it["type"] != "boolean")
+                .cloned()
+            {
                 fields.insert(alias.to_owned(), inner);
             }
         }

@@ -44,6 +44,11 @@ impl fmt::Display for Condition {
 }
 
 impl Link {
+    /// False for the link that `all` gives a service to itself: most replicas never call each other.
+    pub(crate) fn needs_path(&self) -> bool {
+        self.implied.is_none() || self.from != self.to.service
+    }
+
     fn implied(from: &Name, to: ServiceName, origin: Implied) -> Self {
         Self {
             from: from.clone(),
@@ -62,6 +67,18 @@ impl Application {
     #[must_use]
     pub fn links_all(&self) -> bool {
         self.links.iter().any(|it| it.implied == Some(Implied::All))
+    }
+
+    /// A pod's host names are part of its template, and each slot with a claim has a StatefulSet of its own.
+    pub(super) fn restart_warnings(&self) -> impl Iterator<Item = String> {
+        let links_all = self.links_all();
+        let exposed = self.services.iter().filter(move |(_, it)| {
+            let mut volumes = it.runtime.volumes.iter();
+            links_all && volumes.any(|it| it.size.is_some() || it.storage_class.is_some())
+        });
+        exposed.map(|(name, _)| format!(
+            "spec.services.{name}: on Kubernetes, all its pods restart at once whenever the application gains or loses a name: list the links in place of all"
+        ))
     }
 
     /// Links every pair that has no link yet. Until it is measured, each guesses the default rate.

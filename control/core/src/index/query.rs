@@ -99,7 +99,7 @@ impl Index {
     /// The nodes whose tables hold `service`.
     pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
         let mut nodes = self.calling(kb, service);
-        for group in self.members.callers_of(service) {
+        for group in self.groups_of(service) {
             nodes.extend(self.calling(kb, group));
         }
         nodes
@@ -107,6 +107,10 @@ impl Index {
 
     pub(crate) fn members(&self, group: &ServiceName) -> impl Iterator<Item = &ServiceName> {
         self.members.called_by(group)
+    }
+
+    pub(crate) fn groups_of(&self, member: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.members.callers_of(member)
     }
 
     pub(crate) fn awaiting(&self) -> impl Iterator<Item = &ServiceName> {

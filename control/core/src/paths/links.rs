@@ -63,7 +63,9 @@ fn links_from<'a>(kb: &'a KnowledgeBase, caller: &ServiceName) -> Vec<&'a Link> 
     let state = kb.applications.get(&caller.app());
     let state = state.filter(|_| kb.supports(Feature::Paths));
     let links = state.into_iter().flat_map(|it| &it.spec.links);
-    links.filter(|link| link.from == caller.service).collect()
+    links
+        .filter(|link| link.from == caller.service && link.needs_path())
+        .collect()
 }
 
 /// The links from `caller` that are relayed or unreachable. Behind `closest`, each caller's best replica counts;

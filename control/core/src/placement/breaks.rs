@@ -59,7 +59,9 @@ impl Call {
         let mut calls = Vec::new();
         for app in apps {
             let links = kb.applications.get(app).into_iter();
-            let links = links.flat_map(|it| &it.spec.links);
+            let links = links
+                .flat_map(|it| &it.spec.links)
+                .filter(|it| it.needs_path());
             calls.extend(links.filter(|link| is_meant(app, link)).map(|link| {
                 let pods = kb.declared.pods(&link.to);
                 Self {

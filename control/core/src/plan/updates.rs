@@ -153,6 +153,15 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
             };
             if !kb.is_current(name, binding) {
                 is_done = false;
+            } else if binding.is_withheld {
+                if has_lost_all(kb, name, binding) {
+                    return end(
+                        kb,
+                        name,
+                        Some(format!("its last instance was lost; {}", binding.reason)),
+                    );
+                }
+                is_done = false;
             } else if pace.is_available(name, binding, now_ms) {
                 is_proven = true;
             } else if kb.is_in_touch(binding) && binding.phase != Phase::Refused {
@@ -175,6 +184,20 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
         (is_done && is_proven).then(|| end(kb, name, None))?
     };
     kb.updates.iter().filter_map(verdict).collect()
+}
+
+/// True if a withheld binding replaces an instance, and no other serves. One that a change of the goal adds is bound at once.
+fn has_lost_all(kb: &KnowledgeBase, name: &ServiceName, withheld: &Binding) -> bool {
+    const AT_ONCE_MS: u64 = 5_000;
+    let changed_ms = kb
+        .applications
+        .get(&name.app())
+        .map_or(0, |it| it.changed_ms);
+    let mut live = kb
+        .slots
+        .range(name.slots())
+        .filter_map(|(slot, _)| kb.live(slot));
+    withheld.since_ms > changed_ms + AT_ONCE_MS && !live.any(|(_, it)| kb.is_ready(it))
 }
 
 /// The age of an instance that has never been ready, without its pulls, if that is too long.

@@ -138,6 +138,16 @@ pub(crate) fn obstacle(
     service: &ServiceName,
     migration: &Migration,
 ) -> Option<Obstacle> {
+    let index = kb.index();
+    let mut publishing = [service].into_iter().chain(index.groups_of(service));
+    publishing.find_map(|it| own_obstacle(kb, it, migration))
+}
+
+fn own_obstacle(
+    kb: &KnowledgeBase,
+    service: &ServiceName,
+    migration: &Migration,
+) -> Option<Obstacle> {
     let ports = &kb.goal(service)?.published;
     let (from, to) = (&migration.from, &migration.to);
     let mut following = ports

@@ -218,7 +218,7 @@ impl<'a> LocalCluster<'a> {
             self.own_backends(table, it)
                 .unwrap_or_else(|| it.backends.clone())
         };
-        Some(groups::merge(members.map(amended))).filter(|it| *it != service.backends)
+        Some(groups::merge(service, members.map(amended))).filter(|it| *it != service.backends)
     }
 
     fn own_backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {

@@ -17,8 +17,8 @@ pub(super) fn members<'a, I: Iterator<Item = &'a Service>>(
 }
 
 /// The backends of a group, from those of each member in turn. They serve the group's target ports.
-pub(super) fn merge(members: impl Iterator<Item = Vec<Backend>>) -> Vec<Backend> {
-    let each = members.zip(0..).flat_map(|(backends, member)| {
+pub(super) fn merge(group: &Service, members: impl Iterator<Item = Vec<Backend>>) -> Vec<Backend> {
+    let each = members.zip(1..).flat_map(|(backends, member)| {
         let serving = backends
             .into_iter()
             .filter(|it| it.state != BackendState::Probing);
@@ -28,5 +28,10 @@ pub(super) fn merge(members: impl Iterator<Item = Vec<Backend>>) -> Vec<Backend>
             ..it
         })
     });
-    each.collect()
+    // Those from before it had members still drain.
+    let own = group
+        .backends
+        .iter()
+        .filter(|it| it.instance < MAX_REPLICAS);
+    own.cloned().chain(each).collect()
 }

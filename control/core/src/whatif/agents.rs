@@ -9,7 +9,7 @@ use crate::{
     base::{Binding, BindingState, KnowledgeBase},
     command::{Batch, Command},
     host::NodeNeeds,
-    name::{Atom, Name, Slot},
+    name::{Atom, Name, ServiceName, Slot},
     placement::Load,
     publish::PortStatus,
     report::{Changes, InstanceId, InstanceReport, Phase},
@@ -45,7 +45,10 @@ pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
             has_changed |= observe(kb, (&cluster, node), slot, *epoch);
         }
         for (slot, _) in &work.bindings {
-            open_ports(kb, &cluster, slot);
+            let groups: Vec<_> = kb.index().groups_of(&slot.service).cloned().collect();
+            for service in groups.iter().chain([&slot.service]) {
+                open_ports(kb, &cluster, service);
+            }
         }
         let instances = reports(kb, &cluster, &work.bindings);
         let Some(known) = kb.clusters.get(&cluster).filter(|_| !instances.is_empty()) else {
@@ -127,14 +130,14 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T) -> bool {
 }
 
 /// Opens a service's published ports on the nodes of a cluster. An agent that reports no architecture is too old for it.
-fn open_ports(kb: &mut KnowledgeBase, cluster: &Name, slot: &Slot) {
-    let published = kb.goal(&slot.service).map(|it| it.published.clone());
+fn open_ports(kb: &mut KnowledgeBase, cluster: &Name, service: &ServiceName) {
+    let published = kb.goal(service).map(|it| it.published.clone());
     let Some(cluster) = kb.clusters.get_mut(cluster) else {
         return;
     };
     for port in published.into_iter().flatten() {
         let status = PortStatus {
-            service: slot.service.to_string(),
+            service: service.to_string(),
             protocol: port.protocol,
             port: port.port,
             addresses: Vec::new(),

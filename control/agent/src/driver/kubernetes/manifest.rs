@@ -30,7 +30,7 @@ pub(super) use self::{
     slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name},
 };
 
-mod host_aliases;
+pub(super) mod host_aliases;
 mod image;
 mod pod_template;
 mod security;

@@ -343,3 +343,24 @@ fn mistakes_in_these_fields_name_their_way_out() {
         assert!(errors.contains(message), "{spec} {a}: {errors}");
     }
 }
+
+#[test]
+fn a_waiting_update_keeps_its_old_links_and_ends_only_with_the_last_old_instance() {
+    let mut world = newest();
+    let job = "command: [x], restart: never, constraints: { tier: [edge] }";
+    put(&mut world, "links: all", &[("a", X), ("b", job)]);
+    let a = "command: [new], replicas: 2, startupSeconds: 5, dependsOn: [{ service: b, condition: completed }]";
+    put(&mut world, "", &[("a", a), ("b", job)]);
+    assert!(world.kb.updates.contains_key(&service(A)));
+    assert!(
+        entry(&world, "a", "b")
+            .callers
+            .unwrap()
+            .services
+            .contains(&A.to_owned())
+    );
+    world.lose("cloud");
+    world.run(40);
+    assert_eq!(order(&world, "a").unwrap().command, ["x"]);
+    assert_eq!(places(&world, "a").len(), 2);
+}

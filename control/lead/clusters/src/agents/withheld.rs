@@ -46,6 +46,11 @@ pub(crate) fn reason(base: &KnowledgeBase, order: &Assignment) -> Option<String>
 /// an alias against Kubernetes' rules. Only the instance's own application counts, so that no other can evict it.
 fn callee_field(base: &KnowledgeBase, id: &InstanceId) -> Option<&'static str> {
     let caller: ServiceName = id.service.parse().ok()?;
+    // The field may be newer than the instance, which must not be taken out of service for it.
+    let binding = base.slots.get(&caller.slot(id.instance))?.get(&id.epoch)?;
+    if !binding.node.is_empty() {
+        return None;
+    }
     let spec = &base.applications.get(&caller.app())?.spec;
     let links = spec
         .links

@@ -1,6 +1,6 @@
 //! The names of the services that a pod calls, as `hostAliases`, which allow only RFC 1123 subdomains.
 
-use control_core::assignment::HostLine;
+use control_core::assignment::{HostLine, Run};
 use serde_json::{Value, json};
 
 const MAX_NAME_BYTES: usize = 253;
@@ -11,6 +11,21 @@ pub(super) fn of(lines: &[HostLine]) -> Result<Value, String> {
         Ok(json!({ "ip": line.address, "hostnames": names? }))
     };
     lines.iter().map(entry).collect()
+}
+
+/// The order for an instance that runs already: a callee's new alias must not end it.
+pub(in crate::driver::kubernetes) fn without_refused(run: &Run) -> Run {
+    let mut run = run.clone();
+    for line in &mut run.hosts {
+        line.names.retain(|name| {
+            host_name(name)
+                .inspect_err(
+                    |reason| tracing::warn!(%reason, "a running pod does not get a host name"),
+                )
+                .is_ok()
+        });
+    }
+    run
 }
 
 /// Refuses an alias that would need another spelling, because its callers have it built in.

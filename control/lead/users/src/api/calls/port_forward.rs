@@ -82,7 +82,10 @@ fn opening(
     port: &str,
 ) -> Result<(Opening, String), Refusal> {
     known(base, service)?;
-    let slots = base.slots.range(service.slots()).map(|(slot, _)| slot);
+    let serving = base.members(service).chain([service.clone()]);
+    let slots = serving
+        .flat_map(|it| base.slots.range(it.slots()))
+        .map(|(slot, _)| slot);
     let mut live = slots.filter_map(|slot| Some((slot, base.live(slot)?)));
     let Some((slot, (epoch, binding))) =
         live.find(|(_, (_, it))| base.is_ready(it) && base.is_in_touch(it))
@@ -92,7 +95,8 @@ fn opening(
             "weft get bindings says why",
         ));
     };
-    let port = target_port(&binding.template.ports, port)
+    let group = base.goal(service).filter(|it| !it.backends.is_empty());
+    let port = target_port(group.map_or(&binding.template.ports, |it| &it.ports), port)
         .map_err(|problem| Refusal::field("port", port, problem))?;
     let opening = Opening {
         cluster: binding.cluster.to_string(),
