@@ -312,27 +312,20 @@ fn lookup(packet: &mut Packet) -> Result<&'static Vip, Reason> {
         proto: packet.key.proto,
         pad: 0,
     };
-    if let Some(vip) = maps::vip(&key) {
-        admit_caller(packet, vip)?;
-        return Ok(vip);
-    }
-    key.port_be = VIP_ITSELF_PORT;
-    key.proto = match packet.family {
-        Family::V4 => PROTO_ICMP,
-        Family::V6 => PROTO_ICMP6,
+    let (vip, is_served) = if let Some(vip) = maps::vip(&key) {
+        (vip, true)
+    } else {
+        key.port_be = VIP_ITSELF_PORT;
+        key.proto = match packet.family {
+            Family::V4 => PROTO_ICMP,
+            Family::V6 => PROTO_ICMP6,
+        };
+        let vip = maps::vip(&key).ok_or(Reason::NotLinked)?;
+        packet.counter = vip.counter;
+        (vip, vip.serves_undeclared(packet.key.dport_be))
     };
-    match maps::vip(&key) {
-        Some(vip) => {
-            packet.counter = vip.counter;
-            admit_caller(packet, vip)?;
-            if vip.serves_undeclared(packet.key.dport_be) {
-                Ok(vip)
-            } else {
-                Err(Reason::UndeclaredPort)
-            }
-        }
-        None => Err(Reason::NotLinked),
-    }
+    admit_caller(packet, vip)?;
+    is_served.then_some(vip).ok_or(Reason::UndeclaredPort)
 }
 
 /// Refuses a sender that has no link or grant to a service which others on this node may call.
