@@ -63,7 +63,7 @@ async fn items<T: DeserializeOwned>(mesh: &TestMesh, path: &str) -> Vec<T> {
 
 /// Applies `shop/one` with other fields in place of its command.
 async fn deploy(mesh: &TestMesh, fields: &str) -> Vec<String> {
-    let goal = goal("one").replace("command: [/bin/true]", fields);
+    let goal = goal("one").replace("command: [/bin/true]", "") + "      " + fields;
     let (_, mut answer): (_, ApplyResponse) = mesh.post("a", "/v1/applications", &goal).await;
     answer.applications.remove(0).warnings
 }
