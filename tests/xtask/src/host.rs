@@ -71,6 +71,20 @@ impl Needs {
             ("curl", "curl"),
         ],
     };
+    /// The Python service of the imported applications, and the reference for Compose files.
+    pub(crate) const IMPORTS: Self = Self {
+        programs: &[
+            ("docker-compose", "docker-compose"),
+            (
+                "/usr/lib/python3/dist-packages/psycopg2/__init__.py",
+                "python3-psycopg2",
+            ),
+            (
+                "/usr/lib/python3/dist-packages/yaml/__init__.py",
+                "python3-yaml",
+            ),
+        ],
+    };
     /// Running a Kubernetes cluster.
     pub(crate) const KUBERNETES: Self = Self {
         programs: &[

@@ -78,7 +78,7 @@ impl Registry {
         if access == Access::Password {
             config["auth"] = json!({ "htpasswd": { "realm": "test", "path": file("htpasswd") } });
         }
-        let path = file("config.yaml");
+        let path = file(&format!("config-{access:?}.yaml"));
         fs::write(&path, config.to_string())?;
         let words = ["docker-registry", "serve", &path.to_string_lossy()];
         Ok(words.map(str::to_owned).into())

@@ -1,7 +1,7 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers` and `measured` each have a lab to themselves, and `images` and `hosts` follow each other in one with a registry. The others share a third,
-//! and overlap wherever they do not fail the same cluster:
+//! `servers` and `measured` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
 //!  all clusters up     postgres: crash loop, bad update     trust: all its cases at once
@@ -19,6 +19,7 @@ mod etcd;
 pub(crate) mod footprint;
 mod hosts;
 mod image_lab;
+mod imports;
 mod journal;
 mod kills;
 mod ledger;
@@ -73,6 +74,8 @@ enum Story {
     Images,
     /// Published ports, egress, digests, a drained host, and a dead one while no lead answers.
     Hosts,
+    /// Compose, Kubernetes, Oakestra, QONNECT and CODECO files run unchanged, also after a move.
+    Imports,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
     Trust,
     /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
@@ -105,8 +108,11 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
         let steps = |mesh: &Mesh, report: &Report| servers::show(mesh, report, Packaging::Programs);
         result = demo::in_a_lab(&args.lab, &binaries, &LAB, steps);
     }
-    if args.has(Story::Images) || args.has(Story::Hosts) {
+    if args.has(Story::Images) || args.has(Story::Hosts) || args.has(Story::Imports) {
         result = result.and(image_lab::run(&args.lab, &binaries, |stage, registry| {
+            if args.has(Story::Imports) {
+                stage.unless_failed("imports", imports::show(stage, registry));
+            }
             if args.has(Story::Hosts) {
                 stage.unless_failed("hosts", hosts::show(stage, registry));
             }

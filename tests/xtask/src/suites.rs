@@ -53,6 +53,7 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
     host::check(host::Needs::RUNTIME)?;
     host::check(host::Needs::SOFTWARE)?;
     host::check(host::Needs::REGISTRY)?;
+    host::check(host::Needs::IMPORTS)?;
     room::make()?;
     let no_kubernetes = kubernetes::is_possible().err();
     let suites = suites(args, no_kubernetes.map(|why| format!("{why:#}")));
@@ -85,7 +86,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         }),
         special("netns", || check::netns(None)),
         plain("network", None),
-        plain("software --only images,hosts", None),
+        plain("software --only images,hosts,imports", None),
         plain("software --only trust,postgres,etcd", None),
         special("package --test --page install", || {
             package::test(package::Page::Install).map(|()| Tally::PASSED)

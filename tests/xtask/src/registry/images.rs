@@ -1,4 +1,4 @@
-//! nginx, redis and PostgreSQL as images, from Debian's packages.
+//! nginx, redis, PostgreSQL and a Python service as images, from Debian's packages.
 //!
 //! They behave as Docker's official images do: an entrypoint starts as root, prepares the data and changes to a user
 //! whose number the host does not share. The goal files of `examples/images/` run on either.
@@ -27,6 +27,13 @@ http {
 ";
 const NGINX_SITE: &str = "server { listen 80; listen [::]:80; root /usr/share/nginx/html; }\n";
 
+const PLAIN_ENTRYPOINT: &str = "#!/bin/sh\nexec \"$@\"\n";
+
+const PROXY_ENTRYPOINT: &str = r#"#!/bin/sh -e
+echo "server { listen 80; location / { proxy_pass http://$API_HOST:$API_PORT/; } }" >/etc/nginx/conf.d/default.conf
+exec "$@"
+"#;
+
 const REDIS_ENTRYPOINT: &str = r#"#!/bin/sh -e
 case "$1" in -*) set -- redis-server "$@" ;; esac
 if [ "$1" = redis-server ] && [ "$(id -u)" = 0 ]; then
@@ -39,14 +46,16 @@ exec "$@"
 const POSTGRES_ENTRYPOINT: &str = r#"#!/bin/sh -e
 case "$1" in -*) set -- postgres "$@" ;; esac
 if [ "$(id -u)" = 0 ]; then
+    [ -z "$POSTGRES_PASSWORD_FILE" ] || export POSTGRES_PASSWORD="$(cat "$POSTGRES_PASSWORD_FILE")"
     mkdir -p "$PGDATA"
     chown -R postgres "$PGDATA"
     exec setpriv --reuid postgres --regid postgres --clear-groups "$0" "$@"
 fi
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
-    initdb --username=postgres --auth=trust
+    echo "$POSTGRES_PASSWORD" >/run/postgresql/password
+    initdb --username=postgres --auth=trust ${POSTGRES_PASSWORD:+--pwfile=/run/postgresql/password}
     echo "listen_addresses = '*'" >>"$PGDATA/postgresql.conf"
-    echo "host all all all $POSTGRES_HOST_AUTH_METHOD" >>"$PGDATA/pg_hba.conf"
+    echo "host all all all ${POSTGRES_HOST_AUTH_METHOD:-scram-sha-256}" >>"$PGDATA/pg_hba.conf"
 fi
 exec "$@"
 "#;
@@ -93,7 +102,7 @@ fn server(packages: &[&str], user: &str, entrypoint: &str) -> Result<LayerBuilde
 }
 
 pub(crate) fn nginx() -> Result<Image> {
-    let layer = server(&["nginx"], "nginx", "#!/bin/sh\nexec \"$@\"\n")?
+    let layer = server(&["nginx"], "nginx", PLAIN_ENTRYPOINT)?
         .file("etc/nginx/nginx.conf", 0o644, NGINX_CONF)
         .file("etc/nginx/conf.d/default.conf", 0o644, NGINX_SITE)
         .file(
@@ -107,6 +116,33 @@ pub(crate) fn nginx() -> Result<Image> {
     let command = ["nginx", "-g", "daemon off;"];
     let config = json!({ "Env": [PATH], "Cmd": command, "StopSignal": "SIGQUIT" });
     Image::new(layer.pack("gzip")?, config)
+}
+
+/// nginx as a proxy for `$API_HOST:$API_PORT`.
+pub(crate) fn proxy() -> Result<Image> {
+    let mut image = nginx()?;
+    let layer = LayerBuilder::default().file(ENTRYPOINT, 0o755, PROXY_ENTRYPOINT);
+    image.layers.push(layer.pack("gzip")?);
+    Ok(image)
+}
+
+/// Python with `tests/imports/visits.py`.
+pub(crate) fn visits() -> Result<Image> {
+    let python = fs::read_link("/usr/bin/python3").context("Python is not installed")?;
+    let python = python.to_string_lossy();
+    let own = ["*-minimal", "lib*-minimal", "lib*-stdlib"].map(|it| it.replace('*', &python));
+    let packages = [
+        &own[0],
+        &own[1],
+        &own[2],
+        "python3-minimal",
+        "python3-psycopg2",
+    ];
+    let source = include_str!("../../../imports/visits.py");
+    let layer = server(&packages, "app", PLAIN_ENTRYPOINT)?.file("app/visits.py", 0o644, source);
+    let config =
+        json!({ "Env": [PATH], "Cmd": ["python3", "/app/visits.py"], "StopSignal": "SIGINT" });
+    Image::new(layer.pack("zstd")?, config)
 }
 
 pub(crate) fn redis() -> Result<Image> {

@@ -23,6 +23,8 @@ use crate::{
 const MACHINE: &str = "lead-a";
 const ADDRESS: &str = "100.64.1.3";
 pub(super) const REGISTRY: &str = "100.64.1.3:5000";
+/// The same images without a password, for formats that cannot name a login.
+pub(super) const OPEN_REGISTRY: &str = "100.64.1.3:5001";
 /// The secret with the registry's login.
 pub(super) const PULL_SECRET: &str = "registry";
 
@@ -47,7 +49,7 @@ pub(super) fn run(
     let file = file.display().to_string();
     let options = [&LAB[..], &["-f", &file]].concat();
     demo::in_a_lab(args, binaries, &options, |mesh, report| {
-        serve(mesh, &registry)?;
+        serve(mesh, &registry, REGISTRY, Access::Password)?;
         set_secret(mesh, PULL_SECRET, LOGIN)?;
         mesh.round_trips_measured(START)?;
         steps(Stage { mesh, report }, &registry)
@@ -55,17 +57,17 @@ pub(super) fn run(
 }
 
 /// Starts the registry in the background. It ends with the lab.
-fn serve(mesh: &Mesh, registry: &Registry) -> Result<()> {
-    let command = registry.command(REGISTRY, Access::Password)?;
+pub(super) fn serve(mesh: &Mesh, registry: &Registry, listen: &str, access: Access) -> Result<()> {
+    let command = registry.command(listen, access)?;
     let words = ["setsid", "--fork"].into_iter();
     let words: Vec<_> = words.chain(command.iter().map(String::as_str)).collect();
-    let log = File::create(mesh.dir().join("log/registry.out"))?;
+    let log = File::create(mesh.dir().join(format!("log/registry-{access:?}.out")))?;
     let mut start = mesh.command(MACHINE, &words);
     let start = start.stdin(Stdio::null()).stdout(log.try_clone()?);
     let status = start.stderr(log).status();
     let status = status.context("failed to start the registry")?;
     ensure!(status.success(), "the registry's start: {status}");
-    let (ca, url) = (registry.ca(), format!("https://{REGISTRY}/v2/"));
+    let (ca, url) = (registry.ca(), format!("https://{listen}/v2/"));
     let ca = ca.display().to_string();
     let ask = ["curl", "-fsS", "--cacert", &ca, "-u", LOGIN, &url];
     let answers = || mesh.say(MACHINE, &ask).map(drop);
