@@ -5,13 +5,17 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
 use control_api::http::{self, List};
-use control_core::name::Name;
+use control_core::{
+    goal,
+    name::{AppName, Name},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    client::{ApiRequest, lacking},
+    client::{ApiRequest, Leads, lacking},
     show::{self, LoadedService, Rows},
-    user::{Common, Format},
+    terminal,
+    user::Format,
     watch::{self, Form},
 };
 
@@ -38,12 +42,25 @@ enum Kind {
     Partitions,
 }
 
+/// The output formats of all commands, and one more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Output {
+    Table,
+    Wide,
+    Json,
+    Yaml,
+    Goal,
+}
+
 /// Lists resources of one kind.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
     /// The kind of resource to list.
     #[arg(value_enum, default_value = "applications")]
     kind: Kind,
+    /// Only this application.
+    #[arg(value_name = "[NAMESPACE/]NAME", conflicts_with = "watch")]
+    name: Option<String>,
     /// List only this namespace.
     #[arg(short, long)]
     namespace: Option<Name>,
@@ -57,7 +74,10 @@ pub(crate) struct Get {
     #[arg(long, conflicts_with_all = ["watch", "output"])]
     suggest: bool,
     #[command(flatten)]
-    common: Common,
+    leads: Leads,
+    /// The output format; goal prints one application as a goal file, and takes a deployer of its namespace.
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Output,
 }
 
 impl Get {
@@ -65,6 +85,13 @@ impl Get {
         ensure!(
             !self.suggest || self.kind == Kind::Links,
             "--suggest is about links: use weft get links --suggest"
+        );
+        if let Some(name) = &self.name {
+            return self.application(name);
+        }
+        ensure!(
+            self.output != Output::Goal,
+            "-o goal prints one application: use weft get application NAME -o goal"
         );
         match self.kind {
             Kind::Applications => self.list::<http::Application>("applications"),
@@ -86,6 +113,47 @@ impl Get {
         }
     }
 
+    fn format(&self) -> Format {
+        match self.output {
+            Output::Table => Format::Table,
+            Output::Wide => Format::Wide,
+            Output::Json => Format::Json,
+            Output::Yaml | Output::Goal => Format::Yaml,
+        }
+    }
+
+    fn application(&self, name: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.kind == Kind::Applications,
+            "only an application can be named: leave {name} out"
+        );
+        let name: AppName = match self.prefix() {
+            Some(prefix) => format!("{prefix}{}", name.strip_prefix(&prefix).unwrap_or(name)),
+            None if name.contains('/') => name.to_owned(),
+            None => format!("default/{name}"),
+        }
+        .parse()?;
+        if self.output != Output::Goal {
+            let mut found = self.fetch::<http::Application>("applications", "")?;
+            found
+                .items
+                .retain(|it| it.row().first() == Some(&name.to_string()));
+            ensure!(
+                !found.items.is_empty(),
+                "there is no application {name}: see weft get applications"
+            );
+            return self.write(found);
+        }
+        let path = format!("/v1/applications/{name}/goal?consistent={}", !self.stale);
+        let stored = self.leads.ask(&ApiRequest::get(&path));
+        let http::StoredGoal { text, .. } = stored.map_err(lacking("-o goal"))?;
+        // Exported Services have no program, and earlier versions had fewer checks.
+        if let Err(errors) = goal::parse(&text) {
+            eprintln!("warning: weft apply would refuse this goal: {errors}");
+        }
+        terminal::write(&text).map(drop)
+    }
+
     fn list<T: Rows + Serialize + DeserializeOwned>(&self, kind: &str) -> anyhow::Result<()> {
         ensure!(
             self.namespace.is_none() || T::IS_NAMESPACED,
@@ -94,7 +162,7 @@ impl Get {
         if !self.watch {
             return self.write(self.fetch::<T>(kind, "")?);
         }
-        let form = match self.common.output {
+        let form = match self.format() {
             Format::Table => Form::Rows,
             Format::Wide => {
                 bail!("--watch shows the usual columns: leave -o wide out, or take -o json")
@@ -102,13 +170,13 @@ impl Get {
             Format::Json => Form::Lines,
             Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
         };
-        watch::run::<T>(&self.common.leads, kind, form, self.prefix())
+        watch::run::<T>(&self.leads, kind, form, self.prefix())
     }
 
     fn links(&self) -> anyhow::Result<()> {
         let mut found = self.fetch::<http::Link>("links", "")?;
         if !self.suggest {
-            if matches!(self.common.output, Format::Table) {
+            if matches!(self.format(), Format::Table) {
                 found.items.retain(|it| it.used || !it.implied);
             }
             return self.write(found);
@@ -118,7 +186,7 @@ impl Get {
         }
         let within = self.prefix().unwrap_or_default();
         found.items.retain(|it| it.from.starts_with(&within));
-        self.common.write(&found, show::suggested_links)
+        self.format().write(&found, show::suggested_links)
     }
 
     /// Lists the services even if their load is not to be had.
@@ -128,7 +196,6 @@ impl Get {
             return self.write(found);
         }
         let loads = self
-            .common
             .leads
             .ask::<List<http::ServiceLoad>>(&ApiRequest::get("/v1/loads"));
         match loads.map_err(lacking("measurements")) {
@@ -172,7 +239,7 @@ impl Get {
     /// `more` has further parameters, each after an ampersand.
     fn fetch<T: DeserializeOwned>(&self, kind: &str, more: &str) -> anyhow::Result<List<T>> {
         let path = format!("/v1/{kind}?consistent={}{more}", !self.stale);
-        let found = self.common.leads.ask(&ApiRequest::get(&path));
+        let found = self.leads.ask(&ApiRequest::get(&path));
         found.map_err(lacking(&format!("weft get {kind}")))
     }
 
@@ -184,9 +251,9 @@ impl Get {
             let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
             found.items.retain(is_within);
         }
-        match self.common.output {
-            Format::Wide => self.common.write(&found, show::wide_list::<T>),
-            _ => self.common.write(&found, show::list::<T>),
+        match self.format() {
+            Format::Wide => self.format().write(&found, show::wide_list::<T>),
+            _ => self.format().write(&found, show::list::<T>),
         }
     }
 }

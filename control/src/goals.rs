@@ -18,6 +18,7 @@ use control_core::{
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs, is_undone},
+    import::{ImportArgs, secrets},
     rollout::Wait,
     show,
     user::Common,
@@ -29,12 +30,14 @@ const ENDINGS: [&str; 3] = ["yaml", "yml", "json"];
 /// Applies goal files.
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// A goal file or a folder of them; `-` is standard input. Nothing is applied unless all files are valid.
+    /// A file or a folder of them; `-` is standard input. Nothing is applied unless all files are valid.
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Only show what would happen.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    import: ImportArgs,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -45,14 +48,19 @@ pub(crate) struct Apply {
 
 impl Apply {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let files = read(&self.files)?;
+        let files = self.import.read(&self.files)?;
         let is_one = files.len() == 1;
         ensure!(
             is_one || self.once.key().is_none(),
             "--idempotency-key is one change's: apply the files one by one with a key each"
         );
-        if !is_one && !self.dry_run {
+        let secrets = secrets::plan(&self.common.leads, &files)?;
+        if !self.dry_run && (!is_one || !secrets.is_empty()) {
             self.check(&files)?;
+            // Before the goals, so that no new instance starts with an old value.
+            for secret in secrets {
+                secret.run(&self.common.leads)?;
+            }
         }
         let mut answer: Option<ApplyResponse> = None;
         for (done, file) in files.iter().enumerate() {
@@ -99,7 +107,8 @@ impl Apply {
             method: Method::POST,
             content_type: "application/yaml",
             body: Bytes::from(file.text.clone()),
-            key: self.once.key(),
+            // The key names the user's request, not the check before it.
+            key: self.once.key().filter(|_| dry_run == self.dry_run),
             ..ApiRequest::get(&path)
         };
         let name = &file.name;
@@ -115,7 +124,7 @@ impl Apply {
 
 /// Parses the files, so call it only after a lead has found them within its limits.
 pub(crate) fn warn_of_split_arguments(files: &[File]) {
-    for File { name, text } in files {
+    for File { name, text, .. } in files {
         for warning in goal::split_arguments(text) {
             eprintln!("warning: {name}: {warning}");
         }
@@ -134,9 +143,19 @@ fn after(done: usize, all: usize, what: &str, error: anyhow::Error) -> anyhow::E
 pub(crate) struct File {
     pub(crate) name: String,
     pub(crate) text: String,
+    /// The values that a converted file brings along.
+    pub(crate) secrets: Vec<weft_import::Secret>,
 }
 
 impl File {
+    pub(crate) fn goal(name: String, text: String) -> Self {
+        Self {
+            name,
+            text,
+            secrets: Vec::new(),
+        }
+    }
+
     fn read(name: String, source: io::Result<impl Read>) -> anyhow::Result<Self> {
         // UTF-32 takes four bytes for one of UTF-8, and four for its byte order mark.
         let most = 4 * MAX_FILE_BYTES + 4;
@@ -154,7 +173,7 @@ impl File {
                 MAX_FILE_BYTES >> 20
             )
         })?;
-        Ok(Self { name, text })
+        Ok(Self::goal(name, text))
     }
 }
 
@@ -186,7 +205,7 @@ pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
 }
 
 /// The goal files in a folder, by their names.
-fn within(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn within(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(folder)?.map(|entry| entry.map(|it| it.path()));
     let mut paths: Vec<_> = paths.collect::<io::Result<_>>()?;
     paths.retain(|path| {
@@ -201,9 +220,13 @@ fn within(folder: &Path) -> io::Result<Vec<PathBuf>> {
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
     /// namespace/application.
-    #[arg(value_name = "APPLICATION", required_unless_present = "files")]
+    #[arg(
+        value_name = "APPLICATION",
+        required_unless_present = "files",
+        conflicts_with = "ImportArgs"
+    )]
     applications: Vec<AppName>,
-    /// The applications of a goal file, or of a folder of them; `-` is standard input.
+    /// The applications of a file, or of a folder of them; `-` is standard input.
     #[arg(
         short,
         long = "file",
@@ -211,6 +234,8 @@ pub(crate) struct Delete {
         conflicts_with = "applications"
     )]
     files: Vec<PathBuf>,
+    #[command(flatten)]
+    import: ImportArgs,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -220,10 +245,7 @@ pub(crate) struct Delete {
 impl Delete {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let mut names = self.applications.clone();
-        for File { name, text } in read(&self.files)? {
-            let found = goal::names(&text).with_context(|| format!("{name} is no goal file"))?;
-            names.extend(found);
-        }
+        names.extend(self.import.names(&self.files)?);
         ensure!(
             names.len() == 1 || self.once.key().is_none(),
             "--idempotency-key is one change's: delete the applications one by one with a key each"

@@ -24,6 +24,7 @@ mod goals;
 mod heap;
 mod history;
 mod image;
+mod import;
 mod join;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -126,8 +127,10 @@ enum Command {
     /// Stops the instances and closes the ports that a stopped agent or worker has left.
     #[command(hide = true)]
     Teardown(teardown::Teardown),
-    /// Applies goal files.
+    /// Applies goal files, or Compose, Kubernetes, Oakestra, QONNECT or CODECO files.
     Apply(goals::Apply),
+    /// Prints the goal file for Compose, Kubernetes, Oakestra, QONNECT or CODECO files; needs no lead.
+    Convert(import::Convert),
     /// Shows what goal files or assumptions would change, and changes nothing; exits with 3 if an instance would stay pending or an update fail.
     Plan(plan::Plan),
     /// Lists resources of one kind.
@@ -255,6 +258,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Image(images) => images.run(),
         Command::Pull => image::serve_pull(),
         Command::Apply(apply) => apply.run(),
+        Command::Convert(convert) => convert.run(),
         Command::Plan(plan) => plan.run(),
         Command::Get(get) => get.run(),
         Command::Explain(explain) => explain.run(),

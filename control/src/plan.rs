@@ -11,6 +11,7 @@ use control_core::name::{AppName, Name};
 use crate::{
     client::{ApiRequest, Refused, is_too_old, lacking},
     goals::{self, File},
+    import::ImportArgs,
     show,
     user::Common,
 };
@@ -22,7 +23,7 @@ pub(crate) struct Unmet(String);
 
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
-    /// A goal file or a folder of them; `-` is standard input. All files are planned together.
+    /// A file as for apply, or a folder of them; `-` is standard input. All files are planned together.
     #[arg(short, long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Assume that these clusters are lost, all at once.
@@ -39,12 +40,14 @@ pub(crate) struct Plan {
     #[arg(long = "application", value_name = "APPLICATION", requires = "weights")]
     applications: Vec<AppName>,
     #[command(flatten)]
+    import: ImportArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 impl Plan {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let files = goals::read(&self.files)?;
+        let files = self.import.read(&self.files)?;
         let request = PlanRequest {
             goals: joined(&files),
             lose: self.lose.iter().map(ToString::to_string).collect(),
@@ -184,6 +187,7 @@ mod tests {
     fn joined_files_keep_their_applications_however_they_begin_and_end() {
         let file = |begin: &str, name: &str, end: &str| File {
             name: name.to_owned(),
+            secrets: Vec::new(),
             text: format!(
                 "{begin}apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name}, namespace: shop }}\n\
                  spec: {{ services: [{{ name: web, command: [web] }}] }}{end}"

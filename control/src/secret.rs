@@ -14,7 +14,11 @@ use control_api::http::{Changed, Secret as Shown};
 use control_core::name::{Name, NameError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::{client::ApiRequest, show, user::Common};
+use crate::{
+    client::{ApiRequest, Leads},
+    show,
+    user::Common,
+};
 
 /// Manages secrets: values that goal files refer to and that are never shown.
 #[derive(Debug, Subcommand)]
@@ -101,20 +105,25 @@ impl Set {
             (Some(server), Some(user)) => registry_login(server, user, &value)?.into_bytes(),
             _ => value,
         };
-        let path = format!("/v1/secrets/{}", self.name);
-        let ask = ApiRequest {
-            method: Method::POST,
-            content_type: "application/octet-stream",
-            body: value.into(),
-            ..ApiRequest::get(&path)
-        };
+        let changed = set(&self.common.leads, &self.name.to_string(), value)?;
         let name = &self.name;
         let text = |changed: &Changed| match changed.changed {
             true => format!("secret {name} is set; weft restart gives it to what runs already"),
             false => format!("secret {name} had that value already"),
         };
-        self.common.answer(&ask, text)
+        self.common.write(&changed, text)
     }
+}
+
+/// `name` is namespace/name.
+pub(crate) fn set(leads: &Leads, name: &str, value: Vec<u8>) -> anyhow::Result<Changed> {
+    let path = format!("/v1/secrets/{name}");
+    leads.ask(&ApiRequest {
+        method: Method::POST,
+        content_type: "application/octet-stream",
+        body: value.into(),
+        ..ApiRequest::get(&path)
+    })
 }
 
 /// Docker's `config.json`. The password loses its final line break, as with `docker login --password-stdin`.

@@ -24,9 +24,9 @@ pub(crate) use self::{
     explain::{Detail, explained},
     leads::{lead_added, status},
     load::LoadedService,
-suggest::suggested_links,
     plan::planned,
     report::{report, report_csv, report_gaps},
+    suggest::suggested_links,
     table::{Rows, list, or_dash, rows, table, wide_list},
     units::{counted, moment},
 };

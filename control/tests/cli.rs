@@ -5,6 +5,8 @@
 mod clusters;
 #[path = "cli/diagnose.rs"]
 mod diagnose;
+#[path = "cli/import.rs"]
+mod import;
 #[path = "cli/joining.rs"]
 mod joining;
 #[path = "cli/names.rs"]

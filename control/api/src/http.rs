@@ -678,6 +678,15 @@ pub struct Secret {
     pub services: Vec<String>,
 }
 
+/// The goal that is in force for an application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredGoal {
+    /// A goal file in YAML. It names secrets, and holds none of their values.
+    pub text: String,
+    /// The log index at which it was read.
+    pub index: u64,
+}
+
 /// Revoked certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Revocation {

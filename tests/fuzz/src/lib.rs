@@ -8,6 +8,7 @@
 
 mod address;
 mod cni;
+mod import;
 mod leads;
 mod paths;
 mod programs;
@@ -25,7 +26,7 @@ pub struct Target {
 }
 
 /// Every target; the last needs root.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     Target {
         name: "address",
         run: address::run,
@@ -53,6 +54,10 @@ pub const TARGETS: [Target; 16] = [
     Target {
         name: "goal",
         run: leads::goal,
+    },
+    Target {
+        name: "import",
+        run: import::run,
     },
     Target {
         name: "join",

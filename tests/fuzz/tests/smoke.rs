@@ -83,7 +83,7 @@ fn no_bytes_break_a_decoder() {
         .filter(|target| target.name != "programs")
     {
         let count = match target.name {
-            "commands" | "goal" => APPLIED,
+            "commands" | "goal" | "import" => APPLIED,
             _ => DECODED,
         };
         smoke(target, count);

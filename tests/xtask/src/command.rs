@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, build, check, demo, ebpf, faults, fuzz, host, kubernetes, lint, mixed, network, package,
-    sim, software, suites, tally::Tally, upgrade, vm,
+    bench, build, check, demo, ebpf, faults, fuzz, host, imports, kubernetes, lint, mixed, network,
+    package, sim, software, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -44,6 +44,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
     Software(software::SoftwareArgs),
+    /// Converts a folder of other systems' applications, and tries each on a lead.
+    Imports(imports::ImportsArgs),
     /// Runs meshes behind NATs and firewalls, with no network flag, each claim checked.
     Network(network::NetworkArgs),
     /// Runs Weft on a real Kubernetes cluster of this machine.
@@ -91,6 +93,7 @@ impl Xtask {
             Command::Ebpf => ebpf::rebuild(),
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
+            Command::Imports(args) => imports::run(&args),
             Command::Network(args) => network::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
             Command::Image(args) => kubernetes::release_image(&args),

@@ -15,6 +15,7 @@ mod elf;
 mod faults;
 mod fuzz;
 mod host;
+mod imports;
 mod kubernetes;
 mod lint;
 mod manual;

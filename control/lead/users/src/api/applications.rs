@@ -1,4 +1,4 @@
-//! Routes that apply goal files and delete applications.
+//! Routes that apply goal files, return them, and delete applications.
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
@@ -12,6 +12,7 @@ use axum::{
 };
 use control_api::http::{
     AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, PlacedSlot, Problem,
+    ReadQuery, StoredGoal,
 };
 use control_core::{
     base::KnowledgeBase,
@@ -29,8 +30,10 @@ use weft_lead_access::{caller::Authorisation, problem::Refusal};
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, FOLLOW, Shared, Users, bad_query, change, check_level,
+    Answer, FOLLOW, Read, Shared, Users, bad_query, change, check_level,
     outlook::{Budget, Planning},
+    read,
+    rollouts::no_application,
 };
 use crate::{
     idempotency::{Key, Request},
@@ -292,6 +295,33 @@ fn applied(
     }
 }
 
+/// An application as a goal file. Its variables and files may be confidential, so viewers do not get it.
+#[utoipa::path(get, path = "/v1/applications/{namespace}/{name}/goal",
+    params(("namespace" = String, Path), ("name" = String, Path), ReadQuery),
+    operation_id = "stored_goal",
+    responses((status = 200, body = StoredGoal), (status = 404, body = Problem)))]
+pub(super) async fn stored(
+    State(users): State<Users>,
+    Path(path): Path<(String, String)>,
+    query: Read,
+) -> Answer<StoredGoal> {
+    let name = app_name(&path)?;
+    let find = |base: &KnowledgeBase, _| (base.applications.get(&name).cloned(), base.index);
+    let Json((state, index)) = read(&users.lead, query, find).await?;
+    let state = state.ok_or_else(|| no_application(&name))?;
+    let text = users
+        .jobs
+        .run(move |_| weft_import::write(state.written()))
+        .await?;
+    Ok(Json(StoredGoal { text, index }))
+}
+
+fn app_name((namespace, name): &(String, String)) -> Result<AppName, Refusal> {
+    let text = format!("{namespace}/{name}");
+    text.parse()
+        .map_err(|error| Refusal::name("application", &text, &error))
+}
+
 /// Deletes an application; its instances drain and stop.
 #[utoipa::path(delete, path = "/v1/applications/{namespace}/{name}",
     params(("namespace" = String, Path), ("name" = String, Path)),
@@ -300,12 +330,9 @@ fn applied(
 pub(super) async fn remove(
     State(lead): Shared,
     key: Key,
-    Path((namespace, name)): Path<(String, String)>,
+    Path(path): Path<(String, String)>,
 ) -> Answer<Changed> {
-    let text = format!("{namespace}/{name}");
-    let application: AppName = text
-        .parse()
-        .map_err(|error| Refusal::name("application", &text, &error))?;
+    let application = app_name(&path)?;
     let request = key.request(b"");
     change(&lead, &request, Command::Delete { application }).await
 }

@@ -31,6 +31,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(lists::applications)),
         (DeployingByBody, routes!(applications::apply)),
         (Deploying, routes!(applications::remove)),
+        (Deploying, routes!(applications::stored)),
         (Reading, routes!(lists::services)),
         (Reading, routes!(lists::bindings)),
         (Reading, routes!(lists::nodes)),

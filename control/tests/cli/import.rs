@@ -1,0 +1,120 @@
+//! Files of other systems, from the disk to the stored goal.
+
+use std::{fs, path::Path};
+
+use crate::{GOAL, Leads, done, refused, text, weft};
+
+const COMPOSE: &str = "
+services:
+  web: { image: 'web:${WEB_TAG}', secrets: [db_password], cap_add: [NET_ADMIN] }
+secrets:
+  db_password: { file: password.txt }
+";
+
+fn write_project(dir: &Path) {
+    fs::create_dir(dir.join("blog")).unwrap();
+    for (name, content) in [
+        ("compose.yaml", COMPOSE),
+        ("compose.override.yaml", "services: { web: { scale: 2 } }"),
+        ("prometheus.yml", "global: {}"),
+        (".env", "WEB_TAG=7"),
+        ("password.txt", "swordfish"),
+    ] {
+        fs::write(dir.join("blog").join(name), content).unwrap();
+    }
+}
+
+#[test]
+fn convert_needs_no_lead_and_its_output_converts_to_itself() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    write_project(dir);
+    let output = weft(dir, &["convert", "-f", "blog"]);
+    let (goal, notes) = (text(&output.stdout), text(&output.stderr));
+    for part in ["{ name: blog }", "image: web:7", "replicas: 2"] {
+        assert!(goal.contains(part), "{goal}{notes}");
+    }
+    assert!(
+        notes.contains("dropped: blog/compose.yaml:3: services.web.cap_add: "),
+        "{notes}"
+    );
+    assert!(!format!("{goal}{notes}").contains("swordfish"));
+    fs::write(dir.join("goal.yaml"), &goal).unwrap();
+    assert_eq!(done(dir, &["convert", "-f", "goal.yaml", "--strict"]), goal);
+    for (file, option, cause) in [
+        ("blog", "--strict", "cap_add"),
+        ("goal.yaml", "--name=a", "edit its metadata"),
+        ("blog", "--tier=fog=goal.yaml", "has none"),
+    ] {
+        let (code, error) = refused(dir, &["convert", "-f", file, option]);
+        assert!(code == 1 && error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn apply_sets_only_its_own_secrets_and_only_deployers_read_the_stored_goal() {
+    let mut leads = Leads::new();
+    leads.start(true);
+    let dir = leads.dir.path();
+    write_project(dir);
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let answer = |line| leads.answer(&words(line));
+    let secrets = || answer("secret list")["items"].clone();
+
+    answer("apply -f blog -n shop --dry-run");
+    // Without a cluster, the instances would stay pending.
+    assert_eq!(
+        leads.ask(&words("plan -f blog -n shop")).status.code(),
+        Some(3)
+    );
+    assert_eq!(secrets(), serde_json::json!([]));
+    answer("apply -f blog -n shop");
+    assert_eq!(secrets()[0]["services"][0], "shop/blog/web");
+    let is_original =
+        || answer("secret set shop/blog-db-password --file original")["changed"] == false;
+    fs::write(dir.join("original"), "swordfish").unwrap();
+    assert!(is_original());
+
+    let lead = format!("--lead={}", leads.addresses[0]);
+    let read_as = |name: &str, access: &str| {
+        let cert = format!("cert --ca ca --role user --name {name} --out {name} --access {access}");
+        done(dir, &cert.split(' ').collect::<Vec<_>>());
+        weft(
+            dir,
+            &[
+                "get",
+                "application",
+                "shop/blog",
+                "-o",
+                "goal",
+                &lead,
+                "--credentials",
+                name,
+            ],
+        )
+    };
+    for output in [read_as("val", "viewer"), read_as("oli", "deployer/other")] {
+        assert!(
+            output.stdout.is_empty() && text(&output.stderr).contains("may not"),
+            "{output:?}"
+        );
+    }
+    let stored = text(&read_as("dan", "deployer/shop").stdout);
+    assert_eq!(stored, done(dir, &words("convert -f blog -n shop")));
+    fs::write(dir.join("stored.yaml"), stored).unwrap();
+    assert_eq!(
+        answer("apply -f stored.yaml")["applications"][0]["result"],
+        "unchanged"
+    );
+
+    let other =
+        GOAL.replace("NAME", "other") + "      secrets: [{ name: blog-db-password, env: A }]\n";
+    fs::write(dir.join("other.yaml"), other).unwrap();
+    answer("apply -f other.yaml");
+    fs::write(dir.join("blog/password.txt"), "another").unwrap();
+    let apply = || text(&leads.ask(&words("apply -f blog -n shop")).stderr);
+    assert!(apply().contains("keeps its value"));
+    answer("delete -f blog -n shop");
+    assert!(apply().contains("belongs to shop/other/web"));
+    assert!(is_original());
+}
