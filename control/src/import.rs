@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use control_core::{
     goal,
@@ -43,9 +43,7 @@ impl Convert {
             secrets,
         } in &files
         {
-            let goals = goal::parse(text).with_context(|| {
-                format!("{name} is no goal file, and has none of the formats that Weft converts")
-            })?;
+            let goals = goal::parse(text).with_context(|| unknown_format(name))?;
             documents.extend(goals.iter().map(weft_import::write));
             for variable in goals.iter().flat_map(plain_passwords) {
                 eprintln!(
@@ -61,6 +59,10 @@ impl Convert {
         goals::warn_of_split_arguments(&files);
         terminal::write(&documents.join("---\n")).map(drop)
     }
+}
+
+fn unknown_format(name: &str) -> String {
+    format!("{name} is no goal file, and has none of the formats that Weft converts")
 }
 
 /// The variables whose names suggest a secret.
@@ -192,11 +194,10 @@ impl ImportArgs {
                 None => files.push(File::goal(source.input.name, source.input.text)),
             }
         }
-        if let Some(File { name, .. }) = files.first() {
-            ensure!(
-                self.name.is_none() && self.namespace.is_none(),
-                "--name and --namespace do not apply to the goal file {name}: edit its metadata"
-            );
+        let is_renamed = self.name.is_some() || self.namespace.is_some();
+        if let Some(File { name, text, .. }) = files.first().filter(|_| is_renamed) {
+            goal::names(text).with_context(|| unknown_format(name))?;
+            bail!("--name and --namespace do not apply to the goal file {name}: edit its metadata");
         }
         Ok((
             files,

@@ -167,7 +167,7 @@ fn read(
     if applications.is_empty() && !report.has_refusal() {
         report.refuse_all(
             inputs,
-            "there is nothing to run: pass the files with the services or workloads too",
+            "there is nothing to run: pass the files with the services or workloads too, and check the spelling of each kind",
         );
     }
     applications
