@@ -115,6 +115,19 @@ spec:
           spec:
             description: The desired state of the application.
             properties:
+              budget:
+                description: Limits for all its instances together.
+                properties:
+                  carbon:
+                    description: Grams of CO2e per hour.
+                    type: integer
+                  watts:
+                    description: Power, W.
+                    type: integer
+                type: object
+              domain:
+                description: "Its services' names also resolve below this domain and its beginnings, as in Kubernetes: `shop.svc.cluster.local`."
+                x-kubernetes-int-or-string: true
               grants:
                 description: Permissions to call without a link.
                 items:
@@ -139,35 +152,10 @@ spec:
                   type: object
                 type: array
               links:
-                description: Calls between services; a link also permits the call.
-                items:
-                  description: One service calls another.
-                  properties:
-                    bandwidth:
-                      description: "Traffic in both directions together: `5Mbps`."
-                      x-kubernetes-int-or-string: true
-                    from:
-                      description: The caller, a service of this application.
-                      x-kubernetes-int-or-string: true
-                    maxLatency:
-                      description: "Round-trip time that must not be exceeded: `20ms`."
-                      x-kubernetes-int-or-string: true
-                    policy:
-                      description: >-
-                        The policy of the VIP that the plain name of `to` leads to; `balanced` when it
-                        is left out.
-                      x-kubernetes-int-or-string: true
-                    rate:
-                      description: Calls per second; 1 when it is left out.
-                      type: integer
-                    to:
-                      description: "The called one: a service of this application, or `namespace/application/service`."
-                      x-kubernetes-int-or-string: true
-                  required:
-                  - from
-                  - to
-                  type: object
-                type: array
+                description: >-
+                  Calls between services; a link also permits the call. `all` links every pair of
+                  its services.
+                x-kubernetes-preserve-unknown-fields: true
               partition:
                 additionalProperties:
                   x-kubernetes-int-or-string: true
@@ -185,6 +173,16 @@ spec:
                 items:
                   description: One service.
                   properties:
+                    aliases:
+                      description: Further host names, for callers in the application.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
+                    anyPort:
+                      description: >-
+                        Undeclared TCP and UDP ports of its addresses lead to the same port of an
+                        instance.
+                      type: boolean
                     args:
                       description: Arguments of the image's entrypoint, in place of the image's own.
                       items:
@@ -211,6 +209,11 @@ spec:
                       required:
                       - max
                       type: object
+                    backends:
+                      description: The services whose instances its addresses lead to; it then has none of its own.
+                      items:
+                        x-kubernetes-int-or-string: true
+                      type: array
                     command:
                       description: Program and arguments.
                       items:
@@ -245,6 +248,11 @@ spec:
                             x-kubernetes-int-or-string: true
                           type: array
                       type: object
+                    dependsOn:
+                      description: The services that each of its versions waits for.
+                      items:
+                        x-kubernetes-preserve-unknown-fields: true
+                      type: array
                     egress:
                       description: "`none`: instances reach only their links; `host` when it is left out."
                       x-kubernetes-int-or-string: true
@@ -291,6 +299,9 @@ spec:
                           cluster:
                             description: The cluster in which they enter.
                             x-kubernetes-int-or-string: true
+                          maxLatency:
+                            description: "The longest round trip from there to any replica: `20ms`."
+                            x-kubernetes-int-or-string: true
                           rate:
                             description: Calls per second.
                             type: integer
@@ -306,7 +317,7 @@ spec:
                           description: "Processing power: `500m`, `2`; as much as is free when it is left out."
                           x-kubernetes-preserve-unknown-fields: true
                         memory:
-                          description: "Memory: `512Mi`; `requests.memory` when it is left out."
+                          description: "Memory: `512Mi`, or `none`; `requests.memory` when it is left out."
                           x-kubernetes-int-or-string: true
                       type: object
                     liveness:
@@ -326,9 +337,37 @@ spec:
                         failureThreshold:
                           description: Failures in a row that count; 3 when it is left out.
                           type: integer
+                        grpc:
+                          description: A gRPC health check that answers `SERVING`.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                            service:
+                              description: The name to ask for; the whole server when it is left out.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
                         http:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -341,6 +380,22 @@ spec:
                         httpGet:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -400,9 +455,37 @@ spec:
                         failureThreshold:
                           description: Failures in a row that count; 3 when it is left out.
                           type: integer
+                        grpc:
+                          description: A gRPC health check that answers `SERVING`.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                            service:
+                              description: The name to ask for; the whole server when it is left out.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
                         http:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -415,6 +498,22 @@ spec:
                         httpGet:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -510,6 +609,9 @@ spec:
                           publish:
                             description: "Opens a port on nodes that leads to this one: `true`, a number, or `port` and `clusters`. Without `clusters`, in those where the service runs."
                             x-kubernetes-preserve-unknown-fields: true
+                          readiness:
+                            description: "`false`: an instance without a readiness probe is ready even if it does not listen here."
+                            type: boolean
                           targetPort:
                             description: The port on which instances listen; `port` when it is left out.
                             type: integer
@@ -540,9 +642,37 @@ spec:
                         failureThreshold:
                           description: Failures in a row that count; 3 when it is left out.
                           type: integer
+                        grpc:
+                          description: A gRPC health check that answers `SERVING`.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                            service:
+                              description: The name to ask for; the whole server when it is left out.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
                         http:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -555,6 +685,22 @@ spec:
                         httpGet:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -616,9 +762,37 @@ spec:
                         failureThreshold:
                           description: Failures in a row that count; 3 when it is left out.
                           type: integer
+                        grpc:
+                          description: A gRPC health check that answers `SERVING`.
+                          properties:
+                            port:
+                              description: The instance's port, or the name of a declared one.
+                              x-kubernetes-int-or-string: true
+                            service:
+                              description: The name to ask for; the whole server when it is left out.
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - port
+                          type: object
                         http:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
@@ -631,6 +805,22 @@ spec:
                         httpGet:
                           description: A GET that is answered with a status from 200 to 399.
                           properties:
+                            httpHeaders:
+                              description: Headers of the request.
+                              items:
+                                description: An HTTP header.
+                                properties:
+                                  name:
+                                    description: Its name.
+                                    x-kubernetes-int-or-string: true
+                                  value:
+                                    description: Its value.
+                                    x-kubernetes-int-or-string: true
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
                             path:
                               description: Path and query; `/` when it is left out.
                               x-kubernetes-int-or-string: true
