@@ -141,7 +141,7 @@ impl<'a> Objects<'a> {
             object.root.dropped(match object.kind {
                 "ConfigMap" | "Secret" | "PersistentVolumeClaim" => "no converted container uses it",
                 "Service" => "it selects no workload of these files",
-                "HorizontalPodAutoscaler" => "it scales no workload of these files",
+                "HorizontalPodAutoscaler" => "its workload is not in these files, or has another autoscaler",
                 "Ingress" | "Gateway" | "HTTPRoute" | "Route" | "VirtualService" => "Weft does no HTTP routing: give the Service the type LoadBalancer to publish its ports",
                 "NetworkPolicy" => "all services of the application may call each other: replace links: all in the goal file",
                 "ServiceAccount" | "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => "instances get no access to a Kubernetes API",

@@ -265,6 +265,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.expect(400, rollback, r#"{"revision":9}"#).await;
     api.ok(rollback, r#"{"revision":1}"#).await;
     api.ok("GET /v1/history/shop/two/web", "").await;
+    api.ok("GET /v1/applications/shop/two/goal", "").await;
     api.ok("DELETE /v1/applications/shop/two", "").await;
     let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
     let volumes = vec![VolumeReport {
