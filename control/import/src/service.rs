@@ -291,8 +291,9 @@ impl<'a> ServiceDraft<'a> {
 }
 
 fn is_variable(name: &str) -> bool {
-    name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
-        && name.starts_with(|c: char| !c.is_ascii_digit())
+    name.bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+        && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && !name.starts_with("WEFT_")
 }
 

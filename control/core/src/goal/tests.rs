@@ -140,7 +140,7 @@ fn a_variable_without_a_value_is_empty_and_a_wrong_one_is_named_by_its_own_line(
         .map(|(name, value)| (&**name, &**value))
         .collect();
     assert_eq!(env, [("MODE", "010"), ("NONE", ""), ("TOKEN", "")]);
-    let error = parse(&file("cluster.name")).unwrap_err().to_string();
+    let error = parse(&file("cluster name")).unwrap_err().to_string();
     assert!(
         error.starts_with("line 11: spec.services[0].env: "),
         "{error}"

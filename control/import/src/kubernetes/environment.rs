@@ -244,6 +244,11 @@ fn command(service: &mut ServiceDraft<'_>, container: Field<'_>, late: &Late<'_>
         script += &format!(" {}", if quoted.is_empty() { "''" } else { &quoted });
     }
     if needs_shell {
+        if let Some(name) = service.env.keys().find(|it| it.contains(['.', '-'])) {
+            container.refuse(format!(
+                "its command needs a shell, which would lose the variable {name}: rename that"
+            ));
+        }
         service.goal.command = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
     } else {
         service.goal.runtime.args = words.split_off(command.len());

@@ -224,3 +224,14 @@ fn a_refusal_names_the_field_and_the_way_out() {
         assert_refused(&format!("services:\n  a: {{ {service} }}"), cause);
     }
 }
+
+#[test]
+fn a_variable_may_have_dots_and_hyphens() {
+    let file = "services: { a: { image: a, environment: [discovery.seed-hosts=b] } }";
+    let (_, service) = converted(file, &[])
+        .application()
+        .services
+        .pop_first()
+        .unwrap();
+    assert_eq!(service.env["discovery.seed-hosts"], "b");
+}

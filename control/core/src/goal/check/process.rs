@@ -109,12 +109,15 @@ impl Check {
 
     /// Checks the name of an environment variable.
     pub(super) fn variable(&mut self, path: &str, name: &str, line: u64) {
-        let well_formed = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
-            && !name.starts_with(|c: char| c.is_ascii_digit())
+        let well_formed = name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+            && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && (1..MAX_ARGUMENT_BYTES).contains(&name.len());
         if !well_formed {
-            let message =
-                format!("{name:?} is not a name of a variable: use letters, digits and '_'");
+            let message = format!(
+                "{name:?} is not a name of a variable: use a letter or '_', then also digits, '.' and '-'"
+            );
             self.error(path, line, message);
         } else if name.starts_with("WEFT_") {
             let message = format!("{name:?} is set by Weft: choose a name without WEFT_");

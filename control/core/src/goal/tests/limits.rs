@@ -101,8 +101,8 @@ fn errors_are_few_and_short_whatever_the_file_holds() {
             "write a name",
         ),
         (
-            application("a", 1, &format!("env: [{long}.=b]")),
-            "use letters",
+            application("a", 1, &format!("env: [{long}%=b]")),
+            "use a letter",
         ),
         (
             application("a", 1, &format!("env: {{ A: {long},b }}")),
