@@ -308,7 +308,7 @@ pub struct Service {
     /// The instances that gave way to a higher priority and have not been bound since.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted: BTreeMap<u32, Preemption>,
-    /// Whether the current version still waits for its `dependsOn`.
+    /// True if the current version still waits for its `dependsOn`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_dependencies: bool,
 }
@@ -391,7 +391,7 @@ pub struct Binding {
     /// As last reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<TerminatingPod>,
-    /// Whether it is kept from its agent until its service's `dependsOn` is met.
+    /// True if it is kept from its agent until its service's `dependsOn` is met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,
 }

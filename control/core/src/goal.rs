@@ -242,7 +242,7 @@ pub struct Service {
     pub published: Vec<PublishedPort>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<Autoscale>,
-    /// Whether undeclared ports of its VIPs lead to the same port of an instance.
+    /// True if undeclared ports of its VIPs lead to the same port of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
     /// Further host names, for callers in its application.

@@ -101,7 +101,7 @@ pub struct Service {
     pub vips: Vec<Vip>,
     /// Its instances that are ready or draining.
     pub backends: Vec<Backend>,
-    /// Whether undeclared TCP and UDP ports of its VIPs lead to the same port of a backend.
+    /// True if undeclared TCP and UDP ports of its VIPs lead to the same port of a backend.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
     /// The services whose instances are its backends, if it has none of its own. The table has them too.

@@ -16,10 +16,10 @@ pub struct Link {
     pub measured: Option<Traffic>,
     /// The smoothed and quantised figures that placement uses; null while it uses the declared ones.
     pub planned: Option<Traffic>,
-    /// Whether it follows from `links: all` or from `backends`, and is not written itself.
+    /// True if it follows from `links: all` or from `backends`, and is not written itself.
     #[serde(default)]
     pub implied: bool,
-    /// Whether the present leader has seen the caller call the callee's own addresses.
+    /// True if the present leader has seen the caller call the callee's own addresses.
     #[serde(default)]
     pub used: bool,
     /// Seconds for which the present leader has counted the caller's calls.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl KnowledgeBase {
-    /// Whether a service waits once it has `template`.
+    /// True if a service waits once it has `template`.
     pub(super) fn must_await(
         &self,
         name: &ServiceName,

@@ -63,7 +63,7 @@ impl Link {
 }
 
 impl Application {
-    /// Whether its goal file says `links: all`.
+    /// True if its goal file says `links: all`.
     #[must_use]
     pub fn links_all(&self) -> bool {
         self.links.iter().any(|it| it.implied == Some(Implied::All))

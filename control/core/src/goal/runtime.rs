@@ -79,7 +79,7 @@ pub struct Runtime {
     /// The target ports that an instance without a readiness probe need not listen on.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unprobed_ports: BTreeSet<u16>,
-    /// Whether an instance may use more memory than it requests, without any limit.
+    /// True if an instance may use more memory than it requests, without any limit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub uncapped_memory: bool,
 }

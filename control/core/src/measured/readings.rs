@@ -28,7 +28,7 @@ pub(super) struct LinkReading {
     pub(super) by_policy: BTreeMap<PolicyName, Rate>,
     /// The clusters with an instance of the caller.
     pub(super) clusters: BTreeSet<Name>,
-    /// Whether any of the traffic went to the callee's own VIPs, and not to those of a group.
+    /// True if any of the traffic went to the callee's own VIPs, and not to those of a group.
     pub(super) is_called: bool,
 }
 
