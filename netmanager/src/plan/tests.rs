@@ -18,7 +18,10 @@ use proptest::prelude::*;
 use super::*;
 use crate::policy::NetworkView;
 
+mod capacity;
+mod convergence;
 mod endpoints;
+mod incremental;
 mod unready;
 
 const CAPACITY: Capacity = Capacity {
@@ -347,66 +350,6 @@ fn a_vip_without_backends_stays_and_says_so() {
     assert!(state.runs.is_empty());
 }
 
-fn addrs() -> impl Strategy<Value = Addr> {
-    (0u128..4).prop_map(|low| Addr::from_v6((0xfd << 120) | low))
-}
-
-fn endpoints() -> impl Strategy<Value = Endpoint> {
-    (0u32..3).prop_map(|number| Endpoint {
-        number,
-        ..Endpoint::default()
-    })
-}
-
-prop_compose! {
-    fn states()(
-        config in prop::option::of((0u64..3).prop_map(|seed| Config { seed, ..Config::default() })),
-        endpoints_map in prop::collection::btree_map(0u32..4, endpoints(), 0..4),
-        local in prop::collection::btree_map(addrs(), endpoints(), 0..4),
-        vips in prop::collection::btree_map(
-            addrs().prop_map(|addr| VipKey { addr, ..VipKey::default() }),
-            (0u32..3).prop_map(|slot_count| Vip { slot_count, ..Vip::default() }),
-            0..4,
-        ),
-        runs in prop::collection::btree_map(
-            (0u32..4).prop_map(|run| run * 8), prop::collection::vec(1u32..5, 1..4), 0..4,
-        ),
-        backends in prop::collection::btree_map(
-            1u32..5,
-            (0u32..3, 1u32..3).prop_map(|(flags, generation)| {
-                Backend { flags, generation, ..Backend::default() }
-            }),
-            0..4,
-        ),
-        callers in prop::collection::btree_map(
-            (0u32..3, 0u32..3).prop_map(|(endpoint, service)| CallerKey { endpoint, service }),
-            Just(1u32),
-            0..4,
-        ),
-        targets in prop::collection::btree_map(
-            (1u32..4).prop_map(|backend| TargetKey { backend, ..TargetKey::default() }),
-            1u32..3,
-            0..4,
-        ),
-    ) -> KernelState {
-        KernelState { config, endpoints: endpoints_map, local, vips, callers, runs, backends, targets }
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(10_000))]
-
-    #[test]
-    fn applying_the_difference_gives_the_wanted_state(have in states(), want in states()) {
-        let mut state = have.clone();
-        for op in diff(&have, &want) {
-            state.apply(&op);
-        }
-        prop_assert_eq!(&state, &want);
-        prop_assert_eq!(diff(&state, &want), vec![]);
-    }
-}
-
 /// The changes on a node between two plans.
 #[derive(Clone, Debug)]
 struct Step {
@@ -658,144 +601,6 @@ proptest! {
             let wanted = step.services.values().flatten().count();
             let flagged = kernel.backends.values().filter(|backend| backend.flags != 0).count();
             prop_assert_eq!(flagged, wanted, "who is not named is dead");
-        }
-    }
-}
-
-#[test]
-fn a_service_without_room_keeps_what_it_had_and_the_others_do_not_wait() {
-    let capacity = Capacity {
-        slots: 2,
-        ..CAPACITY
-    };
-    let mut planner = planner(capacity);
-    let one = table(vec![backend(0, BackendState::Ready)]);
-    let before = plan(&one, &mut planner, NOW).unwrap();
-    let mut full = table((0..3).map(|i| backend(i, BackendState::Ready)).collect());
-    let mut other = full.services[0].clone();
-    other.number = 6;
-    other.name = "default/shop/other".into();
-    other.vips[0].addr6 = "fd12:3456:789a:1000:0:6::".parse().unwrap();
-    other.vips[0].addr4 = Some(Ipv4Addr::new(10, 24, 0, 6));
-    other.backends = vec![backend(7, BackendState::Ready)];
-    full.services.push(other);
-    let error = plan(&full, &mut planner, NOW).unwrap_err().to_string();
-    assert!(
-        error.contains("default/shop/web") && error.contains("--slots"),
-        "{error}"
-    );
-    assert_eq!(vip_of(planner.have()), vip_of(&before));
-    assert_eq!(planner.have().vips.len(), 8, "the other is served");
-
-    full.services[0].backends.truncate(1);
-    assert_eq!(
-        plan(&full, &mut planner, NOW).map(|state| vip_of(&state)),
-        Ok(vip_of(&before))
-    );
-}
-
-#[test]
-fn a_table_with_more_ports_than_there_is_room_for_names_the_option() {
-    let capacity = Capacity {
-        vips: 3,
-        ..CAPACITY
-    };
-    let full = table(vec![backend(0, BackendState::Ready)]);
-    let error = plan(&full, &mut planner(capacity), NOW).unwrap_err();
-    assert!(error.to_string().contains("--vips"), "{error}");
-}
-
-#[test]
-fn only_what_changed_is_written() {
-    let mut planner = planner(CAPACITY);
-    let two = table(vec![
-        backend(0, BackendState::Ready),
-        backend(1, BackendState::Ready),
-    ]);
-    plan(&two, &mut planner, NOW).unwrap();
-    let mut same = two.clone();
-    same.revision.index += 1;
-    plan_seen(&same, &NetworkView::default(), &mut planner, NOW).unwrap();
-    assert_eq!(planner.writes(), []);
-    let one = table(vec![backend(0, BackendState::Ready)]);
-    plan_seen(&one, &NetworkView::default(), &mut planner, NOW).unwrap();
-    let writes = planner.writes();
-    assert_eq!(
-        writes.len(),
-        6,
-        "a run, four entries that point at it, and a death: {writes:?}"
-    );
-    let mut read = planner.have().clone();
-    read.runs.clear();
-    planner.read_back(read);
-    assert!(
-        planner.writes().len() > writes.len(),
-        "all of it is looked at"
-    );
-}
-
-#[test]
-fn a_service_is_planned_anew_where_what_its_policy_follows_changed() {
-    let on = |node, instance| table::Backend {
-        node,
-        ..backend(instance, BackendState::Ready)
-    };
-    let with = |policy, carbon| {
-        let mut table = table(vec![on(2, 0), on(3, 1)]);
-        table.services[0].vips[0].policy = PolicyName(policy);
-        table.peers = [(2, 100), (3, carbon)]
-            .map(|(number, carbon)| table::Peer {
-                number,
-                name: format!("c/n{number}"),
-                public_key: String::new(),
-                endpoint: None,
-                blocks4: Vec::new(),
-                carbon_g_kwh: Some(carbon),
-            })
-            .into();
-        table
-    };
-    let loaded = NetworkView {
-        load: [(on(2, 0).addr6.to_bits(), 90)].into(),
-        ..NetworkView::default()
-    };
-    let weighed = NetworkView {
-        load: [(on(2, 0), 90), (on(3, 1), 20)]
-            .map(|(backend, load)| (backend.addr6.to_bits(), load))
-            .into(),
-        round: 1,
-        ..NetworkView::default()
-    };
-    let estimated = NetworkView {
-        estimated_us: [(2, 1_000), (3, 30_000)].into(),
-        ..NetworkView::default()
-    };
-    let nothing = NetworkView::default();
-    for (policy, follows) in [
-        (Policy::Balanced, [false, false, false, false]),
-        (Policy::Closest, [false, false, true, false]),
-        (Policy::LeastLoaded, [false, true, false, false]),
-        (Policy::Greenest, [false, false, false, true]),
-    ] {
-        let changes = [
-            (&loaded, 100),
-            (&weighed, 100),
-            (&estimated, 100),
-            (&nothing, 50),
-        ];
-        for ((sight, carbon), follows) in changes.into_iter().zip(follows) {
-            let mut planner = planner(Capacity {
-                slots: 1024,
-                ..CAPACITY
-            });
-            plan(&with(policy, 100), &mut planner, NOW).unwrap();
-            plan_seen(&with(policy, carbon), sight, &mut planner, NOW).unwrap();
-            let writes = planner.writes();
-            assert_eq!(
-                !writes.is_empty(),
-                follows,
-                "{policy:?}: {sight:?} {carbon}"
-            );
         }
     }
 }
