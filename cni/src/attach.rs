@@ -93,7 +93,9 @@ async fn make(
     let at = |step| move |error| (error, step);
     let host = netlink().map_err(at(Step::Reserve))?;
     let host_mac: Mac = reserved.host_mac.parse().map_err(|why| {
-        let error = Error::Protocol(format!("the NetManager gave a wrong host_mac: {why}"));
+        let error = Error::Protocol(format!(
+            "the NetManager returned an invalid host_mac: {why}"
+        ));
         (error, Step::Reserve)
     })?;
     let host_ifindex = pair::create(&host, netns, key, reserved)
@@ -139,7 +141,7 @@ async fn undo(
 fn open(path: &Path) -> Result<Netns, Error> {
     let unusable = |why: io::Error| {
         Error::Environment(format!(
-            "CNI_NETNS = {} is no network namespace: {why}",
+            "CNI_NETNS = {} is not a network namespace: {why}",
             path.display()
         ))
     };

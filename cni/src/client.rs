@@ -54,7 +54,7 @@ impl NetManagerClient {
             Ok(Reply::Refused(refused)) => Err(Error::Refused(refused)),
             Ok(reply) => Ok(reply),
             Err(error) => Err(Error::Protocol(format!(
-                "the answer of {} is none of a NetManager: {error}",
+                "invalid response from the NetManager socket {}: {error}",
                 self.socket.display()
             ))),
         }
@@ -72,7 +72,7 @@ impl NetManagerClient {
         if answer.is_empty() {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "it hung up without an answer",
+                "the connection closed without a response",
             ));
         }
         Ok(answer)
@@ -80,7 +80,7 @@ impl NetManagerClient {
 
     fn strange(&self, reply: &Reply) -> Error {
         Error::Protocol(format!(
-            "{} answered another question: {reply:?}",
+            "unexpected response from {}: {reply:?}",
             self.socket.display()
         ))
     }

@@ -132,7 +132,7 @@ impl Config {
         let socket = raw.socket.unwrap_or_else(|| DEFAULT_SOCKET.into());
         if !socket.is_absolute() || socket.file_name().is_none() {
             return Err(Error::Config(format!(
-                "socket = {socket:?} is not the absolute path of the NetManager's CNI door"
+                "socket = {socket:?} is not the absolute path of the NetManager's CNI socket"
             )));
         }
         let runtime = raw.runtime.unwrap_or_default();
@@ -147,8 +147,11 @@ impl Config {
             }
         };
         let namespaces = match raw.namespaces {
-            listed if is_by_annotation && !listed.is_null() => Vec::deserialize(&listed)
-                .map_err(|_| Error::Config(format!("namespaces = {listed} is no list of names")))?,
+            listed if is_by_annotation && !listed.is_null() => {
+                Vec::deserialize(&listed).map_err(|_| {
+                    Error::Config(format!("namespaces = {listed} is not a list of names"))
+                })?
+            }
             _ => Vec::new(),
         };
         refuse(
@@ -215,7 +218,7 @@ impl Config {
         }
         if self.ifname == call.ifname {
             return Err(Error::Config(format!(
-                "ifname = {:?} is the interface of the plugin before: choose another",
+                "ifname = {:?} is the interface of the previous plugin: choose another",
                 self.ifname
             )));
         }

@@ -42,7 +42,8 @@ pub(crate) async fn del(
 pub(crate) async fn gc(config: &Config, door: &NetManagerClient) -> Result<(), Error> {
     let Some(valid) = &config.valid else {
         return Err(Error::Config(
-            "cni.dev/valid-attachments is missing: GC would forget every pod".to_owned(),
+            "cni.dev/valid-attachments is missing: GC would release every pod's attachment"
+                .to_owned(),
         ));
     };
     let keep = valid
@@ -74,7 +75,7 @@ pub(crate) fn clear_guards(netns: &Netns) -> Result<(), Error> {
     match netns.is_own() {
         Ok(false) => netns.inside(async |pod: &Handle| wiring::clear_guards(pod).await),
         Ok(true) => Ok(()),
-        Err(source) => Err(Error::io("tell the pod's network namespace", source)),
+        Err(source) => Err(Error::io("identify the pod's network namespace", source)),
     }
 }
 

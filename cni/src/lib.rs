@@ -105,7 +105,7 @@ fn understand(env: &Env, stdin: &[u8]) -> Result<Option<(Command, Call, Config)>
     };
     if config.version < since {
         return Err(Error::Version(format!(
-            "cniVersion {:?} has no {what}: it came with {:?}",
+            "cniVersion {:?} does not support {what}: it needs {:?} or later",
             config.version.name(),
             since.name()
         )));

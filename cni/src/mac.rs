@@ -10,7 +10,7 @@ impl FromStr for Mac {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why| format!("{text:?} is no MAC address of an interface: {why}");
+        let wrong = |why| format!("{text:?} is not a valid interface MAC address: {why}");
         let octets: Vec<u8> = text
             .split([':', '-'])
             .map(|octet| match octet.len() {

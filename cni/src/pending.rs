@@ -50,7 +50,7 @@ async fn replay_one(door: &NetManagerClient, file: &Path) -> Result<(), Error> {
     let line = fs::read(file).map_err(unread)?;
     let request: Request = serde_json::from_slice(&line).map_err(|error| unread(error.into()))?;
     let Request::Release { .. } = request else {
-        return Err(unread(io::Error::other("it is another request")));
+        return Err(unread(io::Error::other("it is not a release request")));
     };
     door.request(&request).await?;
     remove(file)

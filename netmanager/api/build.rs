@@ -15,7 +15,7 @@ fn main() {
     let door = tonic_build::manual::Service::builder()
         .name("NodeDoor")
         .package("weft.node.v1")
-        .comment("An agent's door for the NetManagers of its cluster.")
+        .comment("An agent's service for the NetManagers of its cluster.")
         .method(follow)
         .build();
     let enrol = tonic_build::manual::Method::builder()
@@ -28,7 +28,7 @@ fn main() {
     let enrolment = tonic_build::manual::Service::builder()
         .name("EnrolDoor")
         .package("weft.node.v1")
-        .comment("An agent's door for nodes that have no certificate yet.")
+        .comment("An agent's service for nodes that have no certificate yet.")
         .method(enrol)
         .build();
     tonic_build::manual::Builder::new().compile(&[door, enrolment]);

@@ -79,7 +79,7 @@ pub enum AttachError {
     )]
     NoAddress4 { blocks: usize },
     /// Every endpoint number was given once.
-    #[error("this node gave out every endpoint number it had: register it anew")]
+    #[error("this node has run out of endpoint numbers: register it again")]
     NoNumber,
     /// The mesh's prefix in the table is no /48 of fd00::/8.
     #[error("the mesh prefix {0} is not a /48 of fd00::/8")]

@@ -208,7 +208,9 @@ impl Guard {
         match Store::open(&self.state) {
             Ok(store) => Ok(guard::raise(&store, &Links::connect()?).await?),
             Err(StoreError::InUse { .. }) => {
-                tracing::info!("a NetManager runs already, which guards");
+                tracing::info!(
+                    "a NetManager is already running and maintains the mesh's unreachable routes"
+                );
                 Ok(())
             }
             Err(error) => Err(error.into()),
@@ -268,7 +270,7 @@ impl Cli {
                     tracing::warn!("--splice-cgroup does nothing: all connections use TCP");
                 }
                 if let Some(Err(error)) = options.cni_unchain.as_deref().map(unchain) {
-                    tracing::warn!(%error, "the plugin may still be chained");
+                    tracing::warn!(%error, "weft-cni may still be in the node's CNI configuration");
                 }
                 let settings = options.settings();
                 current_thread()?.block_on(daemon::run(settings))?;

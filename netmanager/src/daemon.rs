@@ -116,7 +116,7 @@ pub enum DaemonError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to start the thread that chains the plugin")]
+    #[error("failed to start the thread that chains the CNI plugin")]
     Chainer(#[source] io::Error),
     #[error("failed to handle signals")]
     Signal(#[source] io::Error),
@@ -296,14 +296,14 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
             _ = interrupt.recv() => break,
         }
     }
-    tracing::info!("stopping; what forwards in the kernel goes on");
+    tracing::info!("stopping; the kernel keeps forwarding");
     shutdown.cancel();
     watching.abort();
     tasks.shutdown().await;
     // The last table may still be on its way to the disk.
     drop(node);
     if let Err(error) = keeping.await {
-        tracing::error!(%error, "failed to keep the last table");
+        tracing::error!(%error, "failed to save the last table");
     }
     Ok(())
 }

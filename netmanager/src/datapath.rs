@@ -129,7 +129,7 @@ pub enum DatapathError {
     },
     /// Another daemon forwards by these pins.
     #[error(
-        "another NetManager{} forwards by the pins in {path}: stop it, there is one on a node",
+        "another NetManager{} uses the eBPF pins in {path}: stop it, a node runs only one",
         process_of(*pid)
     )]
     InUse {
@@ -159,10 +159,10 @@ pub enum DatapathError {
     )]
     NothingRuns(PathBuf),
     /// The object lacks a map or program.
-    #[error("the kernel object has no {0}")]
+    #[error("the eBPF object has no {0}")]
     Missing(&'static str),
     /// The object cannot be loaded.
-    #[error("failed to load the kernel object")]
+    #[error("failed to load the eBPF object")]
     Load(#[source] Box<EbpfError>),
     /// A program cannot be loaded, attached or put into its slot.
     #[error("failed to {what} program {name}")]
@@ -188,7 +188,7 @@ pub enum DatapathError {
     },
     #[error("there is no link with index {ifindex} in this network namespace")]
     NoLink { ifindex: u32 },
-    #[error("map {map} refused to {what}")]
+    #[error("eBPF map {map}: failed to {what}")]
     Map {
         map: &'static str,
         what: &'static str,
@@ -196,7 +196,7 @@ pub enum DatapathError {
         source: MapError,
     },
     /// A batch operation failed.
-    #[error("map {map} refused to {what}")]
+    #[error("eBPF map {map}: failed to {what}")]
     Batch {
         map: &'static str,
         what: &'static str,

@@ -48,15 +48,15 @@ enum EnrolError {
         #[source]
         source: io::Error,
     },
-    #[error("no key could be made: {0}")]
+    #[error("failed to generate a key: {0}")]
     Key(String),
-    #[error("failed to reach the agent's door for new nodes")]
+    #[error("failed to reach the agent's enrolment server")]
     Knock(#[source] transport::Error),
     #[error("the agent refused: {0}")]
     Refused(String),
     #[error("the agent did not answer within {} s", ANSWER.as_secs())]
     Late,
-    #[error("the credentials do not serve")]
+    #[error("invalid credentials")]
     Identity(#[from] IdentityError),
 }
 
@@ -89,7 +89,9 @@ impl Enrolment {
             }
             match self.ask(&agent).await {
                 Ok(()) => tracing::info!(node = agent.node, "the certificate is renewed"),
-                Err(error) => tracing::warn!(why = chain(&error), "the certificate is not renewed"),
+                Err(error) => {
+                    tracing::warn!(why = chain(&error), "failed to renew the certificate")
+                }
             }
         }
     }

@@ -173,11 +173,11 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
         match ended {
             Ok(()) => pause = FIRST_PAUSE,
             Err(error) if started < hand_over_ends && !matches!(error, FollowError::Ended(_)) => {
-                tracing::debug!(cause = %chain(&error), "no standby has taken over yet");
+                tracing::debug!(cause = %chain(&error), "no standby agent has taken over yet");
             }
             Err(error) => {
                 let cause = chain(&error);
-                tracing::warn!(agent = agent.address, %cause, ?pause, "no stream to the agent");
+                tracing::warn!(agent = agent.address, %cause, ?pause, "no connection to the agent");
             }
         }
         tokio::select! {
@@ -214,7 +214,7 @@ async fn session(
         .map_err(silent)?
         .map_err(ended)?
         .into_inner();
-    tracing::info!(agent = agent.address, "following the agent");
+    tracing::info!(agent = agent.address, "connected to the agent");
     let mut repeats = interval(REPEAT);
     repeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -46,7 +46,10 @@ pub async fn raise(store: &Store, links: &Links) -> Result<(), GuardError> {
     let prefixes = kept(store)?;
     if !prefixes.is_empty() {
         links.ensure_guards(&prefixes).await?;
-        tracing::info!(?prefixes, "guarded what the node guarded last");
+        tracing::info!(
+            ?prefixes,
+            "restored the unreachable routes for the saved mesh prefixes"
+        );
     }
     Ok(())
 }

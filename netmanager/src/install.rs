@@ -65,7 +65,7 @@ pub enum InstallError {
         list: PathBuf,
     },
     /// The file is not a valid plugin list.
-    #[error("{path} is no list of plugins: {why}")]
+    #[error("{path} is not a CNI plugin list: {why}")]
     Form { path: PathBuf, why: String },
 }
 

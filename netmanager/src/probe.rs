@@ -63,7 +63,7 @@ pub struct ProbeResults {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("failed to bind the echo to {local}")]
+#[error("failed to bind the probe socket to {local}")]
 pub struct ProbeError {
     pub local: SocketAddr,
     #[source]
@@ -188,7 +188,7 @@ impl Prober {
                         }
                     }
                     // An ICMP error for one of our probes, which counts as lost anyway.
-                    Err(error) => tracing::trace!(%error, "the echo socket reports an error"),
+                    Err(error) => tracing::trace!(%error, "the probe socket reports an error"),
                 },
                 Some(tried) = self.tries.join_next() => match tried {
                     Ok((instance, address, outcome)) => {
@@ -196,7 +196,7 @@ impl Prober {
                         self.reaches.tried(&instance, address, outcome, now);
                         self.publish(&observed);
                     }
-                    Err(error) => tracing::error!(%error, "a try to reach a backend ended early"),
+                    Err(error) => tracing::error!(%error, "a backend reachability check ended early"),
                 },
                 () = sleep_until(wake.into()) => {}
             }

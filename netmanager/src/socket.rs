@@ -102,7 +102,7 @@ impl NodeSocket {
                         clients.spawn(serve_one(stream, daemon.clone()));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "failed to accept at the CNI door");
+                        tracing::warn!(%error, "failed to accept a connection on the CNI socket");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
@@ -122,7 +122,10 @@ async fn serve_one(stream: UnixStream, daemon: mpsc::Sender<CniCall>) {
         let reply = if is_root {
             answer(reader, &daemon).await
         } else {
-            refused(CODE_FORBIDDEN, "only root may use the CNI door".to_owned())
+            refused(
+                CODE_FORBIDDEN,
+                "only root may use the CNI socket".to_owned(),
+            )
         };
         let mut line = serde_json::to_vec(&reply).expect("a reply has only string keys");
         line.push(b'\n');
@@ -132,7 +135,7 @@ async fn serve_one(stream: UnixStream, daemon: mpsc::Sender<CniCall>) {
     });
     match answered.await.map_err(io::Error::from) {
         Ok(Ok(())) => {}
-        Ok(Err(error)) | Err(error) => tracing::debug!(%error, "a CNI client went away"),
+        Ok(Err(error)) | Err(error) => tracing::debug!(%error, "a CNI client disconnected"),
     }
 }
 
@@ -184,9 +187,11 @@ pub fn pending_releases(socket: &Path) -> Vec<(PathBuf, Request)> {
             .and_then(|line| serde_json::from_slice(&line).map_err(|error| error.to_string()))
         {
             Ok(request @ Request::Release { .. }) => pending.push((path, request)),
-            Ok(_) => tracing::warn!(path = %path.display(), "a queued CNI request is no release"),
+            Ok(_) => {
+                tracing::warn!(path = %path.display(), "a queued CNI request is not a release")
+            }
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "a queued release is unreadable");
+                tracing::warn!(path = %path.display(), %error, "a queued CNI release request is unreadable");
             }
         }
     }

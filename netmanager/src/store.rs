@@ -30,7 +30,7 @@ pub enum StoreError {
         source: io::Error,
     },
     /// A file does not hold what it should.
-    #[error("{path} does not hold what it should: move it away to start without it")]
+    #[error("{path} has invalid content: move it away to start without it")]
     Content {
         path: PathBuf,
         #[source]

@@ -105,14 +105,22 @@ pub async fn follow(
         let now = deaths.borrow_and_update().clone();
         match tell_all(&mut datagrams, &now).await {
             Ok(0) => {}
-            Ok(sent) => tracing::info!(sent, "told clients that their backends are dead"),
-            Err(error) => tracing::warn!(error = chain(&error), "failed to tell clients"),
+            Ok(sent) => tracing::info!(sent, "notified clients of dead backends"),
+            Err(error) => tracing::warn!(
+                error = chain(&error),
+                "failed to notify clients of dead backends"
+            ),
         }
         for _ in 0..ROUNDS {
             match round(&mut connections, &now).await {
                 Ok(0) => break,
-                Ok(sent) => tracing::info!(sent, "asked clients of dead backends to speak"),
-                Err(error) => tracing::warn!(error = chain(&error), "failed to end connections"),
+                Ok(sent) => {
+                    tracing::info!(sent, "sent TCP tickle ACKs to clients of dead backends")
+                }
+                Err(error) => tracing::warn!(
+                    error = chain(&error),
+                    "failed to reset connections to dead backends"
+                ),
             }
             sleep(BETWEEN_ROUNDS).await;
             // Another death starts over, with the datagrams.

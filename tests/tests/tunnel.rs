@@ -271,7 +271,7 @@ fn a_port_that_is_taken_is_named() {
     let error = wait_for("the tunnel gives up", SOON, || {
         a.ensure()
             .err()
-            .filter(|error| error.to_string().contains("last words"))
+            .filter(|error| error.to_string().contains("last output"))
     });
     let port = taken.local_addr().unwrap().port();
     assert!(

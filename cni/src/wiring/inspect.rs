@@ -39,7 +39,9 @@ pub(crate) async fn differences(
         return Ok(vec![format!("{name} is gone")]);
     };
     if group(&link) != key.mark() {
-        return Ok(vec![format!("{name} is another interface than ours")]);
+        return Ok(vec![format!(
+            "{name} is not the interface that weft-cni created"
+        )]);
     }
     let mut differences = Vec::new();
     if !link.header.flags.contains(LinkFlags::Up) {

@@ -18,7 +18,7 @@ fn check_names_what_is_gone() {
             "link set net1 address 02:00:00:00:00:77",
             "02:00:00:00:00:77",
         ),
-        ("link set net1 group 5", "another interface"),
+        ("link set net1 group 5", "not the interface"),
         ("addr del 10.16.0.34/32 dev net1", "10.16.0.34"),
         ("addr del fd00:1:2::7:0:2/128 dev net1", "fd00:1:2::7:0:2"),
         (

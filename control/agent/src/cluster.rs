@@ -601,7 +601,7 @@ impl Cluster {
                 }
             }
             Action::Forget { id } => {
-                tracing::info!(instance = %show(id), "forgetting an instance");
+                tracing::info!(instance = %show(id), "removing the record of an instance");
                 self.workers.forget(id);
                 driver.forget(id);
             }

@@ -64,9 +64,9 @@ pub struct Args {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    #[error("the configuration does not serve")]
+    #[error("invalid configuration")]
     Config(#[from] ConfigError),
-    #[error("the credentials in {path} do not serve")]
+    #[error("failed to use the credentials in {path}")]
     Credentials {
         path: PathBuf,
         #[source]
@@ -78,10 +78,10 @@ pub enum CommandError {
         #[source]
         source: io::Error,
     },
-    #[error("the local driver does not start")]
+    #[error("the local driver failed to start")]
     Driver(#[from] LocalError),
     #[cfg(feature = "kubernetes")]
-    #[error("the kubernetes driver does not start")]
+    #[error("the kubernetes driver failed to start")]
     Kubernetes(#[from] KubernetesError),
     #[cfg(feature = "kubernetes")]
     #[error(transparent)]
@@ -168,10 +168,10 @@ async fn until_signal(
     let mut work = Box::pin(work);
     tokio::select! {
         result = &mut work => return result,
-        _ = terminate.recv() => tracing::info!("SIGTERM: ending"),
+        _ = terminate.recv() => tracing::info!("received SIGTERM: shutting down"),
         result = ctrl_c() => {
             result.map_err(CommandError::Signals)?;
-            tracing::info!("SIGINT: ending");
+            tracing::info!("received SIGINT: shutting down");
         }
     }
     shutdown.cancel();

@@ -328,7 +328,7 @@ impl LocalConfig {
         for (index, LocalNode { name, .. }) in self.nodes.iter().enumerate() {
             let problem = match names.insert(name) {
                 true => label_problem(name),
-                false => Some(format!("{name:?} stands twice: name each node once")),
+                false => Some(format!("{name:?} is listed twice: name each node once")),
             };
             report(&format!("driver.local.nodes[{index}].name"), problem);
         }

@@ -358,7 +358,7 @@ impl<D: Driver> Engine<D> {
                 } else {
                     tracing::info!(
                         ?revision,
-                        "ignoring orders that are older than those at hand"
+                        "ignoring assignments older than the current ones"
                     );
                 }
             }
@@ -382,7 +382,7 @@ impl<D: Driver> Engine<D> {
                 tables,
                 conditions,
             } => {
-                tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node is here");
+                tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node connected");
                 let conditions = ConditionsPublisher::new(conditions);
                 streams.insert(
                     node.clone(),
@@ -435,7 +435,7 @@ impl<D: Driver> Engine<D> {
             Event::Broke { node, stream } => {
                 let state = self.cluster.nodes.get_mut(&node);
                 if state.is_some_and(|state| state.broke(stream, now)) {
-                    tracing::warn!(node, "a node is away");
+                    tracing::warn!(node, "a node disconnected");
                     streams.remove(&node);
                 }
             }
@@ -445,7 +445,7 @@ impl<D: Driver> Engine<D> {
     /// Disconnects nodes whose certificate is revoked.
     fn shut_out(&mut self, streams: &mut BTreeMap<String, ToNode>, now: Instant) {
         for node in self.cluster.shut_out(now) {
-            tracing::warn!(node, "a node is shut out: its certificate is revoked");
+            tracing::warn!(node, "a node was disconnected: its certificate is revoked");
             streams.remove(&node);
             let known = &self.cluster.nodes[&node].known;
             self.store.keep_known(&node, known);

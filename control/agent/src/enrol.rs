@@ -77,14 +77,14 @@ impl Enrolment {
                             let stream = Ok::<_, std::io::Error>(PrefaceTimeout::new(stream));
                             let _ = sender.send(stream).await;
                         }
-                        _ => tracing::debug!(%peer, "refused at the TLS handshake"),
+                        _ => tracing::debug!(%peer, "refused a connection at the TLS handshake"),
                     }
                 });
             }
         };
         tokio::select! {
             result = serving => if let Err(error) = result {
-                tracing::error!(error = chain(&error), "the door for new nodes failed");
+                tracing::error!(error = chain(&error), "the node enrolment server failed");
             },
             () = accepting => {}
         }
@@ -105,10 +105,7 @@ impl Enrolment {
         let reviewed = reviewed
             .map_err(|_| Status::unavailable("the API server does not answer"))?
             .map_err(|error| {
-                Status::unavailable(format!(
-                    "the API server reviews no token: {}",
-                    chain(&error)
-                ))
+                Status::unavailable(format!("the TokenReview request failed: {}", chain(&error)))
             })?;
         node(&self.account, reviewed.status.unwrap_or_default())
     }
@@ -134,7 +131,7 @@ impl Enrolment {
             }
         }
         Err(Status::unavailable(format!(
-            "no lead signs: {}",
+            "no lead signed the certificate: {}",
             failures.join("; ")
         )))
     }
@@ -156,7 +153,7 @@ impl EnrolDoor for Enrolment {
         let node = node.inspect_err(|status| {
             tracing::warn!(
                 reason = status.message(),
-                "refused a node without a certificate"
+                "refused a node's enrolment request"
             );
         })?;
         let chain = self.sign(&node, &request).await;
@@ -164,10 +161,10 @@ impl EnrolDoor for Enrolment {
             tracing::warn!(
                 node,
                 reason = status.message(),
-                "a node gets no certificate"
+                "failed to issue a node certificate"
             );
         })?;
-        tracing::info!(node, "a node has a certificate");
+        tracing::info!(node, "issued a node certificate");
         Ok(Response::new(Enrolled { chain }))
     }
 }
@@ -195,7 +192,7 @@ fn node(account: &str, status: TokenReviewStatus) -> Result<String, Status> {
     let name = user.username.unwrap_or_default();
     if name != format!("system:serviceaccount:{}", account.replace('/', ":")) {
         return Err(Status::permission_denied(format!(
-            "the token is of {name}, and nodes have that of ServiceAccount {account}"
+            "the token belongs to {name}, but nodes must use ServiceAccount {account}"
         )));
     }
     let extra = user.extra.unwrap_or_default();

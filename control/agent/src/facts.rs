@@ -57,7 +57,7 @@ impl FactsFile {
                         tracing::warn!(
                             file = %self.path.display(),
                             reason,
-                            "the facts of the cluster stay as they are"
+                            "failed to reload the cluster's facts: keeping the current ones"
                         );
                     }
                 }
@@ -71,7 +71,7 @@ impl FactsFile {
         let config = Config::parse(text, &self.path).map_err(|error| chain(&error))?;
         if config.cluster != self.cluster {
             return Err(format!(
-                "cluster: {:?} is not {:?}, which this agent is of",
+                "cluster: {:?} is not {:?}, this agent's cluster",
                 config.cluster, self.cluster
             ));
         }
@@ -87,7 +87,7 @@ impl FactsFile {
             is_new
         });
         if is_new {
-            tracing::info!(?facts, "the facts of the cluster are others now");
+            tracing::info!(?facts, "the cluster's facts changed");
         }
     }
 }

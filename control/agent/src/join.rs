@@ -75,9 +75,9 @@ pub enum JoinError {
         #[source]
         source: io::Error,
     },
-    #[error("no key could be made")]
+    #[error("failed to generate a key")]
     Key(#[source] rcgen::Error),
-    #[error("the credentials do not serve")]
+    #[error("invalid credentials")]
     Credentials(#[from] IdentityError),
     /// The certificate names another identity.
     #[error("the lead answered with a certificate of {0}")]

@@ -161,15 +161,15 @@ enum DisconnectReason {
     Refused(Box<tonic::Status>),
     #[error("the lead did not welcome this cluster within {} s", WELCOME.as_secs())]
     Unwelcome,
-    #[error("the lead's first word is no welcome")]
+    #[error("the lead's first message is not a welcome message")]
     Form,
     #[error("the stream broke: {}", .0.message())]
     Broke(Box<tonic::Status>),
     #[error("the lead ended the stream")]
     Ended,
-    #[error("no renewal was counted for a lease of {0:?}")]
+    #[error("no lease renewal was acknowledged within {0:?}")]
     Unrenewed(Duration),
-    #[error("the agent ends")]
+    #[error("the agent is stopping")]
     Over,
 }
 
@@ -194,9 +194,9 @@ impl LeadClient {
             let cause = std::error::Error::source(&parting).map(chain);
             // While all leads are down, log once per lead and then stay quiet.
             if followed.is_some() || failures < self.leads.len() {
-                tracing::warn!(%lead, reason = %parting, cause, "parted from a lead");
+                tracing::warn!(%lead, reason = %parting, cause, "disconnected from a lead");
             } else {
-                tracing::debug!(%lead, reason = %parting, cause, "parted from a lead");
+                tracing::debug!(%lead, reason = %parting, cause, "disconnected from a lead");
             }
             failures += 1;
             let mut wait = Duration::ZERO;
@@ -230,7 +230,7 @@ impl LeadClient {
                 if !stream.welcome.goes_on {
                     *reached = None;
                 }
-                tracing::info!(%lead, session = stream.welcome.session, "following a lead");
+                tracing::info!(%lead, session = stream.welcome.session, "connected to a lead");
                 let event = Event::Welcomed {
                     welcome: stream.welcome,
                     sent: stream.greeted,

@@ -104,7 +104,7 @@ const EVENTS: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    #[error("the credentials do not serve")]
+    #[error("invalid credentials")]
     Credentials(#[source] IdentityError),
     /// The certificate is not for this cluster's agent.
     #[error(
@@ -112,7 +112,7 @@ pub enum AgentError {
          configuration, or issue a certificate with weft cert --role agent --name {cluster}"
     )]
     Role { found: Identity, cluster: String },
-    #[error("the state does not serve")]
+    #[error("failed to use the state directory")]
     Store(#[from] StoreError),
     /// Reading the stored session from the API server failed.
     #[cfg(feature = "kubernetes")]
@@ -120,9 +120,9 @@ pub enum AgentError {
     Session(#[source] kube::Error),
     /// The enrolment server failed to start.
     #[cfg(feature = "kubernetes")]
-    #[error("the door for new nodes does not open")]
+    #[error("failed to start the node enrolment server")]
     Enrolment(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the node door failed")]
+    #[error("the agent's server for nodes failed")]
     Door(#[source] tonic::transport::Error),
 }
 

@@ -40,7 +40,9 @@ pub(crate) fn for_directory(
     let credentials = Arc::new(Credentials::load(dir)?);
     if !matches!(credentials.identity.role, Role::Node { .. }) {
         let found = &credentials.identity;
-        return Err(IdentityError::Certificate(format!("{found} is no node")));
+        return Err(IdentityError::Certificate(format!(
+            "{found} is not a node identity"
+        )));
     }
     Ok(async move {
         tokio::join!(credentials.follow(), run(credentials.clone(), leads));

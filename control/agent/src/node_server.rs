@@ -176,11 +176,17 @@ impl NodeServer {
     /// The name of the caller, if it is a node of this cluster.
     fn identify(&self, caller: Option<&Caller>) -> Result<String, Status> {
         let Some(Caller { identity, .. }) = caller else {
-            return Err(Status::unauthenticated("the caller showed no certificate"));
+            return Err(Status::unauthenticated(
+                "the client presented no certificate",
+            ));
         };
         let own = match &self.identity.role {
             Role::Agent { cluster } => cluster,
-            _ => return Err(Status::internal("this door belongs to no agent")),
+            _ => {
+                return Err(Status::internal(
+                    "this server's certificate is not an agent's",
+                ));
+            }
         };
         match &identity.role {
             Role::Node { cluster, node }
@@ -189,7 +195,7 @@ impl NodeServer {
                 Ok(node.clone())
             }
             _ => Err(Status::permission_denied(format!(
-                "{identity} may not come in: this door is for weft://{}/node/{own}/NODE",
+                "{identity} is not authorised: this server accepts only weft://{}/node/{own}/NODE",
                 self.identity.mesh
             ))),
         }
@@ -209,13 +215,17 @@ impl NodeDoor for NodeServer {
         let node = admitted.inspect_err(|status| {
             tracing::warn!(
                 reason = status.message(),
-                "refused a caller at the node door"
+                "refused a client of the agent's server for nodes"
             );
         })?;
         let mut messages = request.into_inner();
         let hello = first_word(&node, &mut messages).await;
         let hello = hello.inspect_err(|status| {
-            tracing::warn!(node, reason = status.message(), "refused a node's hello");
+            tracing::warn!(
+                node,
+                reason = status.message(),
+                "refused a node's hello message"
+            );
         })?;
         let stream = self.streams.fetch_add(1, Ordering::Relaxed) + 1;
         let (tables, table) = watch::channel(None);
@@ -228,7 +238,7 @@ impl NodeDoor for NodeServer {
             tables,
             conditions,
         };
-        let closing = |_| Status::unavailable("the agent ends");
+        let closing = |_| Status::unavailable("the agent is stopping");
         self.events.send(connected).await.map_err(closing)?;
         let heard = (self.rates.clone(), self.events.clone());
         tokio::spawn(listen(node.clone(), stream, messages, heard));
@@ -348,7 +358,7 @@ async fn accept(
         };
         let Some(place) = addresses.take(host(peer.ip())) else {
             // At this level, so that a flood does not fill the log.
-            tracing::debug!(%peer, "refused: its address has too many handshakes at once");
+            tracing::debug!(%peer, "refused a connection: too many concurrent handshakes from its address");
             continue;
         };
         let (tls, revoked, sender) = (tls.clone(), revoked.clone(), sender.clone());
@@ -363,7 +373,7 @@ async fn accept(
                 Ok(Ok(stream)) => match CertificateInfo::of_peer(stream.get_ref().1) {
                     Ok(shown) => {
                         let Some(place) = connections.take(shown.identity.to_string()) else {
-                            tracing::warn!(%peer, who = %shown.identity, "refused: it has too many connections");
+                            tracing::warn!(%peer, who = %shown.identity, "refused a connection: the client has too many connections");
                             return;
                         };
                         let caller = Caller {
@@ -383,14 +393,18 @@ async fn accept(
                         };
                         let _ = sender.send(connection).await;
                     }
-                    Err(error) => tracing::warn!(%peer, %error, "refused"),
+                    Err(error) => tracing::warn!(%peer, %error, "refused a connection"),
                 },
                 // A port check, such as a TCP probe.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    tracing::debug!(%peer, "gone before the TLS handshake");
+                    tracing::debug!(%peer, "a client disconnected before the TLS handshake");
                 }
-                Ok(Err(error)) => tracing::warn!(%peer, %error, "refused at the TLS handshake"),
-                Err(_) => tracing::warn!(%peer, "refused: the TLS handshake took too long"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%peer, %error, "refused a connection at the TLS handshake")
+                }
+                Err(_) => {
+                    tracing::warn!(%peer, "refused a connection: the TLS handshake timed out")
+                }
             }
         });
     }

@@ -92,7 +92,9 @@ async fn refresh(lead: &HostPort, known: &mut Vec<String>) {
             found.sort();
             *known = found.iter().map(ToString::to_string).collect();
         }
-        Err(error) => tracing::debug!(%lead, %error, "keeping a lead's last addresses"),
+        Err(error) => {
+            tracing::debug!(%lead, %error, "failed to resolve a lead: keeping its last addresses")
+        }
     }
 }
 

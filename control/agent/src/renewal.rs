@@ -39,7 +39,7 @@ pub(crate) struct Renewal {
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
-    #[error("no key could be made")]
+    #[error("failed to generate a key")]
     Key(#[from] rcgen::Error),
     #[error("failed to connect")]
     Connect(#[from] tonic::transport::Error),
@@ -47,7 +47,7 @@ enum RenewalError {
     Refused(Box<Status>),
     #[error("the lead did not answer within {} s", ANSWER.as_secs())]
     Late,
-    #[error("the new certificate does not serve")]
+    #[error("the new certificate is unusable")]
     Files(#[from] IdentityError),
     #[cfg(feature = "kubernetes")]
     #[error("failed to write the new certificate into its Secret")]
@@ -76,7 +76,7 @@ impl Renewal {
                     }
                     Err(failures) if silent_for.is_zero() => {
                         silent_for = WARN_INTERVAL;
-                        tracing::warn!(%holder, failures, "no lead renews the own certificate");
+                        tracing::warn!(%holder, failures, "failed to renew this process's certificate at any lead");
                     }
                     Err(_) => silent_for = silent_for.saturating_sub(POLL_INTERVAL),
                 }
@@ -92,7 +92,7 @@ impl Renewal {
             match self.ask(lead).await {
                 Ok(()) => {
                     let holder = &self.credentials.identity;
-                    tracing::info!(%holder, %lead, "the own certificate is renewed");
+                    tracing::info!(%holder, %lead, "renewed this process's certificate");
                     return Ok(());
                 }
                 Err(error) => failures.push(format!("{lead}: {}", crate::lead::chain(&error))),

@@ -184,7 +184,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
                 id,
                 node,
                 Phase::Starting,
-                "its node does not name its endpoint yet",
+                "its node has not reported its endpoint yet",
             ),
             endpoint if view.serves(id, status) => InstanceReport {
                 endpoint,

@@ -418,7 +418,7 @@ async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceive
             let has_state = batch.keys().any(|name| name != lease::FILE);
             for (name, bytes) in batch {
                 if let Err(error) = disk.replace(&name, &bytes) {
-                    tracing::error!(shelf = %disk, name, %error, "failed to keep state");
+                    tracing::error!(shelf = %disk, name, %error, "failed to save the agent's state");
                 }
             }
             if has_state && let Err(error) = disk.sync() {

@@ -163,7 +163,7 @@ impl Workers {
             }
             link.close(now);
             if self.sessions.remove(name).is_some() {
-                tracing::warn!(node = name, "a worker is silent");
+                tracing::warn!(node = name, "a worker stopped responding");
             }
             if let Some(worker) = self.roster.workers.get_mut(name) {
                 worker.is_lost |= node.is_timed_out(now);
@@ -227,7 +227,10 @@ impl Workers {
     /// Adds a node that the leads know and this agent does not.
     pub fn expect_unheard(&mut self, name: &str, nodes: &mut Nodes, now: Instant) {
         if !nodes.contains_key(name) {
-            tracing::warn!(node = name, "waiting for a node that only the leads know");
+            tracing::warn!(
+                node = name,
+                "waiting for a registered node that has not connected to this agent"
+            );
             let worker = WorkerRecord {
                 is_lost: true,
                 ..WorkerRecord::default()

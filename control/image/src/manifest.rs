@@ -236,7 +236,7 @@ impl Manifest {
             .collect();
         if layers.len() > MAX_LAYERS {
             return Err(Error::invalid(format_args!(
-                "it has {} layers, the most are {MAX_LAYERS}",
+                "it has {} layers, the limit is {MAX_LAYERS}",
                 layers.len()
             )));
         }

@@ -139,7 +139,7 @@ impl Pull {
                         Ok(Some(status)) => status.to_string(),
                         Err(error) => error.to_string(),
                     };
-                    let message = format!("the pull's process ended ({end})");
+                    let message = format!("the image pull process exited ({end})");
                     self.finish(Err(Error::new(ErrorKind::Io, message)));
                 }
             }

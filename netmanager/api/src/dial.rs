@@ -92,7 +92,7 @@ where
             () = &mut head_start, if !may_go_direct => may_go_direct = true,
             done = &mut directly, if may_go_direct && direct_error.is_none() => match done {
                 Ok(stream) => {
-                    let reason = proxy_error.as_deref().unwrap_or("the proxy is slow");
+                    let reason = proxy_error.as_deref().unwrap_or("the proxy is slow to connect");
                     tracing::debug!(%target, reason, "connected without the proxy");
                     return Ok(stream);
                 }

@@ -99,7 +99,9 @@ pub enum IdentityError {
         "{0:?} is not an identity: expected weft://MESH/(lead|agent|relay|user)/NAME or weft://MESH/node/CLUSTER/NODE"
     )]
     Form(String),
-    #[error("{0:?} is no access: expected viewer, deployer/NAMESPACE[/NAMESPACE...] or admin")]
+    #[error(
+        "{0:?} is not an access level: expected viewer, deployer/NAMESPACE[/NAMESPACE...] or admin"
+    )]
     Access(String),
     /// The certificate names no identity, or several.
     #[error(
@@ -125,7 +127,7 @@ pub enum IdentityError {
     #[error("{path} is readable by others (mode {mode:o}): chmod 600 {path}")]
     KeyMode { path: String, mode: u32 },
     /// TLS refuses the key or the certificates.
-    #[error("the key and certificates do not serve for TLS")]
+    #[error("the key and certificates cannot be used for TLS")]
     Tls(#[source] rustls::Error),
     /// The new credentials belong to a different identity.
     #[error(
@@ -133,10 +135,10 @@ pub enum IdentityError {
     )]
     Changed { was: String, is: String },
     /// The new credentials fail verification against their own CAs.
-    #[error("the own authorities (ca.crt) do not vouch for the new certificate")]
+    #[error("the new certificate is not signed by a trusted CA (ca.crt)")]
     Own(#[source] rustls::Error),
     /// The CA is unusable.
-    #[error("the certificate authority does not serve: {0}")]
+    #[error("the certificate authority is unusable: {0}")]
     Authority(String),
 }
 

@@ -109,7 +109,10 @@ impl Node {
             return;
         }
         if let Err(refused) = self.keep(next) {
-            tracing::error!(error = refused.message, "failed to note who the pods are");
+            tracing::error!(
+                error = refused.message,
+                "failed to save the pods' identities"
+            );
         }
         self.reconcile().await;
     }
@@ -157,7 +160,7 @@ impl Node {
         self.reconcile().await;
         let mut errors = Vec::new();
         for attachment in gone {
-            tracing::info!(addr6 = %attachment.addr6, link = attachment.host_ifname, "released");
+            tracing::info!(addr6 = %attachment.addr6, link = attachment.host_ifname, "released an endpoint");
             if let Some(ifindex) = attachment.host_ifindex
                 && let Err(error) = self.parts.datapath.detach(ifindex)
             {
@@ -262,7 +265,10 @@ impl Node {
         };
         let present = links.iter().map(|link| link.ifindex).collect();
         if let Err(error) = self.parts.datapath.forget_links(&present) {
-            tracing::warn!(error = chain(&error), "failed to forget vanished links");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to release the endpoints of vanished links"
+            );
         }
         let oldest = wall_ms().saturating_sub(RESERVATION_MS);
         let is_gone = |attachment: &Attachment| match attachment.host_ifindex {
@@ -283,12 +289,12 @@ impl Node {
             _ => None,
         }));
         if let Err(error) = self.release(&keys).await {
-            tracing::warn!(%error, "failed to release what is gone");
+            tracing::warn!(%error, "failed to release stale endpoints");
             return;
         }
         for (path, _) in queued {
             if let Err(error) = fs::remove_file(&path) {
-                tracing::warn!(path = %path.display(), %error, "failed to remove a queued release");
+                tracing::warn!(path = %path.display(), %error, "failed to remove a queued CNI release request");
             }
         }
     }

@@ -99,7 +99,7 @@ impl Node {
     pub(super) async fn age(&mut self) {
         let now = monotonic();
         if self.told.is_to_forget(now) {
-            tracing::info!("what was said of load and coordinates is too old");
+            tracing::info!("the load and network coordinates from the agent are stale");
             let mut sight = self.sight.clone();
             self.told.show(self.coordinate.as_ref(), &mut sight, now);
             self.see(sight).await;

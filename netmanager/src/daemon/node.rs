@@ -159,7 +159,9 @@ impl Node {
             && (!have.endpoints.is_empty() || parts.store.has_any(&[TABLE_FILE, SIGHT_FILE]));
         let mut attachments = saved.unwrap_or_default();
         if is_lost {
-            tracing::warn!("the attachments are lost: numbers go on after all that were given");
+            tracing::warn!(
+                "the saved attachments are lost: new endpoint numbers start above all earlier ones"
+            );
             attachments.begin_anew(wall_ms());
         }
         if is_new {
@@ -225,7 +227,7 @@ impl Node {
             revision = ?table.revision,
             services = table.services.len(),
             peers = table.peers.len(),
-            "took a table"
+            "accepted a new table"
         );
         self.know_numbers(&table);
         let table = Arc::new(table);
@@ -257,7 +259,7 @@ impl Node {
     /// recorded at once.
     fn keep_table(&self, table: Arc<Table>) {
         if let Err(error) = self.parts.store.note(APPLIED_FILE, &table.revision) {
-            tracing::error!(error = chain(&error), "failed to note the table's revision");
+            tracing::error!(error = chain(&error), "failed to save the table's revision");
         }
         self.parts.tables.send_replace(Some(table));
     }
@@ -287,7 +289,10 @@ impl Node {
             && !self.guarded.is_empty()
             && let Err(error) = self.parts.links.ensure_guards(&self.guarded).await
         {
-            tracing::error!(error = chain(&error), "failed to put the guards back");
+            tracing::error!(
+                error = chain(&error),
+                "failed to restore the mesh's unreachable routes"
+            );
         }
     }
 
@@ -297,10 +302,7 @@ impl Node {
         let found = match self.parts.links.underlay_mtu(address).await {
             Ok(mtu) => u32::from(mtu_over(mtu)),
             Err(error) => {
-                tracing::warn!(
-                    error = chain(&error),
-                    "failed to ask for the underlay's MTU"
-                );
+                tracing::warn!(error = chain(&error), "failed to read the underlay's MTU");
                 return;
             }
         };
@@ -364,7 +366,7 @@ impl Node {
             self.endpoint = None;
             self.collect_garbage().await;
             if let Err(error) = self.parts.store.save(SIGHT_FILE, &self.sight) {
-                tracing::warn!(error = chain(&error), "failed to keep the round-trip times");
+                tracing::warn!(error = chain(&error), "failed to save the round-trip times");
             }
         }
         if is_resync || self.trouble.is_some() || self.planner.is_resting() {
@@ -385,7 +387,7 @@ impl Node {
         let is_doubtful = matches!(&result, Err(ReconcileError::Datapath(_)));
         let trouble = result.err().map(|error| chain(&error));
         if let Some(error) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-            tracing::error!(%error, "the kernel does not match the table");
+            tracing::error!(%error, "failed to apply the table to the kernel");
         } else if trouble.is_none() && self.trouble.is_some() {
             tracing::info!("the kernel matches the table again");
         }
@@ -393,7 +395,9 @@ impl Node {
             // Some writes may have succeeded: read the maps back.
             match self.parts.datapath.state() {
                 Ok(state) => self.planner.read_back(state),
-                Err(error) => tracing::error!(error = chain(&error), "failed to read the maps"),
+                Err(error) => {
+                    tracing::error!(error = chain(&error), "failed to read the eBPF maps")
+                }
             }
         }
         self.trouble = trouble;
@@ -527,7 +531,7 @@ fn saved_table(store: &Store, is_forwarding: bool) -> Result<Option<Table>, Stor
         );
         return Ok(None);
     }
-    tracing::info!(revision = ?table.revision, "going on with the last table");
+    tracing::info!(revision = ?table.revision, "resuming with the last saved table");
     Ok(Some(table))
 }
 
@@ -544,7 +548,7 @@ pub(super) async fn keep_tables(
         let saved = tokio::task::spawn_blocking(move || store.save(TABLE_FILE, &*table)).await;
         if let Ok(Err(error)) = saved {
             // Forwarding by it matters more; a reboot would start with the one before.
-            tracing::error!(error = chain(&error), "failed to keep the table on disk");
+            tracing::error!(error = chain(&error), "failed to save the table to disk");
         }
     }
 }

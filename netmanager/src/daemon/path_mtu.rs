@@ -54,7 +54,7 @@ impl Node {
             let shutdown = self.parts.shutdown.clone();
             match PathProbes::start(mesh, table.node.number, narrow, shutdown).await {
                 Ok(probes) => self.paths.probes = Some(probes),
-                Err(error) => tracing::warn!(%error, "the paths to the peers are not measured"),
+                Err(error) => tracing::warn!(%error, "failed to start path MTU discovery"),
             }
         }
         if let Some(probes) = &self.paths.probes {
@@ -66,7 +66,8 @@ impl Node {
         if left_out > self.paths.left_out {
             tracing::warn!(
                 left_out,
-                "large packets to some peers are lost, because their narrow paths find no room: start with --paths {} or more",
+                "large packets to some peers are lost, because the path MTU map is full: start \
+                 with --paths {} or more",
                 want.len()
             );
         }

@@ -42,7 +42,7 @@ impl Node {
                     .as_ref()
                     .is_some_and(|table| table.mesh.prefix4.is_none());
                 if !is_known {
-                    tracing::error!(%collision, "this node goes on without IPv4");
+                    tracing::error!(%collision, "this node continues without IPv4");
                 }
                 Ok(Arc::new(without_ipv4(received)))
             }

@@ -28,7 +28,9 @@ impl Node {
                     let observed = probes.observed();
                     self.probes = Some((probes, observed));
                 }
-                Err(error) => tracing::warn!(error = chain(&error), "no probes"),
+                Err(error) => {
+                    tracing::warn!(error = chain(&error), "failed to start probing peers")
+                }
             }
         }
         let Some((probes, _)) = &self.probes else {

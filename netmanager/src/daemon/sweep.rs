@@ -26,7 +26,7 @@ impl Node {
     /// Sweeps the next pages.
     pub(super) fn sweep(&mut self) {
         if let Err(error) = self.try_sweep() {
-            tracing::warn!(error = chain(&error), "failed to look at the flows");
+            tracing::warn!(error = chain(&error), "failed to scan the flow table");
         }
     }
 

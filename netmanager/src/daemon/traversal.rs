@@ -119,7 +119,7 @@ impl Node {
         if let Err(error) = self.parts.store.note(HINTS_FILE, &hints) {
             tracing::warn!(
                 error = chain(&error),
-                "failed to keep relays and candidates"
+                "failed to save relays and candidates"
             );
         }
         self.parts.traversal.hints = hints;

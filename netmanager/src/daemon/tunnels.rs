@@ -162,7 +162,7 @@ impl TunnelHandle {
             |carried: &TunnelStatus| table.peers.iter().all(|peer| carried.peers.contains(peer));
         let waited = timeout(PATIENCE, self.carried.wait_for(is_there)).await;
         if !matches!(waited, Ok(Ok(_))) {
-            tracing::warn!("going on although the tunnel does not know every peer yet");
+            tracing::warn!("continuing although not all tunnel peers are configured yet");
             self.late.clone_from(&table.peers);
         }
     }
@@ -287,7 +287,7 @@ impl<T: Tunnels> Keeper<T> {
                     Err(error) => Some(chain(&error)),
                 };
                 if let Some(error) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-                    tracing::warn!(%error, "the tunnel is not as it should be");
+                    tracing::warn!(%error, "failed to reconcile the tunnel");
                 }
                 self.trouble = trouble;
             }
@@ -383,7 +383,10 @@ impl<T: Tunnels> Keeper<T> {
         self.generations.is_moving = true;
         self.generations.is_switched = false;
         self.renew_at = None;
-        tracing::info!(generation = number, "the tunnel moves to a next generation");
+        tracing::info!(
+            generation = number,
+            "starting to replace the tunnel with a new one"
+        );
         self.keep();
         Ok(())
     }
@@ -408,7 +411,7 @@ impl<T: Tunnels> Keeper<T> {
         {
             tracing::info!(
                 device = device.name,
-                "every peer answers on the next tunnel: sending there"
+                "all peers respond on the new tunnel: switching traffic to it"
             );
             self.generations.is_switched = true;
             self.keep();
@@ -457,7 +460,7 @@ impl<T: Tunnels> Keeper<T> {
             // The node goes on; a restart would look for the device where it was.
             tracing::error!(
                 error = chain(&error),
-                "failed to keep the tunnel's generation"
+                "failed to save the tunnel's generation"
             );
         }
     }

@@ -34,7 +34,7 @@ impl FlowAccounts {
             .iter()
             .map(|entry| entry.map(|(number, account)| (number, account.0)))
             .collect::<Result<_, MapError>>()
-            .map_err(|source| map_error("ACCOUNTS", "be read", source))
+            .map_err(|source| map_error("ACCOUNTS", "read it", source))
     }
 
     /// The corrections, by the endpoint's number.
@@ -46,7 +46,7 @@ impl FlowAccounts {
             .iter()
             .map(|entry| entry.map(|(number, settled)| (number, settled.0)))
             .collect::<Result<_, MapError>>()
-            .map_err(|source| map_error("SETTLED", "be read", source))
+            .map_err(|source| map_error("SETTLED", "read it", source))
     }
 
     /// Writes an endpoint's correction.
@@ -56,7 +56,7 @@ impl FlowAccounts {
     pub fn settle(&mut self, number: u32, settled: Settled) -> Result<(), DatapathError> {
         self.settled
             .insert(number, Raw(settled), 0)
-            .map_err(|source| map_error("SETTLED", "take an entry", source))
+            .map_err(|source| map_error("SETTLED", "write an entry", source))
     }
 
     /// Removes the account of an endpoint that is gone.

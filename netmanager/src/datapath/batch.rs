@@ -125,7 +125,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         self.data
             .info()
             .map(|info| info.max_entries())
-            .map_err(|source| map_error(self.name, "be asked", source))
+            .map_err(|source| map_error(self.name, "query it", source))
     }
 
     fn fd(&self) -> u32 {
@@ -136,7 +136,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
     pub(super) fn page(&self, at: Option<u32>) -> Result<Entries<K, V>, DatapathError> {
         self.read_page(at).map_err(|source| DatapathError::Batch {
             map: self.name,
-            what: "be read",
+            what: "read it",
             source,
         })
     }
@@ -208,7 +208,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         // SAFETY: as in `page`; the kernel only reads `count` keys and values, which the slices hold.
         unsafe { bpf(BPF_MAP_UPDATE_BATCH, &mut attr) }.map_err(|source| DatapathError::Batch {
             map: self.name,
-            what: "take entries",
+            what: "write entries",
             source,
         })
     }
@@ -244,7 +244,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
         match unsafe { bpf(BPF_MAP_UPDATE_ELEM, &mut attr) } {
             Err(source) if source.raw_os_error() != Some(left) => Err(DatapathError::Batch {
                 map: self.name,
-                what: "take an entry",
+                what: "write an entry",
                 source,
             }),
             _ => Ok(()),
@@ -269,7 +269,7 @@ impl<K: aya::Pod, V: aya::Pod> Batch<K, V> {
             Err(source) if source.raw_os_error() == Some(libc::ENOENT) => Ok(None),
             Err(source) => Err(DatapathError::Batch {
                 map: self.name,
-                what: "be read",
+                what: "read it",
                 source,
             }),
         }

@@ -364,7 +364,7 @@ impl Datapath for BpfDatapath {
         let (label, _, _) = hook.names();
         match self.mode {
             HookMode::Tcx => {
-                let ask = |source| program_error("ask for", label, source);
+                let ask = |source| program_error("query", label, source);
                 let own = self.dispatchers[&hook].info().map_err(ask)?.id();
                 let pin = self.link_pin(ifindex);
                 if !pin.exists() {

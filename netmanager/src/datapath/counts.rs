@@ -42,7 +42,7 @@ impl Counts {
     /// # Errors
     /// When the map cannot be read.
     pub fn vip(&self, counter: u32) -> Result<Count, DatapathError> {
-        read(&self.vips, counter).map_err(|source| map_error(VIPS, "be read", source))
+        read(&self.vips, counter).map_err(|source| map_error(VIPS, "read it", source))
     }
 
     /// Reads an element of `BACKEND_COUNTS`.
@@ -50,7 +50,7 @@ impl Counts {
     /// # Errors
     /// When the map cannot be read.
     pub fn backend(&self, index: u32) -> Result<Count, DatapathError> {
-        read(&self.backends, index).map_err(|source| map_error(BACKENDS, "be read", source))
+        read(&self.backends, index).map_err(|source| map_error(BACKENDS, "read it", source))
     }
 
     /// Refused packets by VIP and reason.
@@ -62,7 +62,7 @@ impl Counts {
             .iter()
             .map(|entry| entry.map(|(key, counts)| (key.0, counts.iter().sum())))
             .collect::<Result<_, MapError>>()
-            .map_err(|source| map_error(REFUSED, "be read", source))
+            .map_err(|source| map_error(REFUSED, "read it", source))
     }
 
     /// Zeroes the counters of reassigned `VIP_COUNTS` elements and backend indexes.
@@ -75,7 +75,7 @@ impl Counts {
             (BACKENDS, &mut self.backends, backends),
         ] {
             for &index in indexes {
-                set_zero(map, index).map_err(|source| map_error(name, "be written", source))?;
+                set_zero(map, index).map_err(|source| map_error(name, "write it", source))?;
             }
         }
         let owners: BTreeSet<u32> = vips.iter().copied().collect();

@@ -51,7 +51,7 @@ impl LogCounters {
     /// When the map cannot be read.
     pub fn read(&self) -> Result<LogCounts, DatapathError> {
         let each = self.0.get(&0, 0);
-        let each = each.map_err(|source| map_error(STATE, "be read", source))?;
+        let each = each.map_err(|source| map_error(STATE, "read it", source))?;
         Ok(each
             .iter()
             .fold(LogCounts::default(), |sum, Raw(state)| LogCounts {
@@ -76,7 +76,7 @@ impl FlowLog {
     /// # Errors
     /// When the map cannot be written.
     pub fn sample(&mut self, sample_every: u32, per_second: u32) -> Result<(), DatapathError> {
-        let failed = |source| map_error(CONFIG, "be written", source);
+        let failed = |source| map_error(CONFIG, "write it", source);
         let cpus = nr_cpus().map_err(|(_, error)| failed(MapError::IoError(error)))?;
         let config = LogConfig {
             sample_every,

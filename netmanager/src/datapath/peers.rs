@@ -29,7 +29,7 @@ impl Peers {
             .iter()
             .map(|entry| entry.map(|(key, peer)| (key.0, peer.0)))
             .collect::<Result<_, _>>()
-            .map_err(|source| map_error(PEERS, "be read", source))
+            .map_err(|source| map_error(PEERS, "read it", source))
     }
 
     /// Makes the map hold `want` and nothing else; returns how many entries found no room.
@@ -54,7 +54,7 @@ impl Peers {
                 {
                     left_out += 1
                 }
-                result => result.map_err(|source| map_error(PEERS, "take an entry", source))?,
+                result => result.map_err(|source| map_error(PEERS, "write an entry", source))?,
             }
         }
         Ok(left_out)

@@ -49,7 +49,7 @@ impl DirectFlows {
     /// When the map's values are not connection slots, or mmap fails.
     pub fn new(data: &MapData) -> Result<Self, DatapathError> {
         let failed = |what| move |source| map_error(FLOWS_DIRECT, what, source);
-        let info = data.info().map_err(failed("be asked"))?;
+        let info = data.info().map_err(failed("query it"))?;
         let (size, count) = (info.value_size() as usize, info.max_entries());
         if size != size_of::<Connection>() {
             let expected = size_of::<Connection>();
@@ -72,7 +72,7 @@ impl DirectFlows {
         }
         .map_err(|source| DatapathError::Batch {
             map: FLOWS_DIRECT,
-            what: "be mapped",
+            what: "mmap it",
             source: source.into(),
         })?;
         Ok(Self {

@@ -29,7 +29,7 @@ impl Reasons {
                 let counts = self
                     .0
                     .get(&(reason as u32), 0)
-                    .map_err(|source| map_error("REASONS", "be read", source))?;
+                    .map_err(|source| map_error("REASONS", "read it", source))?;
                 Ok((reason, counts.iter().sum()))
             })
             .collect()

@@ -45,7 +45,7 @@ fn folder(bpffs: &Path) -> PathBuf {
 }
 
 fn unknown(source: ProgramError) -> DatapathError {
-    program_error("ask for", Hook::Pod.names().1, source)
+    program_error("query", Hook::Pod.names().1, source)
 }
 
 /// Pins the program that is about to run; returns the pins of its predecessors.

@@ -72,7 +72,7 @@ impl Set {
         }
         MapInfo::from_pin(path)
             .map(Some)
-            .map_err(|source| map_error(name, "be asked", source))
+            .map_err(|source| map_error(name, "query it", source))
     }
 
     /// The one that the running programs use; `None` where there is none.
@@ -188,7 +188,10 @@ fn move_to(
         let moved = exchange(bpffs, &mut object, (source, next), flows);
         // Release the hold, whatever the result.
         if let Err(error) = source.hold(0, Duration::ZERO) {
-            tracing::warn!(error = chain(&error), "a hold ends by itself, not at once");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to release the hold on the old eBPF maps: it will time out"
+            );
         }
         moved.map(|(count, held)| (object, count, held))
     });
@@ -204,7 +207,7 @@ fn move_to(
         flows,
         ms = started.elapsed().as_millis() as u64,
         held_ms = held.as_millis() as u64,
-        "moved the node to other maps"
+        "migrated the node to new eBPF maps"
     );
     Ok(object)
 }
@@ -283,7 +286,10 @@ fn exchange(
     let late = flows.pass(Pass::Late);
     if let Err(error) = late.and_then(|_| queue(next, &flows.giving_way())) {
         // There is no way back: the flows of the last milliseconds are lost.
-        tracing::error!(error = chain(&error), "failed to bring the last flows over");
+        tracing::error!(
+            error = chain(&error),
+            "failed to copy the latest flows to the new eBPF maps"
+        );
     }
     Ok((count, started.elapsed()))
 }

@@ -24,7 +24,7 @@ impl TrafficCounts {
         let map: PerCpuHashMap<MapData, Raw<TrafficKey>, Raw<Traffic>> =
             open_map(&maps.join(TRAFFIC), TRAFFIC)?;
         let info = map.map().info();
-        let info = info.map_err(|source| map_error(TRAFFIC, "be asked", source))?;
+        let info = info.map_err(|source| map_error(TRAFFIC, "query it", source))?;
         let capacity = info.max_entries() as usize;
         Ok(Self { map, capacity })
     }
@@ -50,7 +50,7 @@ impl TrafficCounts {
                 entry.map(|(key, each)| (key.0, each.iter().fold(Traffic::default(), add)))
             })
             .collect::<Result<_, MapError>>()
-            .map_err(|source| map_error(TRAFFIC, "be read", source))
+            .map_err(|source| map_error(TRAFFIC, "read it", source))
     }
 
     /// Removes an entry that [`Self::read`] returned.

@@ -242,8 +242,9 @@ impl Links {
                     ),
                 };
                 let result = self.handle.route().add(route).execute().await;
-                ignore_existing(result)
-                    .map_err(|source| failed(format!("guard {prefix}"), source))?;
+                ignore_existing(result).map_err(|source| {
+                    failed(format!("add an unreachable route for {prefix}"), source)
+                })?;
             }
         }
         let mut first = self.ensure_rules(prefixes).await;
@@ -294,7 +295,7 @@ impl Links {
 fn loosen_reverse_path(name: &str) {
     let key = format!("ipv4/conf/{name}/rp_filter");
     if let Err(error) = sysctl::set(&key, "2") {
-        tracing::debug!(key, %error, "left the setting as it is");
+        tracing::debug!(key, %error, "failed to set rp_filter to loose mode");
     }
 }
 

@@ -177,7 +177,8 @@ impl Links {
         let mut wanted = Vec::new();
         for &mesh in prefixes {
             let first = first_priority(&present, mesh).unwrap_or_else(|priority| {
-                tracing::warn!(%mesh, priority, "a routing rule may take the host's packets to the mesh, and ours find no room before it: give it a priority above 5749");
+                tracing::warn!(%mesh, priority, "a routing rule may take the host's packets to the mesh, and Weft's rules do not \
+                 fit before it: give it a priority above 5749");
                 PRIORITY
             });
             let rules = RuleKind::ALL.into_iter().zip(first..);

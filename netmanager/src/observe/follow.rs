@@ -99,7 +99,10 @@ impl Reader {
         };
         // A predecessor may have been killed while somebody followed.
         if let Err(error) = reader.sample() {
-            tracing::warn!(error = chain(&error), "failed to set the flow log's sample");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to set the flow log's sampling rate"
+            );
         }
         Ok(reader)
     }
@@ -186,7 +189,10 @@ impl Reader {
             ReaderCommand::Leave(number) => {
                 self.followers.remove(&number);
                 if let Err(error) = self.sample() {
-                    tracing::warn!(error = chain(&error), "failed to set the flow log's sample");
+                    tracing::warn!(
+                        error = chain(&error),
+                        "failed to set the flow log's sampling rate"
+                    );
                 }
             }
         }

@@ -43,7 +43,7 @@ pub async fn serve(
     let reader = match Reader::new(log, counters, asks.clone(), orders.clone()) {
         Ok(reader) => reader,
         Err(error) => {
-            tracing::error!(%error, "no flow log: its ring cannot be waited for");
+            tracing::error!(%error, "the flow log is unavailable: failed to poll its ring buffer");
             return;
         }
     };
@@ -58,9 +58,9 @@ pub async fn serve(
                     clients.spawn(serve_one(stream, orders.clone(), asks.clone()));
                 }
                 // The connection is dropped, so the client reads EOF.
-                Ok(_) => tracing::warn!(MAX_CLIENTS, "too many clients at the observe door"),
+                Ok(_) => tracing::warn!(MAX_CLIENTS, "too many clients on the observe socket"),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept at the observe door");
+                    tracing::warn!(%error, "failed to accept a connection on the observe socket");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
@@ -87,11 +87,11 @@ async fn serve_one(
             Err(message) => client.say(&ObserveReply::Refused { message }).await,
         }
     } else {
-        let message = "only root may use the observe door".to_owned();
+        let message = "only root may use the observe socket".to_owned();
         client.say(&ObserveReply::Refused { message }).await
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "an observer went away");
+        tracing::debug!(%error, "a client of the observe socket disconnected");
     }
 }
 

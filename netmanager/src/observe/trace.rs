@@ -404,7 +404,7 @@ fn refused(reason: Reason, question: &TraceQuery) -> Outcome {
         Reason::BackendGone => {
             "the flow's backend is gone: the flow is ended, the next packet opens another"
         }
-        _ => "the maps contradict each other",
+        _ => "the eBPF maps are inconsistent",
     };
     let answer = match (reason, question.key.proto) {
         (Reason::NotMesh | Reason::Internal, _) => "nothing",

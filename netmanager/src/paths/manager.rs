@@ -144,7 +144,7 @@ impl Manager {
         if candidates == self.candidates {
             return;
         }
-        tracing::info!(?candidates, "this node's candidates changed");
+        tracing::info!(?candidates, "this node's candidate addresses changed");
         self.candidates = candidates;
         self.relays.retry();
         self.relays.need(now);
@@ -220,7 +220,11 @@ impl Manager {
         };
         let copies = peer.link.copies(train.bytes().len(), relay, now);
         if copies == Copies::NewTrial && self.relay(id, Body::Offer(self.own_candidates(id)), now) {
-            tracing::debug!(node = id.node, port = id.port, "a trial begins");
+            tracing::debug!(
+                node = id.node,
+                port = id.port,
+                "trying a direct path to a peer"
+            );
         }
         let peer = &self.peers[&id];
         match copies {
@@ -291,7 +295,12 @@ impl Manager {
                 if !peer.link.join_trial(now) && !is_news {
                     return;
                 }
-                tracing::debug!(node, port = id.port, ?candidates, "the peer is in a trial");
+                tracing::debug!(
+                    node,
+                    port = id.port,
+                    ?candidates,
+                    "a peer is trying a direct path to this node"
+                );
                 self.copy(id, &self.peers[&id], &[PUNCH]);
                 if is_offer {
                     self.relay(id, Body::Answer(self.own_candidates(id)), now);
@@ -360,10 +369,14 @@ impl Manager {
             let name = self.config.peers.get(&id.node).map(|it| it.name.as_str());
             match direct {
                 Some(endpoint) => {
-                    tracing::info!(peer = name, port = id.port, %endpoint, "the path is direct")
+                    tracing::info!(peer = name, port = id.port, %endpoint, "established a direct path to a peer")
                 }
                 None => {
-                    tracing::info!(peer = name, port = id.port, "the direct path is lost");
+                    tracing::info!(
+                        peer = name,
+                        port = id.port,
+                        "lost the direct path to a peer"
+                    );
                     peer.seen = None;
                     peer.reported = None;
                     self.relays.retry();

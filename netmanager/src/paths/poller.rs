@@ -34,7 +34,9 @@ pub(super) async fn run(
             match poll(&device, &polls).await {
                 Ok(count) => peers += count,
                 // The daemon restarts a dead device and reports it.
-                Err(error) => tracing::debug!(device = device.name, %error, "failed to poll"),
+                Err(error) => {
+                    tracing::debug!(device = device.name, %error, "failed to poll the path manager's sockets")
+                }
             }
         }
         let interval = POLL_INTERVAL.max(INTERVAL_PER_PEER * peers);

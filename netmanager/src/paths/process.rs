@@ -120,7 +120,7 @@ impl Supervisor {
             }
             if last_error.replace(error.kind()) != Some(error.kind()) {
                 let log = self.state.join(LOG_FILE);
-                tracing::warn!(%error, log = %log.display(), "no path manager: peers are neither punched nor relayed");
+                tracing::warn!(%error, log = %log.display(), "the path manager is unavailable: no NAT hole punching or relaying");
             }
             sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);

@@ -78,7 +78,7 @@ pub(super) async fn dial(
     let (name, is_lead) = match &shown.identity.role {
         Role::Lead { name } => (format!("lead/{name}"), true),
         Role::Relay { name } => (format!("relay/{name}"), false),
-        _ => return Err(io::Error::other("the server is no relay")),
+        _ => return Err(io::Error::other("the server is not a relay")),
     };
     let stream = VerifiedStream::new(stream, Arc::new(shown), credentials.revoked());
     let mut stream = Framed::new(stream, FrameCodec);

@@ -22,7 +22,8 @@ pub struct Capacity {
 pub enum Shortage {
     /// No free backend index.
     #[error(
-        "service {service} has backends that find no room among {capacity}: raise --backends and start again (dead backends keep their place for 120 s)"
+        "service {service} has backends that exceed the map's {capacity} entries: raise \
+         --backends and start again (dead backends keep their place for 120 s)"
     )]
     Backends {
         service: String,
@@ -31,7 +32,8 @@ pub enum Shortage {
     },
     /// No free run that is long enough.
     #[error(
-        "service {service} finds no {length} free slots in a row among {capacity}: raise --slots and start again"
+        "service {service} needs {length} consecutive free slots in a map of {capacity}: raise \
+         --slots and start again"
     )]
     Slots {
         service: String,
@@ -42,7 +44,8 @@ pub enum Shortage {
     },
     /// No room for another endpoint that may call a service.
     #[error(
-        "service {service} has callers that find no room among {capacity} and are refused: raise --vips and start again"
+        "service {service} has callers that exceed the map's {capacity} entries and are refused: \
+         raise --vips and start again"
     )]
     Callers {
         service: String,
@@ -51,7 +54,8 @@ pub enum Shortage {
     },
     /// No room for another port that a backend serves in its own way.
     #[error(
-        "service {service} has backends with other ports that find no room among {capacity}: raise --backends and start again"
+        "service {service} has backends with other ports that exceed the map's {capacity} \
+         entries: raise --backends and start again"
     )]
     Targets {
         service: String,
@@ -60,7 +64,7 @@ pub enum Shortage {
     },
     /// No room for another declared port.
     #[error(
-        "service {service} has ports that find no room among {capacity}: raise --vips and start again"
+        "service {service} has ports that exceed the map's {capacity} entries: raise --vips and start again"
     )]
     Vips {
         service: String,

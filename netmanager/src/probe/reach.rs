@@ -138,11 +138,11 @@ pub(super) async fn attempt(from: Ipv6Addr, to: Ipv6Addr) -> Outcome {
     match tokio::task::spawn_blocking(move || echo(from, to)).await {
         Ok(Ok(())) => Outcome::Reached,
         Ok(Err(error)) => {
-            tracing::debug!(%to, %error, "a probing backend was not reached");
+            tracing::debug!(%to, %error, "a new backend failed its reachability check");
             Outcome::Failed
         }
         Err(error) => {
-            tracing::error!(%to, %error, "a try to reach a backend ended early");
+            tracing::error!(%to, %error, "a backend reachability check ended early");
             Outcome::Failed
         }
     }

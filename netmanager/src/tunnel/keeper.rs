@@ -63,11 +63,11 @@ pub fn keep(options: &Options) -> io::Result<()> {
     }
     let listener = UnixListener::bind(&options.socket)?;
     fs::set_permissions(&options.socket, fs::Permissions::from_mode(0o600))?;
-    tracing::info!(socket = %options.socket.display(), "waiting for tunnels to keep");
+    tracing::info!(socket = %options.socket.display(), "waiting for requests to start tunnels");
     let mut tunnels = BTreeMap::new();
     for stream in listener.incoming() {
         if let Err(error) = stream.and_then(|stream| answer(stream, &mut tunnels)) {
-            tracing::warn!(%error, "failed to answer");
+            tracing::warn!(%error, "failed to answer a request to start a tunnel");
         }
     }
     Ok(())
@@ -107,7 +107,7 @@ fn act(request: Request, tunnels: &mut BTreeMap<String, u32>) -> Result<(), Stri
             tunnels.insert(name.clone(), child.id());
             thread::spawn(move || {
                 let status = child.wait().map(|status| status.to_string());
-                tracing::warn!(name, ?status, "a tunnel ended");
+                tracing::warn!(name, ?status, "a tunnel process exited");
             });
         }
         Request::StartPaths { state } => {
@@ -139,7 +139,7 @@ pub(super) fn ask(socket: &Path, request: &Request) -> Result<(), SupervisorErro
         Ok(why)
     };
     let failed = |source| SupervisorError::State {
-        action: "ask the keeper of tunnels at",
+        action: "contact the tunnel launcher at",
         path: socket.to_owned(),
         source,
     };
@@ -158,10 +158,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("s");
         let missing = ask(&socket, &Request::Stop { name: "a".into() }).unwrap_err();
-        assert!(
-            missing.to_string().contains("keeper of tunnels"),
-            "{missing}"
-        );
+        assert!(missing.to_string().contains("tunnel launcher"), "{missing}");
         let options = Options {
             socket: socket.clone(),
         };

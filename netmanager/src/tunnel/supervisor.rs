@@ -70,7 +70,7 @@ pub enum SupervisorError {
         source: io::Error,
     },
     /// It exited and restarts after a back-off.
-    #[error("tunnel {name} ended ({status}), next start in {} ms; its last words: {words}", rest.as_millis())]
+    #[error("tunnel {name} ended ({status}), next start in {} ms; its last output: {words}", rest.as_millis())]
     Ended {
         name: String,
         status: String,
@@ -150,7 +150,7 @@ impl Supervisor {
     pub fn is_alive(&self) -> Result<bool, SupervisorError> {
         let path = pid_path(&self.launch.state, &self.launch.name);
         let state = |source| SupervisorError::State {
-            action: "ask the lock of",
+            action: "check the lock of",
             path: path.clone(),
             source,
         };
@@ -433,7 +433,7 @@ mod tests {
         let error = supervisor.ensure(start).unwrap_err().to_string();
         assert_eq!(
             error,
-            "tunnel weft9 ended (exit status: 1), next start in 200 ms; its last words: no such luck"
+            "tunnel weft9 ended (exit status: 1), next start in 200 ms; its last output: no such luck"
         );
         supervisor.ensure(start + MIN_REST).unwrap();
         supervisor.stop().unwrap();

@@ -94,7 +94,7 @@ impl UapiListener {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept at the tunnel's door");
+                    tracing::warn!(%error, "failed to accept a connection on the tunnel's control socket");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -103,7 +103,7 @@ impl UapiListener {
             let device = Arc::clone(device);
             sessions.spawn(async move {
                 if let Err(error) = session(stream, &device).await {
-                    tracing::debug!(%error, "a session at the tunnel's door ended");
+                    tracing::debug!(%error, "a session on the tunnel's control socket ended");
                 }
             });
         }
@@ -144,7 +144,7 @@ fn answer(request: &str, device: &Device) -> String {
         Ok(Request::Set(set)) => change(device, set),
         Ok(Request::Get(_)) => describe(device, &mut answer).map_err(|_| libc::EIO),
         Err(error) => {
-            tracing::warn!(%error, "refused a request that is not of the protocol");
+            tracing::warn!(%error, "refused a malformed WireGuard UAPI request");
             Err(libc::EINVAL)
         }
     };
@@ -281,7 +281,7 @@ fn listen(device: &Device, port: u16) -> Result<(), i32> {
         return Ok(());
     }
     if let Err(error) = device.listen(port) {
-        tracing::warn!(port, %error, "failed to listen there, the tunnel stays at its port");
+        tracing::warn!(port, %error, "failed to listen on the new port: the tunnel keeps its current one");
         return Err(libc::EADDRINUSE);
     }
     tracing::info!(old, port, "the tunnel moved to another port");

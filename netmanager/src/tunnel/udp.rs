@@ -98,7 +98,7 @@ impl Socket {
             tracing::warn!(%error, "failed to enlarge the tunnel's socket buffers");
         }
         if let Err(error) = setsockopt(&socket, sockopt::UdpGroSegment, &true) {
-            tracing::info!(%error, "the kernel hands over packets one by one");
+            tracing::info!(%error, "UDP GRO is unavailable: receiving packets one by one");
         }
         let socket = Self {
             has_segmentation: setsockopt(&socket, sockopt::UdpGsoSegment, &0).is_ok(),
@@ -135,7 +135,7 @@ impl Socket {
             set_ipv6_mtu_discover(self, v6),
         ];
         if let [Err(error), Err(_)] = results {
-            tracing::warn!(%error, allowed, "failed to say whether packets may be fragmented");
+            tracing::warn!(%error, allowed, "failed to set the tunnel socket's fragmentation option");
         }
     }
 
@@ -161,13 +161,13 @@ impl Socket {
                 Ok(_) => return,
                 // No checksum offload or IPsec on this route (`EIO`), or a segment over its MTU.
                 Err(Errno::EIO | Errno::EINVAL | Errno::EMSGSIZE | Errno::EOPNOTSUPP) => {}
-                Err(error) => return tracing::trace!(%to, %error, "failed to send"),
+                Err(error) => return tracing::trace!(%to, %error, "failed to send a tunnel packet"),
             }
         }
         for datagram in run.chunks(size) {
             self.prepare_for(datagram.len());
             if let Err(error) = self.socket.send_to(datagram, to) {
-                tracing::trace!(%to, %error, "failed to send");
+                tracing::trace!(%to, %error, "failed to send a tunnel packet");
             }
         }
     }

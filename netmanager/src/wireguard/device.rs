@@ -73,7 +73,7 @@ impl WireGuard {
             None if link::kernel_has_wireguard()? => Kind::Kernel,
             None => Kind::Userspace,
         };
-        tracing::info!(name = config.name, ?kind, key = %key.public(), "tunnels are chosen");
+        tracing::info!(name = config.name, ?kind, key = %key.public(), "selected the WireGuard implementation");
         Ok(Self {
             config,
             name,

@@ -92,7 +92,7 @@ impl PrivateKey {
             }
         };
         let mut file = fs::File::open(path).map_err(io("open"))?;
-        let mode = file.metadata().map_err(io("look at"))?.mode() & 0o777;
+        let mode = file.metadata().map_err(io("stat"))?.mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(KeyError::Exposed {
                 path: path.to_owned(),

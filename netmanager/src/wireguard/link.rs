@@ -74,7 +74,7 @@ pub(super) fn kernel_has_wireguard() -> Result<bool, TunnelsError> {
     };
     match DeviceUpdate::new().apply(&name, Backend::Kernel) {
         Ok(()) => {
-            backends::kernel::delete_interface(&name).map_err(failed("remove the trial"))?;
+            backends::kernel::delete_interface(&name).map_err(failed("remove the test"))?;
             Ok(true)
         }
         Err(error) if is_unknown_kind(&error) => Ok(false),

@@ -325,7 +325,7 @@ impl Node {
         wait_for("the table is taken", SOON, || {
             let log = self.log();
             log.lines()
-                .any(|line| line.contains("took a table") && line.contains(&revision))
+                .any(|line| line.contains("accepted a new table") && line.contains(&revision))
                 .then_some(())
         });
         // The table is applied before the next request is answered.

@@ -203,7 +203,7 @@ fn least_loaded_follows_the_load_and_forgets_it_when_reports_stop() {
     // From here on nobody reports.
     wait_for("the load is forgotten", SOON + STALE, || {
         let log = lab.followed.node.log();
-        log.contains("load and coordinates is too old")
+        log.contains("coordinates from the agent are stale")
             .then_some(())
     });
     lab.wait("all are equal", Policy::LeastLoaded, |shares| {

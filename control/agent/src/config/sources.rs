@@ -167,7 +167,8 @@ impl SourceConfig {
         Some(match self {
             Self::Kepler(KeplerConfig { cpus: 0, .. }) => (
                 "cpus",
-                "0 is no number of vCPUs: write those of one node, as nproc prints them".to_owned(),
+                "0 is not a valid number of vCPUs: write those of one node, as nproc prints them"
+                    .to_owned(),
             ),
             Self::ElectricityMaps(it) if !is_zone(&it.zone) => (
                 "zone",

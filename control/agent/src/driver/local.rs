@@ -193,7 +193,11 @@ impl LocalDriver {
                 self.supervisors().insert(id, handle);
             }
             Err(error) => {
-                self.refuse(&id, "", format!("failed to start its supervisor: {error}"));
+                self.refuse(
+                    &id,
+                    "",
+                    format!("failed to start the instance's supervisor: {error}"),
+                );
             }
         }
     }

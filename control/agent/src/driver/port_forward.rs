@@ -36,7 +36,9 @@ pub(crate) async fn bridge(mut stream: TcpStream, channels: CallChannels) -> Res
         let (mut frame, mut buffer) = (Frame::Taken, vec![0; CHUNK]);
         loop {
             let is_last = frame == Frame::OutputEnds;
-            to.send(frame).await.map_err(|_| "the caller has gone")?;
+            to.send(frame)
+                .await
+                .map_err(|_| "the client disconnected")?;
             if is_last {
                 return Ok(());
             }

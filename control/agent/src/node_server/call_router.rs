@@ -40,7 +40,7 @@ use crate::{
 /// Time for a worker to connect and answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-const GONE: &str = "the caller has gone";
+const GONE: &str = "the client disconnected";
 
 /// The node of each instance on a worker, and that worker's queue of calls while it is connected.
 pub type CallRoutes = BTreeMap<InstanceId, (String, Option<mpsc::Sender<Call>>)>;

@@ -71,7 +71,7 @@ impl Workers for NodeServer {
             senders: WorkerSenders { downlink, calls },
         };
         let events = self.events.clone();
-        let closing = |_| Status::unavailable("the agent ends");
+        let closing = |_| Status::unavailable("the agent is stopping");
         events.send(connected).await.map_err(closing)?;
         let (outgoing, sent) = mpsc::channel(2);
         tokio::spawn(async move {

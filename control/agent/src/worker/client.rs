@@ -154,7 +154,7 @@ impl AgentClient {
             let Err(disconnect) = self.follow(&mut was_admitted).await;
             let reason = disconnect.to_string();
             if was_admitted || reason != logged {
-                tracing::warn!(reason, "no stream to the agent");
+                tracing::warn!(reason, "no connection to the agent");
             }
             logged = reason;
             delay = match disconnect {
@@ -229,7 +229,7 @@ impl AgentClient {
                 message = messages.message() => match message?.ok_or(Disconnect::Ended)? {
                     ToWorker::Orders(orders) => {
                         if !std::mem::replace(was_admitted, true) {
-                            tracing::info!(%agent, "following the agent");
+                            tracing::info!(%agent, "connected to the agent");
                         }
                         AgentEvent::Ordered(orders)
                     }

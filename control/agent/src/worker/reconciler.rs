@@ -271,7 +271,7 @@ impl Reconciler {
             && run.writers == Writers::Many
             && run.runtime.restart.is_always();
         if self.contact != Contact::Ordered && !is_restored {
-            Some("its worker waits for the agent's orders")
+            Some("its worker waits for the agent's assignments")
         } else if has_stale {
             Some("it waits until its node has stopped stale copies")
         } else if run.writers == Writers::One && !self.holds_lease(now) {

@@ -98,12 +98,15 @@ impl Workers {
             })
         };
         if hello.id.is_empty() || hello.id.len().max(hello.boot.len()) > MAX_ID_BYTES {
-            return refuse("its hello has no valid id".to_owned(), false);
+            return refuse(
+                "the worker's hello message has no valid id".to_owned(),
+                false,
+            );
         }
         let Some(known) = self.roster.workers.get(name) else {
             if nodes.contains_key(name) {
                 let reason = format!(
-                    "node {name} is in the agent's own file: join this host under another name"
+                    "node {name} is in the agent's configuration file: join this host under another name"
                 );
                 return refuse(reason, true);
             }

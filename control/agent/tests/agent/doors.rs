@@ -112,7 +112,11 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
     }
     let answer = knock(agent.door, tls(&authority, None)).await;
     assert!(answer.is_err(), "without a certificate");
-    Log::says(&["refused at the TLS handshake", "no certificates"]).await;
+    Log::says(&[
+        "refused a connection at the TLS handshake",
+        "no certificates",
+    ])
+    .await;
     agent.end().await;
 }
 
@@ -145,10 +149,14 @@ async fn only_nodes_of_this_cluster_come_in_and_speak_for_themselves() {
     let authority = Authority::new();
     let agent = Running::start(&authority, nobody(), None, FakeDriver::new()).await;
     for (who, named, refusal) in [
-        ("user/ann", "n1", "weft://m/user/ann may not come in"),
-        ("agent/edge", "n1", "weft://m/agent/edge may not come in"),
-        ("lead/a", "n1", "weft://m/lead/a may not come in"),
-        ("node/fog/n1", "n1", "weft://m/node/fog/n1 may not come in"),
+        ("user/ann", "n1", "weft://m/user/ann is not authorised"),
+        ("agent/edge", "n1", "weft://m/agent/edge is not authorised"),
+        ("lead/a", "n1", "weft://m/lead/a is not authorised"),
+        (
+            "node/fog/n1",
+            "n1",
+            "weft://m/node/fog/n1 is not authorised",
+        ),
         (
             "node/edge/n3",
             "n3",
@@ -198,7 +206,7 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
         while node.table().await.is_some() {}
     })
     .await;
-    Log::says(&["a connection ends", "weft://m/node/edge/n1", "revoked"]).await;
+    Log::says(&["closing a connection", "weft://m/node/edge/n1", "revoked"]).await;
     // Without its key, other nodes drop it from their tunnels.
     stream.report("no key", |told| key(told).is_empty()).await;
     let refused = FakeNode::dial(agent.door, &credentials, hello("n1")).await;
@@ -266,7 +274,7 @@ async fn a_lead_that_is_revoked_is_followed_no_more() {
     let holders = &mut assignments.revoked.holders;
     holders.insert("weft://m/lead/stolen".to_owned(), u64::MAX);
     stream.say(ToAgent::Assignments(assignments)).await;
-    Log::says(&["a connection ends", "weft://m/lead/stolen", "revoked"]).await;
+    Log::says(&["closing a connection", "weft://m/lead/stolen", "revoked"]).await;
     agent.end().await;
 }
 

@@ -36,7 +36,7 @@ async fn facts_that_change_are_told_on_the_same_stream_and_a_broken_file_changes
 
     let dirty = CONFIG.replace("carbon_g_kwh: 1", "carbon_g_kwh: lots");
     fs::write(&file, dirty).unwrap();
-    Log::says(&["the facts of the cluster stay as they are", "agent.yaml"]).await;
+    Log::says(&["failed to reload the cluster's facts", "agent.yaml"]).await;
     let by_night = CONFIG.replace("carbon_g_kwh: 1", "carbon_g_kwh: 40");
     fs::write(&file, by_night).unwrap();
     let facts = told(&mut stream).await;

@@ -100,7 +100,7 @@ async fn an_agent_whose_certificate_nobody_renews_says_so_and_goes_on() {
     let own = signed_long_ago(&authority);
     let before = own.shown().fingerprint;
     let agent = Running::start_as(own, vec![lead.address], None, FakeDriver::new()).await;
-    Log::says(&["no lead renews the own certificate"]).await;
+    Log::says(&["failed to renew this process's certificate"]).await;
     let node: Credentials = authority.issue("node/edge/n1");
     let is_agent = |role: &Role| matches!(role, Role::Agent { .. });
     let tls = node.client(&[b"h2"], is_agent).unwrap();

@@ -153,7 +153,10 @@ fn each_way_out_is_refused_with_its_entry() {
             "through a link",
         ),
         (&[(Link, "bad", "OUTSIDE/file")], "not in the layer"),
-        (&[(Regular, "bad/.wh...", "")], "whiteout of no file"),
+        (
+            &[(Regular, "bad/.wh...", "")],
+            "whiteout without a file name",
+        ),
         (&[(Regular, &deep, "")], "directories deep"),
     ];
     for (items, reason) in cases {

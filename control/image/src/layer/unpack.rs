@@ -144,7 +144,9 @@ impl Unpacker<'_> {
         let before = fstat(&dir)?;
         match name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
             Some(_) if name == OPAQUE_MARKER => make_opaque(&dir)?,
-            Some(b"" | b"." | b"..") => return Err(Fault::Refused("is a whiteout of no file")),
+            Some(b"" | b"." | b"..") => {
+                return Err(Fault::Refused("is a whiteout without a file name"));
+            }
             Some(hidden) => whiteout(&dir, OsStr::from_bytes(hidden))?,
             None => self.create(&dir, name, entry, content)?,
         }

@@ -216,12 +216,12 @@ impl<S> VerifiedStream<S> {
         } else if self.shown.expires_in().is_zero() {
             "has expired"
         } else if self.is_alone() {
-            "is of an authority that counts no more"
+            "was issued by a CA that is no longer trusted"
         } else {
             return Ok(());
         };
         let identity = &self.shown.identity;
-        tracing::warn!(%identity, "a connection ends: its certificate {problem}");
+        tracing::warn!(%identity, "closing a connection: its certificate {problem}");
         let error = format!("the certificate of {identity} {problem}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, error))
     }

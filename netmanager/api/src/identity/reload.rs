@@ -229,12 +229,15 @@ impl ReloadingCredentials {
                         dir = %self.dir.display(),
                         authorities = current.authorities.len(),
                         days = expires.as_secs() / DAY.as_secs(),
-                        "new credentials"
+                        "reloaded the TLS credentials"
                     );
                 }
                 ReloadOutcome::Refused(error) => {
                     let error: &dyn std::error::Error = &error;
-                    tracing::warn!(error, "the credentials in the folder are not taken");
+                    tracing::warn!(
+                        error,
+                        "failed to reload the TLS credentials: keeping the current ones"
+                    );
                 }
             }
             let current = self.current();
@@ -249,7 +252,7 @@ impl ReloadingCredentials {
             if expires < soon && complained.is_none_or(|at| at.elapsed() >= DAY) {
                 complained = Some(Instant::now());
                 let hours = expires.as_secs() / 3600;
-                tracing::warn!(hours, "the own certificate expires soon: {way_out}");
+                tracing::warn!(hours, "this process's certificate expires soon: {way_out}");
             }
             sleep(LOOK).await;
         }

@@ -56,7 +56,8 @@ fn check_signer(
     };
     let [signer] = others else {
         let count = others.len();
-        let error = format!("{count} certificates stand between it and an authority: one may");
+        let error =
+            format!("the chain has {count} intermediate certificates: at most one is allowed");
         return Err(Error::General(error));
     };
     let (identity, signer) = (shown(certificate)?.identity, shown(signer)?.identity);
@@ -66,7 +67,8 @@ fn check_signer(
     if may {
         return Ok(());
     }
-    let error = format!("{signer} may not vouch for {identity}: only for agents and nodes");
+    let error =
+        format!("{signer} may not sign certificates for {identity}: only for agents and nodes");
     Err(Error::General(error))
 }
 
@@ -248,7 +250,7 @@ impl ServerCertVerifier for ServerCheck {
         let identity = self.check.shown(end_entity, intermediates)?.identity;
         if !(self.accept)(&identity.role) {
             return Err(Error::General(format!(
-                "the peer is {identity}, which is not who should be there"
+                "the peer is {identity}, which is not the expected identity"
             )));
         }
         Ok(verified)
@@ -346,7 +348,7 @@ impl ServerCertVerifier for PinCheck {
             return Ok(verified);
         }
         Err(Error::General(format!(
-            "the peer is {identity}, which is not who should be there"
+            "the peer is {identity}, which is not the expected identity"
         )))
     }
 

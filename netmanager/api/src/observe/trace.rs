@@ -159,7 +159,9 @@ impl fmt::Display for BackendRoute {
         match self {
             Self::Local { endpoint } => write!(f, "local endpoint {endpoint}, no tunnel"),
             Self::Tunnel { mtu } => write!(f, "by tunnel, packets up to {mtu} bytes"),
-            Self::Nowhere => f.write_str("no way: there is no tunnel, or nobody has the address"),
+            Self::Nowhere => {
+                f.write_str("no route: there is no tunnel, or no node has the address")
+            }
         }
     }
 }

@@ -166,7 +166,7 @@ fn left_behind(from: &Path, to: &Path) -> Result<Option<DirectFlows>, DatapathEr
     let id = |path: &Path| {
         MapInfo::from_pin(path)
             .map(|info| info.id())
-            .map_err(|source| map_error(FLOWS_DIRECT, "be asked", source))
+            .map_err(|source| map_error(FLOWS_DIRECT, "query it", source))
     };
     if id(&from)? == id(&to)? {
         return Ok(None);

@@ -167,7 +167,7 @@ impl Prober {
                 received = self.socket.recv_from(&mut self.message) => match received {
                     Ok((len, from)) => self.heard(len, from).await,
                     // An ICMP error for one of our probes, which counts as lost anyway.
-                    Err(error) => tracing::trace!(%error, "the path socket reports an error"),
+                    Err(error) => tracing::trace!(%error, "the path MTU probe socket reports an error"),
                 },
                 () = sleep_until(wake.into()) => {}
             }
@@ -216,7 +216,7 @@ impl Prober {
                 let now = self.now();
                 if self.paths.answered(node, sequence, now) {
                     let mtu = self.paths.mtu(node);
-                    tracing::info!(node, mtu, "the path to a peer carries another size");
+                    tracing::info!(node, mtu, "the path MTU to a peer changed");
                 }
             }
             None => {}

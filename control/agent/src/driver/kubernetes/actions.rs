@@ -46,7 +46,7 @@ pub(super) enum Failure {
     #[error("{0}")]
     Denied(String),
     /// It may succeed later.
-    #[error("the API server did not do it: {0}")]
+    #[error("the API server request failed: {0}")]
     Passes(String),
 }
 
@@ -104,7 +104,7 @@ impl Actions {
     /// Carries out steps in their order; the first that fails ends it.
     async fn carry_out(&self, service: &ServiceName, steps: &[Step]) -> Result<(), Failure> {
         for step in steps {
-            tracing::debug!(%service, ?step, "a step");
+            tracing::debug!(%service, ?step, "applying a change to Kubernetes");
             match timeout(ANSWER, self.act(service, step)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => return Err(judge(service, &error)),
@@ -178,7 +178,8 @@ impl Actions {
         {
             lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
             return Err(refusal(format!(
-                "Deployment {namespace}/{name} is there and is not Weft's: delete or rename one of them"
+                "Deployment {namespace}/{name} exists and is not managed by Weft: delete or \
+                 rename one of them"
             )));
         }
         let lacks_policy = self.open.borrow().is_cluster_wide();

@@ -127,7 +127,7 @@ impl Controller {
             tokio::select! {
                 Some(change) = changes.next() => match change {
                     Ok(change) => self.take(change),
-                    Err(error) => tracing::warn!(%error, "a watch of the API server broke: what is known stays"),
+                    Err(error) => tracing::warn!(%error, "an API server watch failed: keeping the cached objects"),
                 },
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}

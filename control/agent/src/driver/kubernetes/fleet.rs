@@ -230,7 +230,7 @@ pub(super) fn choose(
 /// Somebody else's Deployment has the name: nothing is overwritten.
 fn foreign(service: &ServiceName, orders: &BTreeMap<InstanceKey, Order>) -> Plan {
     let reason = format!(
-        "Deployment {}/{} is there and is not Weft's: delete or rename one of them",
+        "Deployment {}/{} exists and is not managed by Weft: delete or rename one of them",
         service.namespace,
         object_name(service)
     );

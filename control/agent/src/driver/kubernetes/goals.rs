@@ -133,7 +133,8 @@ impl CachedGoal {
     fn follow(&self, state: Option<&GoalState>) -> Option<Write> {
         let is_abandoned = self.is_deleted && self.is_abandoned;
         let Some(state) = state else {
-            let mut message = "no lead answers this cluster's agent; instances go on".to_owned();
+            let mut message =
+                "this cluster's agent cannot reach a lead; instances keep running".to_owned();
             if self.is_deleted {
                 message += &format!("; annotate {ABANDON}=true to delete only this object");
             }

@@ -132,8 +132,8 @@ impl Manifest {
         )?;
         if run.writers == Writers::One {
             return Err(
-                "writers: one is not promised by a Kubernetes cluster, where nothing ends a pod whose node is cut off: \
-                 keep the service out by its constraints"
+                "writers: one is not guaranteed by a Kubernetes cluster, where nothing ends a \
+                 pod whose node is cut off: keep the service out by its constraints"
                     .to_owned(),
             );
         }
@@ -147,7 +147,7 @@ impl Manifest {
         }
         if let Some(signal) = runtime.stop_signal.filter(|it| *it != StopSignal::Term) {
             return Err(format!(
-                "stopSignal: {} cannot be said to Kubernetes: the image's STOPSIGNAL counts there",
+                "stopSignal: {} is not supported on Kubernetes, which uses the image's STOPSIGNAL",
                 signal.name()
             ));
         }

@@ -84,7 +84,8 @@ impl SlotActions {
         match found.as_ref().map(|it| instance(service, it)) {
             Some(None) => {
                 return Err(Failure::Denied(format!(
-                    "StatefulSet {namespace}/{name} is there and is not Weft's: delete or rename one of them"
+                    "StatefulSet {namespace}/{name} exists and is not managed by Weft: delete or \
+                     rename one of them"
                 )));
             }
             Some(Some((_, epoch))) if epoch != key.1 => {

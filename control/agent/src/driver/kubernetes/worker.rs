@@ -175,7 +175,7 @@ impl Worker {
 
     fn note(&mut self, change: Result<Change, watcher::Error>) {
         if let Err(error) = self.take(change) {
-            tracing::warn!(%error, "a watch of the API server broke: what is known stays");
+            tracing::warn!(%error, "an API server watch failed: keeping the cached objects");
         }
     }
 
@@ -230,7 +230,7 @@ impl Worker {
         let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
         while let Some((service, plan, failure)) = done.next().await {
             if let Some(failure) = &failure {
-                tracing::warn!(%service, %failure, "a service is not as it should be");
+                tracing::warn!(%service, %failure, "failed to reconcile a service");
                 let now = Instant::now();
                 let backoff = failed.remove(&service).map_or(Backoff::new(now), |it| it.2);
                 let last = (plan.steps.clone(), failure.clone(), backoff.next(now));

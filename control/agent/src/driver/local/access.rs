@@ -86,10 +86,10 @@ async fn stream_logs(
     if !logs[0].exists() {
         return Err(match query.previous {
             true => "no instance of this slot ran here before it".to_owned(),
-            false => "it has written nothing yet, or has ended: --previous shows what the one before wrote".to_owned(),
+            false => "the instance has no output yet, or has ended: --previous shows the previous instance's log".to_owned(),
         });
     }
-    let failed = |error: io::Error| format!("failed to read what it wrote: {error}");
+    let failed = |error: io::Error| format!("failed to read the instance's log: {error}");
     let mut output = LogReader::open(logs, query.tail).map_err(failed)?;
     if channels.to.send(Frame::Taken).await.is_err() {
         return Ok(0);
@@ -184,7 +184,7 @@ async fn exec_command(
         status
     });
     let status = ended.await.map_err(|error| error.to_string())?;
-    let status = status.map_err(|error| format!("the command is lost: {error}"))?;
+    let status = status.map_err(|error| format!("failed to wait for the command: {error}"))?;
     let _ = timeout(DRAIN_TIMEOUT, futures::future::join_all(readers)).await;
     Ok(exit_code(status))
 }

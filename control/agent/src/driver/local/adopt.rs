@@ -68,7 +68,7 @@ pub(super) fn adopt(shared: &Shared, pod: &Pod) -> Option<(PodRecord, Lifecycle)
     tracing::info!(
         pod = pod.name(),
         adopted = alive.is_some(),
-        "found an instance of an earlier agent"
+        "found an instance from a previous run of the agent"
     );
     Some((record, lifecycle))
 }

@@ -173,7 +173,9 @@ fn read_spec(path: &Path) -> io::Result<Spec> {
     let read = || {
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-            return Err(io::Error::other("it is no regular file of at most 4 MiB"));
+            return Err(io::Error::other(
+                "it is not a regular file of at most 4 MiB",
+            ));
         }
         let text = fs::read_to_string(path)?;
         if path.extension().is_some_and(|it| it == "json") {
@@ -214,7 +216,7 @@ impl DeviceNode {
             kind if kind.is_block_device() => "b",
             _ => {
                 return Err(with_path("use", self.source())(io::Error::other(
-                    "it is no device",
+                    "it is not a device",
                 )));
             }
         };

@@ -53,7 +53,7 @@ pub(super) enum CniError {
     #[error("{message} (CNI code {code})")]
     Refused { code: u64, message: String },
     /// Its output is not valid.
-    #[error("the answer of {binary:?} is no CNI result: {text:?}")]
+    #[error("{binary:?} returned an invalid CNI result: {text:?}")]
     InvalidResult { binary: PathBuf, text: String },
     /// It timed out or was cancelled.
     #[error("{binary:?} did not answer in time")]

@@ -109,7 +109,7 @@ impl ContainerHost {
             Ok(runtime) => {
                 tracing::info!(runtime = runtime.describe(), "found a container runtime")
             }
-            Err(reason) => tracing::warn!(reason, "this machine takes no images"),
+            Err(reason) => tracing::warn!(reason, "this host cannot run container images"),
         }
         let runtime = found.as_ref().map(Runtime::describe).unwrap_or_default();
         self.hosts.send_modify(|hosts| {

@@ -101,7 +101,12 @@ pub(super) fn spawn_on_container_terminal(
     size: (u16, u16),
 ) -> Result<(Child, File), String> {
     let pod = Pod::of(&shared.pods, &record.id)?;
-    let bundle = pod.bundle(record.container.as_ref().ok_or("it is no container")?);
+    let bundle = pod.bundle(
+        record
+            .container
+            .as_ref()
+            .ok_or("the instance is not a container")?,
+    );
     let mut order = ExecOrder::new(command)?;
     let (dir, exec) = ExecDir::create(bundle, command, Some(size)).map_err(not_entered)?;
     order.container = Some(exec);

@@ -107,10 +107,10 @@ impl FenceOrder {
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
     /// It was not started by an agent.
-    #[error("a fence is the first process of an instance: weft agent starts it, nobody else")]
+    #[error("this command is internal: only weft agent starts it, as an instance's first process")]
     NotFirst,
     /// It cannot do its work; the instance ends with it.
-    #[error("the fence failed")]
+    #[error("the fencing process of a single-writer instance failed")]
     Io(#[from] io::Error),
 }
 

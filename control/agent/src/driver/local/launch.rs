@@ -52,7 +52,7 @@ pub(super) struct Launch {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("weft agent starts the processes of its instances, nobody else")]
+#[error("this command is internal: only weft agent starts it, to launch an instance")]
 pub struct LaunchError(#[source] pub(super) io::Error);
 
 /// Runs `weft launch`: reads the order from standard input and executes the program.
@@ -94,7 +94,7 @@ impl Launch {
         }
         let account = self.sandbox.account.as_ref();
         if let Some(Err(error)) = account.map(Account::switch_to) {
-            return SpawnError::Transient(format!("user: failed to become it: {error}"));
+            return SpawnError::Transient(format!("user: failed to switch to the user: {error}"));
         }
         let error = Command::new(program)
             .args(arguments)

@@ -163,7 +163,7 @@ fn dump(family: u8, all: &mut Vec<Listener>) -> io::Result<()> {
 
 /// Parses one datagram; returns whether more follow.
 fn parse_datagram(mut datagram: &[u8], all: &mut Vec<Listener>) -> io::Result<bool> {
-    let short = || io::Error::other("a message of the kernel ends early");
+    let short = || io::Error::other("truncated netlink message");
     while !datagram.is_empty() {
         let length = u32_at(datagram, 0).ok_or_else(short)? as usize;
         let kind = u16_at(datagram, 4).ok_or_else(short)?;

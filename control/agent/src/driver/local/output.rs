@@ -157,11 +157,11 @@ impl Recorder {
             if self.closed.load(Ordering::Relaxed) {
                 return;
             }
-            tracing::warn!(?ended, "the recorder of the instances' output ended");
+            tracing::warn!(?ended, "the instance log recorder exited");
             std::thread::sleep(RESTART_DELAY);
             match self.spawn() {
                 Ok(next) => child = Some(next),
-                Err(error) => tracing::error!(%error, "failed to run a recorder"),
+                Err(error) => tracing::error!(%error, "failed to run the instance log recorder"),
             }
         }
     }
@@ -170,10 +170,10 @@ impl Recorder {
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// It was not started by an agent.
-    #[error("weft agent starts the recorder of its instances' output, nobody else")]
+    #[error("this command is internal: only weft agent starts it, to record instance logs")]
     NoAgent,
     /// It cannot do its work; the agent starts another one.
-    #[error("the recorder failed")]
+    #[error("the instance log recorder failed")]
     Io(#[from] io::Error),
 }
 

@@ -176,7 +176,7 @@ fn request_status(
         }
         found = found.or_else(|| status(&response));
     }
-    found.ok_or_else(|| io::Error::other("the answer is no HTTP/1.1"))
+    found.ok_or_else(|| io::Error::other("the response is not HTTP/1.1"))
 }
 
 /// The text of a request. A probe's header replaces the default of its name.
@@ -369,8 +369,8 @@ mod tests {
                 b"HTTP/1.1 503 Service Unavailable\r\n\r\n",
                 Some("answered with 503"),
             ),
-            (b"SSH-2.0-OpenSSH_9.2\r\n", Some("no HTTP/1.1")),
-            (b"", Some("no HTTP/1.1")),
+            (b"SSH-2.0-OpenSSH_9.2\r\n", Some("not HTTP/1.1")),
+            (b"", Some("not HTTP/1.1")),
         ] {
             let (port, server) = server(response);
             let path = "/ready?a b\r\nX: y".to_owned();

@@ -151,7 +151,7 @@ impl ImageView {
         };
         let metadata = file.metadata()?;
         if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-            let error = io::Error::other("it is no regular file of at most 4 MiB");
+            let error = io::Error::other("it is not a regular file of at most 4 MiB");
             return Err(with_path("read the image's", path)(error));
         }
         let mut text = Vec::new();

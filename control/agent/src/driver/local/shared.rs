@@ -89,13 +89,13 @@ impl Shared {
         }
         for plugin in self.nodes.values() {
             if let Err(error) = plugin.del(pod) {
-                tracing::warn!(pod = pod.name(), %error, "failed to detach what an earlier agent left");
+                tracing::warn!(pod = pod.name(), %error, "failed to detach an instance left by a previous run of the agent");
             }
         }
         self.containers.release(pod.name());
         let removed = self.cgroups.remove(pod.name()).and_then(|()| pod.remove());
         if let Err(error) = removed {
-            tracing::warn!(pod = pod.name(), %error, "failed to remove what an earlier agent left");
+            tracing::warn!(pod = pod.name(), %error, "failed to remove an instance left by a previous run of the agent");
         }
     }
 }

@@ -272,7 +272,7 @@ impl Supervisor {
                 // CNI spec 1.1, section 4: a DEL follows a failed ADD.
                 match plugin.del(&self.pod) {
                     Ok(()) => error.to_string(),
-                    Err(second) => format!("{error}; and its DEL: {second}"),
+                    Err(second) => format!("{error}; CNI DEL also failed: {second}"),
                 }
             })
     }

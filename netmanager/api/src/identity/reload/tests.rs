@@ -132,7 +132,7 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
     let mut seen = ReloadHistory::default();
     for (files, part) in [
         (ca.issue("lead/b"), "weft://m/lead/b"),
-        (foreign.issue("lead/a"), "own authorities"),
+        (foreign.issue("lead/a"), "trusted CA"),
     ] {
         folder.write("tls.crt", &files.0);
         folder.write("tls.key", &files.1);
@@ -213,7 +213,7 @@ fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     }
     // Rejected: signers other than leads, signers without the right to sign, and chains of two signers.
     for who in ["agent/fog", "user/ann", "node/fog/n1"] {
-        refused("agent/edge", &[&ca.delegate(who)], "may not vouch");
+        refused("agent/edge", &[&ca.delegate(who)], "may not sign");
     }
     let further = lead.delegate("lead/c");
     refused("agent/edge", &[&further, &lead], "");
@@ -221,7 +221,7 @@ fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     refused("agent/edge", &[&foreign], "");
     let two = [chain("agent/edge", &[&lead]), chain("lead/c", &[])].concat();
     let error = held.current().vouch_for(&two).unwrap_err();
-    assert!(error.to_string().contains("one may"), "{error}");
+    assert!(error.to_string().contains("at most one"), "{error}");
     // Extra certificates do not affect one that the CA signed directly.
     let own = [chain("user/ann", &[]), chain("agent/x", &[&lead])].concat();
     held.current().vouch_for(&own).unwrap();

@@ -23,7 +23,7 @@ fn of_goals(bed: &Testbed) -> Result<()> {
             "shop",
             "taken",
             "",
-            "is not Weft's",
+            "is not managed by Weft",
         ),
         (
             "a closed namespace",

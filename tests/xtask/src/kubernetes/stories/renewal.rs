@@ -57,7 +57,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     berlin.kubectl("-n weft-system annotate pod weft-lead-1 --overwrite test/refresh=1")?;
     bed.soon("a running lead loads its new certificate", || {
         let log = berlin.kubectl("-n weft-system logs weft-lead-1")?;
-        says(&log, "new credentials")
+        says(&log, "reloaded the TLS credentials")
     })?;
     berlin.kubectl("-n weft-system delete pod weft-lead-0")?;
     bed.soon("a restarted lead serves the renewed admin", || {

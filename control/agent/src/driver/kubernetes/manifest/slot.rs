@@ -92,7 +92,7 @@ impl Slot {
             number("WEFT_INSTANCE").parse::<u32>(),
             number("WEFT_EPOCH").parse::<u64>(),
         ) else {
-            return Err("volumes: the order does not name its instance".to_owned());
+            return Err("volumes: the assignment does not name its instance".to_owned());
         };
         let claim = |volume: &Volume| Claim {
             name: claim_name(service, instance, &volume.name),

@@ -86,12 +86,12 @@ impl OptionalWatch {
             };
             let is_absence = is_missing(&error) || (is_forbidden(&error) && !self.was_listed);
             if !is_absence {
-                tracing::warn!(?kind, %error, "a watch of the API server broke: what is known stays");
+                tracing::warn!(?kind, %error, "an API server watch failed: keeping the cached objects");
                 continue;
             }
             self.events = None;
             if !std::mem::replace(&mut self.is_absent, true) {
-                tracing::debug!(?kind, %error, "the kind is not served");
+                tracing::debug!(?kind, %error, "the API server does not serve this resource kind");
                 return Some(Change { kind, event: None });
             }
         }

@@ -251,7 +251,12 @@ impl Node {
         let before = self.warnings.send_replace(warnings.clone());
         for (pod, reason) in &warnings {
             if before.get(pod) != Some(reason) {
-                tracing::warn!(node, pod, reason, "an instance reaches only the mesh");
+                tracing::warn!(
+                    node,
+                    pod,
+                    reason,
+                    "an instance has no egress and reaches only the mesh"
+                );
             }
         }
         let statuses = self.store.state.ports.iter().map(|publication| {

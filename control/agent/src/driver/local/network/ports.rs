@@ -80,7 +80,8 @@ impl Ports {
             self.holders.remove(&key);
             if self.taken.is_kept(key, now) {
                 return Err(format!(
-                    "{port} is kept for the program that had it: it opens within a minute unless that returns"
+                    "{port} is reserved for the program that last used it: it opens within a \
+                     minute unless that program binds it again"
                 ));
             }
             match bind(publication, self.slots.clone()) {
@@ -136,7 +137,9 @@ fn targets(publication: &Publication) -> Vec<SocketAddr> {
 
 fn bind(publication: &Publication, slots: Arc<Semaphore>) -> io::Result<Relay> {
     if publication.port == 0 || publication.vips.is_empty() {
-        return Err(io::Error::other("the order lacks a port or a VIP"));
+        return Err(io::Error::other(
+            "the request to publish a port lacks the port or the VIP",
+        ));
     }
     let any = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, publication.port, 0, 0);
     Relay::bind(publication.protocol, any, |_| false, slots)

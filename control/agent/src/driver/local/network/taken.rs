@@ -79,7 +79,7 @@ impl TakenPorts {
             fs::rename(&new, &self.path)
         };
         if let Err(error) = write() {
-            tracing::warn!(path = %self.path.display(), %error, "failed to record the taken ports");
+            tracing::warn!(path = %self.path.display(), %error, "failed to record the host ports in use");
         }
     }
 }

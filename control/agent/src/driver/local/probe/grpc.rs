@@ -57,7 +57,9 @@ async fn call(stream: TcpStream, service: &str) -> Result<(), Failure> {
 }
 
 fn call_status(fields: &HeaderMap, service: &str) -> Result<(), String> {
-    let code = fields.get("grpc-status").ok_or("the answer is no gRPC")?;
+    let code = fields
+        .get("grpc-status")
+        .ok_or("the response is not gRPC")?;
     match Code::from_bytes(code.as_bytes()) {
         Code::Ok => Ok(()),
         Code::NotFound => Err(format!("the server knows no service {service:?}")),

@@ -91,7 +91,7 @@ impl Supervisor {
         match listening::listening_families(ports, unprobed, addresses) {
             Ok(families) => Ok(families),
             Err(PortCheckError::Unknown(error)) => {
-                tracing::debug!(pod = self.pod.name(), %error, "connecting instead: sock_diag failed");
+                tracing::debug!(pod = self.pod.name(), %error, "sock_diag failed: checking ports by TCP connect instead");
                 let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
                 let tcp = tcp.filter(|port| !unprobed.contains(&port.target_port));
                 for port in tcp.map(|port| port.target_port) {

@@ -121,7 +121,11 @@ impl Supervisor {
             if !by_force {
                 return Err(reason);
             }
-            tracing::error!(pod = name, reason, "removing an instance in spite of it");
+            tracing::error!(
+                pod = name,
+                reason,
+                "cleanup failed: removing the instance anyway"
+            );
         }
         self.pod
             .remove()
