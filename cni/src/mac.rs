@@ -19,7 +19,9 @@ impl FromStr for Mac {
             })
             .collect::<Option<_>>()
             .ok_or_else(|| wrong("octets are two hexadecimal digits"))?;
-        let octets: [u8; 6] = octets.try_into().map_err(|_| wrong("it has six octets"))?;
+        let octets: [u8; 6] = octets
+            .try_into()
+            .map_err(|_| wrong("it must have six octets"))?;
         if octets[0] & 1 == 1 {
             return Err(wrong("it is a group address"));
         }

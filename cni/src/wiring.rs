@@ -124,7 +124,7 @@ pub(crate) async fn carrier(netlink: &Handle, name: &str) -> Result<(), Error> {
         .unwrap_or_else(|_| {
             Err(Error::Kernel {
                 what: format!("see the carrier of {name}"),
-                why: format!("it is not there after {CARRIER_PATIENCE:?}"),
+                why: format!("no carrier after {CARRIER_PATIENCE:?}"),
             })
         })
 }

@@ -154,9 +154,7 @@ pub enum DatapathError {
         used: u32,
     },
     /// No programs forward here.
-    #[error(
-        "nothing is pinned below {0}: no NetManager ever forwarded here, or another --bpffs is meant"
-    )]
+    #[error("nothing is pinned below {0}: no NetManager ever forwarded here, or --bpffs is wrong")]
     NothingRuns(PathBuf),
     /// The object lacks a map or program.
     #[error("the eBPF object has no {0}")]

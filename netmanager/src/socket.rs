@@ -71,7 +71,7 @@ impl NodeSocket {
             return Err(NodeSocketError::InUse(path.to_owned()));
         }
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).map_err(failed("make the folder of"))?;
+            fs::create_dir_all(parent).map_err(failed("create the directory of"))?;
         }
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -164,10 +164,10 @@ impl NodeServer {
             return Ok(node);
         };
         let why = match self.pods {
-            Some(_) => "is no node of this Kubernetes cluster",
+            Some(_) => "is not a node of this Kubernetes cluster",
             None => {
-                "is no node of this agent's configuration, and has no worker: start weft-worker on its host, or add it to \
-                 driver.local.nodes"
+                "is not a node of this agent's configuration, and has no worker: start \
+                 weft-worker on its host, or add it to driver.local.nodes"
             }
         };
         Err(Status::permission_denied(format!("{identity} {why}")))

@@ -184,7 +184,7 @@ impl Node {
         match self.parts.datapath.is_attached(ifindex, Hook::Pod) {
             Ok(true) => {}
             Ok(false) => {
-                let message = format!("{name} has lost its program: attach it again");
+                let message = format!("{name} has lost its eBPF program: attach it again");
                 return Err(refused(CODE_NOT_ATTACHED, message));
             }
             Err(error) => return Err(refused(CODE_NOT_ATTACHED, chain(&error))),
@@ -205,7 +205,7 @@ impl Node {
             chainer.is_some() && self.parts.settings.enrolment.is_some() && self.pods.is_none();
         let why = match (&self.table, &self.trouble) {
             (Some(_), None) if is_untold => {
-                "its agent has not named the attached namespaces yet".to_owned()
+                "its agent has not sent the list of the attached namespaces yet".to_owned()
             }
             (Some(_), None) => return Ok(()),
             (Some(_), Some(trouble)) => trouble.clone(),

@@ -89,7 +89,7 @@ impl Plan {
             format!("; not shown: what {node} saw (there: weft flows --follow --verdict delivered)")
         });
         let end = if answered {
-            "the probe's end was seen"
+            "the probe completed"
         } else {
             "no answer within 2 s"
         };

@@ -400,7 +400,7 @@ fn refused(reason: Reason, question: &TraceQuery) -> Outcome {
         Reason::UndeclaredPort => "the service does not declare this port and protocol",
         Reason::NoBackend => "the service has no live backend of this address family",
         Reason::NotMesh => "the address is outside the mesh",
-        Reason::DirectEndpoint => "it is an endpoint's address: the way to a service is its VIP",
+        Reason::DirectEndpoint => "it is an endpoint's address: call a service by its VIP",
         Reason::BackendGone => {
             "the flow's backend is gone: the flow is ended, the next packet opens another"
         }

@@ -187,7 +187,7 @@ impl Source {
         } else {
             return Ok(Some(value));
         };
-        Err((Standing::Absurd, format!("absurd: {why}")))
+        Err((Standing::Absurd, format!("implausible reading: {why}")))
     }
 
     fn max_age(&self) -> Duration {

@@ -100,9 +100,8 @@ fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     if known == 0 {
         return Err(io::Error::other(match ca_file {
             Some(file) => format!("{} holds no certificate (PEM)", file.display()),
-            None => {
-                "no authority is known: install ca-certificates, or set sources.ca_file".to_owned()
-            }
+            None => "no CA certificates found: install ca-certificates, or set sources.ca_file"
+                .to_owned(),
         }));
     }
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))

@@ -160,7 +160,7 @@ async fn only_nodes_of_this_cluster_come_in_and_speak_for_themselves() {
         (
             "node/edge/n3",
             "n3",
-            "weft://m/node/edge/n3 is no node of this agent's configuration",
+            "weft://m/node/edge/n3 is not a node of this agent's configuration",
         ),
         ("node/edge/n1", "n2", "the hello says node \"n2\""),
     ] {

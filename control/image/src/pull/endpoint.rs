@@ -147,7 +147,8 @@ impl<'a> Endpoint<'a> {
                 let rest = client.pull_blob_stream_partial(&target, digest.as_str(), offset, None);
                 match bounded(rest).await {
                     Err(OciError::ServerError { code: 416, .. }) => {
-                        let problem = format!("has less of blob {digest} than its manifest says");
+                        let problem =
+                            format!("sent fewer bytes of blob {digest} than its manifest says");
                         return Err(self.error(ErrorKind::Corrupt, problem));
                     }
                     response => response,

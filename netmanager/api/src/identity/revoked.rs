@@ -128,7 +128,8 @@ impl RevokedList {
     /// When the chain is rejected.
     pub fn accept(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateInfo, IdentityError> {
         let held = self.held.as_ref();
-        let held = held.ok_or_else(|| IdentityError::Authority("there is none".to_owned()))?;
+        let held =
+            held.ok_or_else(|| IdentityError::Authority("no CA certificate is loaded".to_owned()))?;
         held.current()
             .vouch_for(chain)
             .map_err(IdentityError::Own)?;

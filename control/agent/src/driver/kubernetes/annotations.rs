@@ -116,7 +116,7 @@ pub(super) fn callers(metadata: &ObjectMeta) -> (Export, Option<String>) {
         .map(|error| format!("{ALLOW_NAMESPACES}: {error}"));
     let many = listed()
         .nth(MAX_ALLOWED)
-        .map(|_| format!("{ALLOW_NAMESPACES}: only the first {MAX_ALLOWED} count"));
+        .map(|_| format!("{ALLOW_NAMESPACES}: only the first {MAX_ALLOWED} are used"));
     (export, hosts.err().or(wrong).or(many))
 }
 
@@ -128,7 +128,8 @@ pub(super) fn public_addresses(metadata: &ObjectMeta) -> (Vec<IpAddr>, Option<St
             .filter(|it| !(it.is_unspecified() || it.is_loopback() || it.is_multicast()))
             .ok_or_else(|| {
                 format!(
-                    "{PUBLIC_ADDRESS}: {word:?} is no address that other nodes can dial: write IP addresses without a port, such as 192.0.2.1"
+                    "{PUBLIC_ADDRESS}: {word:?} is not an address that other nodes can dial: \
+                     write IP addresses without a port, such as 192.0.2.1"
                 )
             })
     };
@@ -143,7 +144,8 @@ pub(super) fn public_addresses(metadata: &ObjectMeta) -> (Vec<IpAddr>, Option<St
 fn policies(policies: &str, implied: BTreeSet<PolicyName>) -> Result<BTreeSet<PolicyName>, String> {
     let wrong = |word: &str| {
         format!(
-            "{POLICIES}: {word:?} is no policy of a Service: write some of balanced, closest, least_loaded, greenest, sticky"
+            "{POLICIES}: {word:?} is not a policy of a Service: write some of balanced, closest, \
+             least_loaded, greenest, sticky"
         )
     };
     let policy = |word: &str| {
@@ -183,7 +185,7 @@ fn check_keys(metadata: &ObjectMeta, known: &[&str]) -> Result<(), String> {
         keys.find(|it| it.starts_with("weft.dev/") && !known.contains(it) && !is_written(it))
     {
         return Err(format!(
-            "{key} means nothing here: write {}",
+            "{key} is not recognised here: write {}",
             known.join(" or ")
         ));
     }
@@ -229,9 +231,12 @@ mod tests {
             ),
             (
                 json!({ "annotations": { POLICIES: "instance" } }),
-                "is no policy",
+                "is not a policy",
             ),
-            (json!({ "annotations": { POLICIES: "" } }), "is no policy"),
+            (
+                json!({ "annotations": { POLICIES: "" } }),
+                "is not a policy",
+            ),
             (
                 json!({ "annotations": { "weft.dev/policy": "closest" } }),
                 "write weft.dev/policies",

@@ -230,7 +230,7 @@ impl Services {
             if export.ports.is_empty() {
                 writes.push(warn(
                     "NoPorts",
-                    "its VIPs answer nothing: give it a TCP or UDP port".to_owned(),
+                    "the Service's VIPs accept no traffic: give it a TCP or UDP port".to_owned(),
                 ));
             } else if export.pods.is_empty() && slices.iter().any(|it| !it.pods.is_empty()) {
                 let note = format!(

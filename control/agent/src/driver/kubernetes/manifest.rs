@@ -128,7 +128,8 @@ impl Manifest {
         profile: Profile,
     ) -> Result<Self, String> {
         let image = run.image.as_ref().ok_or(
-            "image: there is none, and a Kubernetes cluster runs images only: name one, or keep the service out by its constraints",
+            "image: none is set, and a Kubernetes cluster runs images only: name one, or keep \
+             the service out by its constraints",
         )?;
         if run.writers == Writers::One {
             return Err(

@@ -44,7 +44,7 @@ pub(super) struct Plugin {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CniError {
     /// The node's namespace cannot be entered.
-    #[error("the node's network namespace {path:?} is not there: {source}")]
+    #[error("the node's network namespace {path:?} does not exist: {source}")]
     NoNode { path: PathBuf, source: io::Error },
     /// It could not be executed.
     #[error("failed to run {binary:?}: {source}")]

@@ -88,7 +88,7 @@ impl ContainerHost {
     fn detect(&self, candidates: &Candidates) {
         let mut found = Err(match &self.configured_runtime {
             Some(path) => format!(
-                "driver.local.runtime = {} is no executable file: install it, or leave the field out",
+                "driver.local.runtime = {} is not an executable file: install it, or leave the field out",
                 path.display()
             ),
             None => "this node has no container runtime: apt-get install runc".to_owned(),

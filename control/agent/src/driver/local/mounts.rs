@@ -81,7 +81,8 @@ pub(super) fn volumes(
             Some(path) if Path::new(path).is_dir() => PathBuf::from(path),
             Some(path) => {
                 return Err(SpawnError::Permanent(format!(
-                    "volumes[{}].hostPath: {path:?} is no directory of this machine: make it there, or leave hostPath out",
+                    "volumes[{}].hostPath: {path:?} is not a directory on this machine: make it \
+                     there, or leave hostPath out",
                     volume.name
                 )));
             }

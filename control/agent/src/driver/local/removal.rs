@@ -44,7 +44,7 @@ fn clear(mut dir: File) -> io::Result<()> {
         };
         dir = open_dir(&dir, c"..")?;
         if identity(&dir)? != parent {
-            return Err(io::Error::other("a directory was moved meanwhile"));
+            return Err(io::Error::other("a directory was moved during its removal"));
         }
     }
 }

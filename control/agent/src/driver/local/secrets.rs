@@ -23,7 +23,7 @@ pub(super) fn variables(namespace: &str, run: &Run) -> Result<BTreeMap<String, S
             let text = String::from_utf8(value.reveal().to_vec()).ok();
             let text = text.filter(|text| !text.contains('\0'));
             let text = text.ok_or_else(|| {
-                format!("secret {name} cannot be the variable {variable}: its value is no text")
+                format!("secret {name} cannot be the variable {variable}: its value is not text")
             })?;
             variables.insert(variable.clone(), text);
         }
@@ -92,7 +92,10 @@ mod tests {
                 run(Some("PASSWORD"), None, None),
                 "weft secret set shop/password",
             ),
-            (run(Some("PASSWORD"), None, Some(b"sword\0fish")), "no text"),
+            (
+                run(Some("PASSWORD"), None, Some(b"sword\0fish")),
+                "not text",
+            ),
         ] {
             let error = variables("shop", &run).unwrap_err();
             assert!(error.contains(part) && !error.contains("fish"), "{error}");

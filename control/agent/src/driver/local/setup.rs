@@ -51,7 +51,7 @@ pub enum LocalError {
     #[error("failed to start the recorder of the instances' output")]
     Recorder(#[source] io::Error),
     /// Another agent works on the run directory.
-    #[error("another agent works on the directory {path}: give each cluster its own")]
+    #[error("another agent uses the directory {path}: give each cluster its own")]
     Busy {
         /// `driver.local.run_dir` or `data_dir`.
         path: PathBuf,

@@ -136,7 +136,7 @@ fn an_absurd_reading_is_named_and_not_followed() {
         assert_eq!(figures.facts().figure(figure), declared().figure(figure));
         let problem = problem(&figures, figure);
         assert!(
-            problem.starts_with("absurd: ") && problem.contains(needle),
+            problem.starts_with("implausible reading: ") && problem.contains(needle),
             "{problem}"
         );
     }

@@ -75,8 +75,8 @@ impl Slot {
         let is_described = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
         if !runtime.local_volumes().any(is_described) {
             return Err(format!(
-                "volumes.{}.size: there is none, and a Kubernetes cluster makes claims only on request: add one, as in \
-                 size: 1Gi, or keep the service out by its constraints",
+                "volumes.{}.size: none is set, and a Kubernetes cluster makes claims only on \
+                 request: add one, as in size: 1Gi, or keep the service out by its constraints",
                 first.name
             ));
         }

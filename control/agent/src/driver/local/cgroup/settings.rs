@@ -60,13 +60,14 @@ pub(super) fn warning(file: &str, swaps: &str) -> Option<&'static str> {
             )
         }
         "cpu.weight" | "cpu.shares" => Some(
-            "CPU requests do not hold: the cpu cgroup controller is not available to this process",
+            "CPU requests are not enforced: the cpu cgroup controller is not available to this process",
         ),
         _ => Some(
-            "CPU limits do not hold: they need the cpu cgroup controller and a kernel with CONFIG_CFS_BANDWIDTH",
+            "CPU limits are not enforced: they need the cpu cgroup controller and a kernel with \
+             CONFIG_CFS_BANDWIDTH",
         ),
     }
 }
 
-pub(super) const NO_MEMORY_CONTROLLER: &str = "memory limits do not hold: the memory cgroup controller is not available; \
-    on Raspberry Pi OS, append cgroup_enable=memory to the line in /boot/firmware/cmdline.txt and reboot";
+pub(super) const NO_MEMORY_CONTROLLER: &str = "memory limits are not enforced: the memory cgroup controller is not available; on Raspberry Pi \
+ OS, append cgroup_enable=memory to the line in /boot/firmware/cmdline.txt and reboot";
