@@ -227,7 +227,7 @@ mod tests {
         for (metadata, wanted) in [
             (
                 json!({ "annotations": { POLICIES: "closet" } }),
-                "\"closet\" is no policy",
+                "\"closet\" is not a policy",
             ),
             (
                 json!({ "annotations": { POLICIES: "instance" } }),

@@ -82,8 +82,8 @@ fn of_annotations(bed: &Testbed) -> Result<()> {
     bed.soon(
         "typos in annotations are events, and the Service keeps its VIPs",
         || {
-            pods::event(berlin, "nginx", "\"closet\" is no policy")?;
-            pods::event(berlin, "plain", "weft.dev/atach means nothing")?;
+            pods::event(berlin, "nginx", "\"closet\" is not a policy")?;
+            pods::event(berlin, "plain", "weft.dev/atach is not recognised")?;
             pods::answers(berlin, "client", "nginx-closest").map(drop)
         },
     )?;
