@@ -86,7 +86,7 @@ pub async fn serve(
 /// Binds the metrics' address.
 ///
 /// # Errors
-/// When the address cannot be had.
+/// When the address cannot be bound.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
@@ -108,11 +108,14 @@ async fn scrape(
     let reading = match reading {
         Ok(Ok(reading)) => reading,
         Ok(Err(error)) => {
-            tracing::warn!(error = chain(&error), "failed to read the counters");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to read the eBPF counters for metrics"
+            );
             Reading::default()
         }
         Err(error) => {
-            tracing::error!(%error, "reading the counters ended early");
+            tracing::error!(%error, "the task that reads the eBPF counters failed");
             Reading::default()
         }
     };

@@ -50,7 +50,7 @@ impl Exporter {
 pub(crate) async fn serve_standby(listener: TcpListener, cluster: &str) {
     let scrape = || {
         let mut text = Text::of("cluster", cluster);
-        text.single(&families::ACTIVE, 0);
+        text.single(&families::ACTIVE, 0_u32);
         std::future::ready(text.end())
     };
     metrics::serve(listener, scrape).await;
@@ -75,7 +75,7 @@ fn render(cluster: &str, gauges: &Gauges, certificate_left: Duration, now: Insta
         ([name.to_owned()], of.count())
     });
     let mut text = Text::of("cluster", cluster);
-    text.single(&families::ACTIVE, 1);
+    text.single(&families::ACTIVE, 1_u32);
     let lease = gauges.lease_ends;
     let left = lease.map(|end| end.saturating_duration_since(now).as_secs_f64());
     text.maybe(&families::LEASE, left);

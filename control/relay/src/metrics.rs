@@ -12,15 +12,15 @@ use crate::{Relay, router::DropReason};
 
 families! {
     NODES: "weft_relay_nodes" "gauge" []
-        "Nodes that are registered at the relay.";
+        "Nodes currently registered with this relay.";
     PACKETS: "weft_relay_packets_total" "counter" []
-        "Forwarded packets; a train of datagrams counts once.";
+        "Packets forwarded by this relay; a batch of datagrams counts as one.";
     BYTES: "weft_relay_bytes_total" "counter" []
-        "Payload of the forwarded packets.";
+        "Payload bytes forwarded by this relay.";
     DROPPED: "weft_relay_dropped_packets_total" "counter" ["reason"]
-        "Dropped packets: `no_peer`, `node_rate`, `total_rate`, `queue_full` or `late`.";
+        "Packets dropped by this relay: destination not connected (`no_peer`), rate limit (`node_rate`, `total_rate`), `queue_full`, or queued too long (`late`).";
     REFUSED: "weft_relay_refused_connections_total" "counter" []
-        "Connections that were refused for their certificate or at a limit.";
+        "Connections refused because of a rejected certificate or a connection limit.";
 }
 
 const REASONS: [(DropReason, &str); 5] = [

@@ -1,4 +1,4 @@
-//! A minimal Prometheus exporter, shared by all daemons.
+//! The Prometheus exporter of all daemons: values are read at scrape time and encoded by `prometheus-client`.
 //!
 //! A `GET` of any path returns all metrics in exposition format 0.0.4; `docs/metrics.md` lists them. Every series has a
 //! label that identifies the daemon. A family has at most [`MAX_SERIES`] series, so a large mesh cannot flood a
@@ -6,28 +6,29 @@
 
 #[cfg(test)]
 pub(crate) mod read;
+mod server;
 
-use std::{
-    fmt::{Display, Write},
-    io,
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
+use std::fmt;
+
+pub use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{
+        DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeMetric, prometheus_text,
+    },
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+    registry::Registry,
 };
 
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::TcpListener,
-    time::{sleep, timeout},
-};
+pub use self::server::serve;
 
 /// Limit per family.
 pub const MAX_SERIES: usize = 20_000;
-/// Timeout of a scrape.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest request that is read, bytes.
-const MAX_REQUEST: usize = 8 << 10;
-/// Back-off after a failed accept.
-const EXHAUSTED: Duration = Duration::from_millis(100);
+
+/// Bucket bounds from a fast disk write up to a request timeout, seconds.
+pub const LATENCY_BUCKETS: [f64; 14] = [
+    0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+];
 
 #[derive(Clone, Copy, Debug)]
 pub struct Family {
@@ -45,7 +46,7 @@ pub const LEFT_OUT: Family = Family {
     name: "weft_series_left_out",
     kind: "gauge",
     labels: &[],
-    help: "Series that were left out of this answer because their family has too many.",
+    help: "Series omitted from this scrape because a metric exceeded the limit of 20,000 series.",
 };
 
 /// The families of a daemon, as constants: name, kind, labels and help of each, in the order in which they are written.
@@ -65,198 +66,119 @@ macro_rules! families {
     };
 }
 
+/// The value of a counter or gauge: `u32`, `u64`, `usize` or a float.
+pub trait Value:
+    EncodeCounterValue + EncodeGaugeValue + fmt::Debug + Send + Sync + 'static
+{
+}
+
+impl<V: EncodeCounterValue + EncodeGaugeValue + fmt::Debug + Send + Sync + 'static> Value for V {}
+
+/// A family's series in one scrape. Unlike the library's `Family`, it keeps their order and is described even if empty.
+#[derive(Debug)]
+struct Snapshot<const N: usize, M> {
+    family: Family,
+    kind: MetricType,
+    series: Vec<([String; N], M)>,
+}
+
+impl<const N: usize, M: EncodeMetric + fmt::Debug + Send + Sync + 'static> Collector
+    for Snapshot<N, M>
+{
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let family = &self.family;
+        // The encoder appends the suffix of counters.
+        let name = family.name.trim_end_matches("_total");
+        let mut encoder = encoder.encode_descriptor(name, family.help, None, self.kind)?;
+        for (values, metric) in &self.series {
+            let labels: Vec<_> = family.labels.iter().copied().zip(values).collect();
+            metric.encode(encoder.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}
+
+/// The families of one scrape.
 #[derive(Debug)]
 pub struct Text {
-    out: String,
-    /// The label that every series has.
-    own: String,
+    registry: Registry,
     left_out: usize,
 }
 
 impl Text {
     /// An empty one, whose series have `label` with `value`.
     #[must_use]
-    pub fn of(label: &str, value: &str) -> Self {
+    pub fn of(label: &'static str, value: &str) -> Self {
+        let own = (label.into(), value.to_owned().into());
         Self {
-            out: String::new(),
-            own: format!("{label}=\"{}\"", escaped(value)),
+            registry: Registry::with_labels(std::iter::once(own)),
             left_out: 0,
         }
     }
 
-    fn head(&mut self, family: &Family) {
-        let Family {
-            name, kind, help, ..
-        } = family;
-        // Writing to a string cannot fail.
-        let _ = writeln!(self.out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    fn register<const N: usize, M>(
+        &mut self,
+        family: &Family,
+        kind: MetricType,
+        series: impl IntoIterator<Item = ([String; N], M)>,
+    ) where
+        Snapshot<N, M>: Collector,
+    {
+        debug_assert_eq!(N, family.labels.len(), "{}", family.name);
+        debug_assert_eq!(kind.as_str(), family.kind, "{}", family.name);
+        let mut series = series.into_iter().fuse();
+        self.registry.register_collector(Box::new(Snapshot {
+            family: *family,
+            kind,
+            series: series.by_ref().take(MAX_SERIES).collect(),
+        }));
+        self.left_out += series.count();
     }
 
-    /// Writes a family: the values of its labels in their order, and the value.
-    pub fn family<const N: usize, V: Display>(
+    /// Adds a family of counters or gauges. A series is its label values, in the family's order, and its value.
+    pub fn family<const N: usize, V: Value>(
         &mut self,
         family: &Family,
         series: impl IntoIterator<Item = ([String; N], V)>,
     ) {
-        debug_assert_eq!(N, family.labels.len(), "{}", family.name);
-        self.head(family);
-        for (number, (labels, value)) in series.into_iter().enumerate() {
-            if number >= MAX_SERIES {
-                self.left_out += 1;
-                continue;
-            }
-            let _ = write!(self.out, "{}{{{}", family.name, self.own);
-            for (label, value) in family.labels.iter().zip(&labels) {
-                let _ = write!(self.out, ",{label}=\"{}\"", escaped(value));
-            }
-            let _ = writeln!(self.out, "}} {value}");
+        let series = series.into_iter();
+        if family.kind == "counter" {
+            let counters = series.map(|(labels, value)| (labels, ConstCounter::new(value)));
+            self.register(family, MetricType::Counter, counters);
+        } else {
+            let gauges = series.map(|(labels, value)| (labels, ConstGauge::new(value)));
+            self.register(family, MetricType::Gauge, gauges);
         }
     }
 
-    /// Writes a family of one series.
-    pub fn single(&mut self, family: &Family, value: impl Display) {
+    /// Adds a family of one series.
+    pub fn single(&mut self, family: &Family, value: impl Value) {
         self.family(family, [([], value)]);
     }
 
-    /// Writes a family of one series, or of none while there is no value.
-    pub fn maybe(&mut self, family: &Family, value: Option<impl Display>) {
+    /// Adds a family of one series, or of none while there is no value.
+    pub fn maybe(&mut self, family: &Family, value: Option<impl Value>) {
         self.family(family, value.map(|value| ([], value)));
     }
 
-    /// Writes a histogram, scaling its values down to the family's unit.
-    pub fn histogram<const N: usize>(
-        &mut self,
-        family: &Family,
-        histogram: &Histogram<N>,
-        to_one: u32,
-    ) {
-        self.head(family);
-        let (name, own) = (family.name, &self.own);
-        let one = f64::from(to_one);
-        let mut below = 0;
-        for (bound, count) in histogram.bounds.iter().zip(&histogram.counts) {
-            below += count.load(Ordering::Relaxed);
-            let bound = *bound as f64 / one;
-            let _ = writeln!(self.out, "{name}_bucket{{{own},le=\"{bound}\"}} {below}");
-        }
-        let all = below + histogram.above.load(Ordering::Relaxed);
-        let sum = histogram.sum.load(Ordering::Relaxed) as f64 / one;
-        let _ = writeln!(self.out, "{name}_bucket{{{own},le=\"+Inf\"}} {all}");
-        let _ = writeln!(self.out, "{name}_sum{{{own}}} {sum}");
-        let _ = writeln!(self.out, "{name}_count{{{own}}} {all}");
+    pub fn histogram(&mut self, family: &Family, histogram: &Histogram) {
+        self.register(family, MetricType::Histogram, [([], histogram.clone())]);
     }
 
-    /// The families so far, to precede another text that is ended.
+    /// Encodes the families without [`LEFT_OUT`], to precede another text that has it.
     #[must_use]
     pub fn part(self) -> String {
-        self.out
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &self.registry)
+            .expect("writing to a string cannot fail");
+        text
     }
 
     #[must_use]
     pub fn end(mut self) -> String {
-        let left_out = self.left_out;
-        self.single(&LEFT_OUT, left_out);
-        self.out
+        self.single(&LEFT_OUT, self.left_out);
+        self.part()
     }
-}
-
-/// A label's value as it is written between quotes.
-fn escaped(value: &str) -> String {
-    let mut out = String::with_capacity(value.len());
-    for c in value.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            '"' => out.push_str("\\\""),
-            '\n' => out.push_str("\\n"),
-            c => out.push(c),
-        }
-    }
-    out
-}
-
-/// A lock-free histogram.
-#[derive(Debug)]
-pub struct Histogram<const N: usize> {
-    bounds: [u64; N],
-    /// Per bucket, not cumulative.
-    counts: [AtomicU64; N],
-    above: AtomicU64,
-    sum: AtomicU64,
-}
-
-impl<const N: usize> Histogram<N> {
-    /// `bounds` must be ascending.
-    #[must_use]
-    pub const fn new(bounds: [u64; N]) -> Self {
-        Self {
-            bounds,
-            counts: [const { AtomicU64::new(0) }; N],
-            above: AtomicU64::new(0),
-            sum: AtomicU64::new(0),
-        }
-    }
-
-    pub fn note(&self, value: u64) {
-        let place = self.bounds.partition_point(|bound| *bound < value);
-        let count = self.counts.get(place).unwrap_or(&self.above);
-        count.fetch_add(1, Ordering::Relaxed);
-        self.sum.fetch_add(value, Ordering::Relaxed);
-    }
-
-    /// Counts how long something took, in microseconds.
-    pub fn note_time(&self, took: Duration) {
-        self.note(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-    }
-}
-
-/// Bucket bounds from a fast disk write up to a request timeout, microseconds.
-pub const TIMES_US: [u64; 14] = [
-    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-    2_500_000, 5_000_000,
-];
-
-/// Serves scrapes one at a time, calling `scrape` for each, until the task is dropped.
-pub async fn serve<F: Future<Output = String>>(listener: TcpListener, scrape: impl Fn() -> F) {
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::debug!(%error, "failed to accept a scraper");
-                sleep(EXHAUSTED).await;
-                continue;
-            }
-        };
-        let text = scrape();
-        attend(stream, text).await;
-    }
-}
-
-/// Answers one scrape, with a timeout because others wait.
-async fn attend(stream: impl AsyncRead + AsyncWrite + Unpin, text: impl Future<Output = String>) {
-    let answered = timeout(PATIENCE, async { answer(stream, &text.await).await });
-    match answered.await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a scraper went away"),
-        Err(_) => tracing::debug!("a scraper was not answered in time"),
-    }
-}
-
-async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, text: &str) -> io::Result<()> {
-    let mut request = Vec::new();
-    let mut part = [0; 1_024];
-    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST {
-        match stream.read(&mut part).await? {
-            0 => break,
-            read => request.extend_from_slice(&part[..read]),
-        }
-    }
-    let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        text.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(text.as_bytes()).await?;
-    stream.shutdown().await
 }
 
 #[cfg(test)]
@@ -265,15 +187,15 @@ mod tests {
 
     families! {
         REFUSED: "weft_refused_packets_total" "counter" ["reason"]
-            "Packets.";
+            "Packets\\\n.";
         TOOK: "weft_took_seconds" "histogram" []
-            "How long it took.";
+            "Latency.";
     }
 
     #[test]
     fn a_family_is_cut_where_it_would_flood_and_says_so() {
         let mut text = Text::of("node", "n\"1");
-        let series = (0..MAX_SERIES + 3).map(|n| ([n.to_string()], 1));
+        let series = (0..MAX_SERIES + 3).map(|n| ([n.to_string()], 1_u32));
         text.family(&REFUSED, series);
         let text = text.end();
         let lines = text.lines().filter(|line| line.starts_with(REFUSED.name));
@@ -287,13 +209,12 @@ mod tests {
 
     #[test]
     fn a_histogram_counts_what_is_up_to_each_bound() {
-        let histogram = Histogram::new([1_000, 2_000]);
-        histogram.note_time(Duration::from_millis(1));
-        for value in [0, 1_001, 2_001, 500_000] {
-            histogram.note(value);
+        let histogram = Histogram::new([0.00025, 1.0]);
+        for value in [0.0, 0.0, 1.0, 1.5, 500.0] {
+            histogram.observe(value);
         }
         let mut text = Text::of("lead", "a");
-        text.histogram(&TOOK, &histogram, 1_000_000);
+        text.histogram(&TOOK, &histogram);
         let families = parse(&text.end()).unwrap();
         let last = ALL.last().map(|family| family.name);
         assert_eq!(last, Some(LEFT_OUT.name), "every list ends with it");
@@ -301,20 +222,24 @@ mod tests {
         assert_eq!(
             families["weft_took_seconds"],
             [
-                series("bucket{lead=\"a\",le=\"0.001\"}", 2.0),
-                series("bucket{lead=\"a\",le=\"0.002\"}", 3.0),
+                series("bucket{lead=\"a\",le=\"0.00025\"}", 2.0),
+                series("bucket{lead=\"a\",le=\"1\"}", 3.0),
                 series("bucket{lead=\"a\",le=\"+Inf\"}", 5.0),
-                series("sum{lead=\"a\"}", 0.504_002),
+                series("sum{lead=\"a\"}", 502.5),
                 series("count{lead=\"a\"}", 5.0),
             ]
         );
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_daemon_that_says_nothing_does_not_hold_up_the_next_scraper() {
-        let (_scraper, stream) = tokio::io::duplex(64);
-        let attended = attend(stream, std::future::pending());
-        assert!(timeout(2 * PATIENCE, attended).await.is_ok());
+    #[test]
+    fn label_values_and_help_are_escaped_once() {
+        let mut text = Text::of("node", "n1");
+        text.family(&REFUSED, [(["\"\\\n".to_owned()], u64::MAX)]);
+        let expected = r#"# HELP weft_refused_packets_total Packets\\\n.
+# TYPE weft_refused_packets_total counter
+weft_refused_packets_total{node="n1",reason="\"\\\n"} 18446744073709551615
+"#;
+        assert_eq!(text.part(), expected);
     }
 
     #[test]

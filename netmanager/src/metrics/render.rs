@@ -7,7 +7,7 @@ use ebpf_common::{
     reason::Reason,
 };
 
-use netmanager_api::metrics::{Family, Text};
+use netmanager_api::metrics::{Family, Text, Value};
 use netmanager_api::table::{PathCause, PathState};
 
 use super::{Gauges, families};
@@ -35,7 +35,7 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
     let reasons = reading.reasons.iter();
     text.family(
         &families::REFUSED,
-        reasons.map(|(reason, count)| ([reason.name().to_owned()], count)),
+        reasons.map(|(reason, count)| ([reason.name().to_owned()], *count)),
     );
     vips(&mut text, names, reading);
     backends(&mut text, names, reading);
@@ -49,7 +49,7 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
     text.single(&families::TABLE_INCARNATION, gauges.applied.incarnation);
     let age = gauges.table_since.map(|since| now.saturating_sub(since));
     text.maybe(&families::TABLE_AGE, age.map(|age| age.as_secs_f64()));
-    text.single(&families::TABLE_TROUBLE, u8::from(gauges.has_trouble));
+    text.single(&families::TABLE_TROUBLE, u32::from(gauges.has_trouble));
     let unreachable = gauges.unreachable.min(names.peers.len());
     let peers = [
         ("answers", names.peers.len() - unreachable),
@@ -67,7 +67,7 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
             state.name(),
             cause.map_or("", PathCause::name),
         ];
-        Some((labels.map(str::to_owned), 1))
+        Some((labels.map(str::to_owned), 1_u32))
     });
     text.family(&families::PATH, paths);
     let rtts = gauges.rtt_us.iter().filter_map(|(node, rtt_us)| {
@@ -75,7 +75,7 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
         Some(([peer.clone()], f64::from(*rtt_us) / 1e6))
     });
     text.family(&families::RTT, rtts);
-    text.single(&families::TUNNEL_UP, u8::from(gauges.tunnel_mtu > 0));
+    text.single(&families::TUNNEL_UP, u32::from(gauges.tunnel_mtu > 0));
     text.single(&families::TUNNEL_MTU, gauges.tunnel_mtu);
     let log = &reading.log;
     let fates = [
@@ -90,15 +90,11 @@ pub(super) fn render(names: &Names, gauges: &Gauges, reading: &Reading, now: Dur
     text.end()
 }
 
-fn by_map<V: Copy + Into<u64>>(
-    text: &mut Text,
-    family: &Family,
-    values: &BTreeMap<&'static str, V>,
-) {
+fn by_map<V: Copy + Value>(text: &mut Text, family: &Family, values: &BTreeMap<&'static str, V>) {
     let series = values.iter();
     text.family(
         family,
-        series.map(|(map, value)| ([(*map).to_owned()], (*value).into())),
+        series.map(|(map, value)| ([(*map).to_owned()], *value)),
     );
 }
 
@@ -133,7 +129,10 @@ fn vips(text: &mut Text, names: &Names, reading: &Reading) {
     let refused = reading.refused.iter().filter_map(|(key, count)| {
         let [service, policy, instance] = vip_labels(names.vips.get(&key.counter)?);
         let reason = Reason::ALL.get(key.reason as usize)?;
-        Some(([service, policy, instance, reason.name().to_owned()], count))
+        Some((
+            [service, policy, instance, reason.name().to_owned()],
+            *count,
+        ))
     });
     text.family(&families::VIP_REFUSED, refused);
 }

@@ -4,17 +4,17 @@ use netmanager_api::families;
 
 families! {
     ACTIVE: "weft_agent_active" "gauge" []
-        "1 for the active agent; 0 for a standby, which has none of the series below.";
+        "1 for the active agent; 0 for a standby, which exports no other agent metrics.";
     LEASE: "weft_agent_lease_left_seconds" "gauge" []
-        "How long the cluster's lease still lasts; absent before the first one.";
+        "Time until the cluster's lease expires; absent until the first lease is granted.";
     RENEWALS: "weft_agent_renewals_total" "counter" []
-        "Renewals of the lease that a leader counted since the agent started.";
+        "Lease renewals acknowledged by the leader since the agent started.";
     STREAMS: "weft_agent_streams_total" "counter" []
-        "Streams to a lead that began since the agent started.";
+        "Connections established to a lead since the agent started.";
     INSTANCES: "weft_agent_instances" "gauge" ["state"]
-        "Instances that the agent reports, by phase.";
+        "Service instances in this cluster, by state.";
     NODES: "weft_agent_nodes" "gauge" ["state"]
-        "Nodes of the cluster, by whether their NetManager is connected and their tunnel stands.";
+        "Nodes in this cluster: `ready` if the NetManager is connected and its tunnel is up, otherwise `away`.";
     CERTIFICATE: "weft_agent_certificate_left_seconds" "gauge" []
-        "How long its certificate is still good.";
+        "Time until this agent's TLS certificate expires.";
 }

@@ -1,6 +1,6 @@
 //! A lead's Prometheus metrics, listed in `docs/metrics.md`.
 //!
-//! Counters are lock-free atomics; everything else is read at scrape time.
+//! Counters and histograms are updated as events happen; everything else is read at scrape time.
 
 mod families;
 mod paths;
@@ -26,7 +26,7 @@ use control_core::{
 use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
 use netmanager_api::{
     identity::Credentials,
-    metrics::{Histogram, TIMES_US, Text},
+    metrics::{Histogram, LATENCY_BUCKETS, Text},
 };
 use redb::{Builder, Database};
 use tokio::time::{Instant, timeout};
@@ -34,10 +34,8 @@ use tokio::time::{Instant, timeout};
 use self::{paths::PathGauges, usage::UsageMetrics};
 use crate::Lead;
 
-/// Microseconds in a second.
-const SECOND_US: u32 = 1_000_000;
 /// Timeout for Raft's status, which blocks while Raft waits for the disk.
-const RAFT_LIMIT: Duration = Duration::from_secs(1);
+const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Area {
@@ -76,10 +74,10 @@ enum Fate {
 pub struct Counters {
     /// Indexed by [`Fate`].
     commands: [AtomicU64; 3],
-    entry_commands: Histogram<9>,
-    commit_us: Histogram<14>,
-    write_us: Histogram<14>,
-    planning_us: Histogram<14>,
+    entry_commands: Histogram,
+    commit_seconds: Histogram,
+    write_seconds: Histogram,
+    planning_seconds: Histogram,
     /// Indexed by [`Area`] and the first digit of the status.
     requests: [[AtomicU64; 6]; 4],
     streams: AtomicU64,
@@ -97,10 +95,10 @@ impl Default for Counters {
     fn default() -> Self {
         Self {
             commands: Default::default(),
-            entry_commands: Histogram::new([1, 2, 4, 8, 16, 32, 64, 128, 256]),
-            commit_us: Histogram::new(TIMES_US),
-            write_us: Histogram::new(TIMES_US),
-            planning_us: Histogram::new(TIMES_US),
+            entry_commands: Histogram::new([1_u32, 2, 4, 8, 16, 32, 64, 128, 256].map(f64::from)),
+            commit_seconds: Histogram::new(LATENCY_BUCKETS),
+            write_seconds: Histogram::new(LATENCY_BUCKETS),
+            planning_seconds: Histogram::new(LATENCY_BUCKETS),
             requests: Default::default(),
             streams: AtomicU64::default(),
             elections: AtomicU64::default(),
@@ -124,7 +122,7 @@ impl Counters {
 
     /// A part of a plan was made.
     pub(crate) fn planned(&self, took: Duration) {
-        self.planning_us.note_time(took);
+        self.planning_seconds.observe(took.as_secs_f64());
     }
 
     /// A leader was elected.
@@ -175,7 +173,7 @@ impl Drop for PendingCommands<'_> {
 impl<L: Log> Log for CountedLog<L> {
     async fn commit(&self, batch: Batch) -> Result<(u64, Vec<Outcome>), ProposeError> {
         let (counters, began) = (&*self.counters, Instant::now());
-        counters.entry_commands.note(batch.commands.len() as u64);
+        counters.entry_commands.observe(batch.commands.len() as f64);
         let mut open = PendingCommands(counters, batch.commands.len());
         let answer = self.log.commit(batch).await;
         if let Ok((_, outcomes)) = &answer {
@@ -183,7 +181,9 @@ impl<L: Log> Log for CountedLog<L> {
             let applied = outcomes.iter().filter(|it| it.is_ok()).count();
             counters.count(Fate::Applied, applied);
             counters.count(Fate::Refused, outcomes.len() - applied);
-            counters.commit_us.note_time(began.elapsed());
+            counters
+                .commit_seconds
+                .observe(began.elapsed().as_secs_f64());
         }
         answer
     }
@@ -212,7 +212,9 @@ impl Storage for TimedStorage {
         self.storage.run(Box::new(move || {
             let began = Instant::now();
             work();
-            counters.write_us.note_time(began.elapsed());
+            counters
+                .write_seconds
+                .observe(began.elapsed().as_secs_f64());
         }))
     }
 
@@ -309,7 +311,7 @@ pub struct Exporter {
 impl Exporter {
     pub async fn scrape(&self) -> String {
         let lead = &self.lead;
-        let committed = timeout(RAFT_LIMIT, lead.group.committed()).await;
+        let committed = timeout(RAFT_STATUS_TIMEOUT, lead.group.committed()).await;
         let committed = committed.ok().flatten();
         let database = tokio::fs::metadata(&self.database).await;
         // Read outside `see`: that blocks Raft, and this may wait for the replica.
@@ -353,13 +355,13 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
             .collect()
     };
     let mut text = Text::of("lead", lead);
-    text.single(&families::IS_LEADER, u8::from(known.leads));
+    text.single(&families::IS_LEADER, u32::from(known.leads));
     text.single(&families::TERM, known.term);
     text.single(&families::ELECTIONS, load(&counters.elections));
     let log = known.log.iter();
     text.family(
         &families::LOG_INDEX,
-        log.map(|(state, index)| ([(*state).to_owned()], index)),
+        log.map(|(state, index)| ([(*state).to_owned()], *index)),
     );
     text.maybe(&families::DATABASE, known.database_bytes);
     let disk = known.room.iter();
@@ -377,7 +379,7 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
     let lag = known.lag.iter();
     text.family(
         &families::LAG,
-        lag.map(|(name, entries)| ([name.clone()], entries)),
+        lag.map(|(name, entries)| ([name.clone()], *entries)),
     );
     let fates = [
         ("applied", Fate::Applied),
@@ -388,10 +390,10 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
         &families::COMMANDS,
         fates.map(|(name, fate)| ([name.to_owned()], load(&counters.commands[fate as usize]))),
     );
-    text.histogram(&families::ENTRY_COMMANDS, &counters.entry_commands, 1);
-    text.histogram(&families::COMMIT, &counters.commit_us, SECOND_US);
-    text.histogram(&families::WRITE, &counters.write_us, SECOND_US);
-    text.histogram(&families::PLANNING, &counters.planning_us, SECOND_US);
+    text.histogram(&families::ENTRY_COMMANDS, &counters.entry_commands);
+    text.histogram(&families::COMMIT, &counters.commit_seconds);
+    text.histogram(&families::WRITE, &counters.write_seconds);
+    text.histogram(&families::PLANNING, &counters.planning_seconds);
     let requests = Area::ALL.into_iter().flat_map(|(area, name)| {
         let classes = counters.requests[area as usize].iter().enumerate();
         let answered = classes.filter(|(_, count)| load(count) > 0);

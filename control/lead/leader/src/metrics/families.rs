@@ -4,51 +4,51 @@ use netmanager_api::families;
 
 families! {
     IS_LEADER: "weft_lead_is_leader" "gauge" []
-        "1 while this lead leads.";
+        "1 if this lead is the Raft leader, otherwise 0.";
     TERM: "weft_lead_term" "gauge" []
-        "The Raft term.";
+        "Current Raft term.";
     ELECTIONS: "weft_lead_elections_total" "counter" []
-        "Leaders that it saw elected since it started.";
+        "Leader elections observed since this lead started.";
     LOG_INDEX: "weft_lead_log_index" "gauge" ["state"]
-        "Index of the last log entry that is written, committed, applied, in the snapshot, purged.";
+        "Index of the last Raft log entry in each state: written, committed, applied, snapshot or purged.";
     DATABASE: "weft_lead_database_bytes" "gauge" []
-        "Size of the database: log, snapshot and what redb keeps free for them.";
+        "Size of the database file, including the Raft log, the snapshot and free pages.";
     DISK: "weft_lead_disk_bytes" "gauge" ["part"]
-        "What is free on its file system, and what of that is reserved.";
+        "Free space on the database's file system (`free`), and the threshold below which the disk counts as full (`reserve`).";
     SNAPSHOT_AGE: "weft_lead_snapshot_age_seconds" "gauge" []
-        "Since when there was no newer snapshot; absent before the first one after a start.";
+        "Time since the last Raft snapshot; absent until the first snapshot after a restart.";
     LAG: "weft_lead_follower_lag_entries" "gauge" ["follower"]
-        "Log entries that another lead has yet to write; on the leader only.";
+        "Raft log entries not yet replicated to a follower; exported by the leader only.";
     COMMANDS: "weft_lead_commands_total" "counter" ["outcome"]
-        "Commands that it proposed: applied, refused by the state, or of an entry that failed or was not confirmed in time.";
+        "Raft commands proposed by this lead, by outcome: applied, refused by the state machine, or failed (error or timeout).";
     ENTRY_COMMANDS: "weft_lead_entry_commands" "histogram" []
-        "Commands in one log entry that it proposed.";
+        "Number of commands batched into each Raft log entry proposed by this lead.";
     COMMIT: "weft_lead_commit_seconds" "histogram" []
-        "From the proposal of an entry to what came of it.";
+        "Commit latency of a Raft log entry, from proposal until it is applied.";
     WRITE: "weft_lead_disk_write_seconds" "histogram" []
-        "How long one write of its database took, until it was on disk.";
+        "Latency of a database write, including the flush to disk.";
     PLANNING: "weft_lead_planning_seconds" "histogram" []
-        "How long one part of a plan took to make; on the leader only.";
+        "Time the scheduler took to compute one batch of placements; recorded by the leader only.";
     REQUESTS: "weft_lead_requests_total" "counter" ["from", "status"]
-        "Requests that it answered, by who asks and by the class of the status; an agent's stream counts when it begins.";
+        "API requests served, by type of client and HTTP status class; a stream counts once, when it opens.";
     STREAMS: "weft_lead_agent_streams" "gauge" []
-        "Agents that are connected to it.";
+        "Agents currently connected to this lead.";
     CLUSTERS: "weft_lead_clusters" "gauge" ["state"]
-        "Clusters of the mesh, as far as it knows.";
+        "Clusters in the mesh, by state: ready, or lost after the agent's lease expired.";
     INSTANCES: "weft_lead_instances" "gauge" ["state"]
-        "Instances of the mesh by phase, as far as it knows; pending: wanted and bound nowhere.";
+        "Service instances in the mesh, by state; `pending` instances are not yet scheduled to a cluster.";
     PATHS: "weft_lead_paths" "gauge" ["state"]
-        "Pairs of ready nodes whose path is known, by its state.";
+        "Pairs of ready nodes, by the state of the network path between them: direct, relayed or unreachable.";
     CLUSTER_PATHS: "weft_lead_cluster_paths" "gauge" ["cluster", "peer_cluster", "state"]
-        "Pairs of ready nodes that are relayed or unreachable, by their two clusters; absent while there are none.";
+        "Pairs of ready nodes whose network path is relayed or unreachable, by pair of clusters; absent if there are none.";
     COST: "weft_lead_application_cost_euros_total" "counter" ["application", "placement"]
-        "Rent and egress of an application, booked while this lead led.";
+        "Compute and egress cost of an application, accumulated while this lead was the leader.";
     ENERGY: "weft_lead_application_energy_joules_total" "counter" ["application", "placement"]
-        "Energy of the CPU that an application used, booked while this lead led.";
+        "CPU energy used by an application, accumulated while this lead was the leader.";
     CARBON: "weft_lead_application_carbon_grams_total" "counter" ["application", "placement"]
-        "CO2e of that energy.";
+        "Emissions (CO2e) from an application's CPU energy, accumulated while this lead was the leader.";
     SATURATED: "weft_lead_service_saturated" "gauge" ["service"]
-        "1 while a service is saturated; on the leader only, and absent while its load is unknown.";
+        "1 if a service is saturated (overloaded), otherwise 0; exported by the leader only, and absent if the load is unknown.";
     CERTIFICATE: "weft_lead_certificate_left_seconds" "gauge" []
-        "How long its certificate is still good.";
+        "Time until this lead's TLS certificate expires.";
 }

@@ -26,7 +26,7 @@ impl UsageMetrics {
         self.amounts(text, &families::CARBON, |it| it.carbon_mg as f64 / 1e3);
         let services = self.live.loads.services.iter();
         let series = services
-            .map(|(service, load)| ([service.to_string()], u8::from(load.saturation.is_some())));
+            .map(|(service, load)| ([service.to_string()], u32::from(load.saturation.is_some())));
         text.family(&families::SATURATED, series);
     }
 
