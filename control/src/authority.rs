@@ -1,4 +1,4 @@
-//! `weft init`, `weft cert`, `weft renew` and `weft authority`.
+//! `weft init`, `weft cert issue`, `weft cert renew` and `weft cert rotate-ca`.
 
 use std::path::{Path, PathBuf};
 
@@ -140,7 +140,7 @@ pub(crate) struct Renew {
     /// The folder that `weft init` made.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// Folders that `weft cert` made. Their tls.crt, tls.key and ca.crt are replaced; running processes reload them
+    /// Folders that `weft cert issue` made. Their tls.crt, tls.key and ca.crt are replaced; running processes reload them
     /// within seconds.
     #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
@@ -181,12 +181,12 @@ impl Authority {
             Self::Prepare(folder) => (
                 rotation::prepare,
                 folder,
-                "copy it to every folder of a lead, agent, node, relay and user, then: weft authority switch",
+                "copy it to every folder of a lead, agent, node, relay and user, then: weft cert rotate-ca switch",
             ),
             Self::Switch(folder) => (
                 rotation::switch,
                 folder,
-                "every certificate is to be issued anew (weft renew), then: weft authority retire",
+                "every certificate is to be issued anew (weft cert renew), then: weft cert rotate-ca retire",
             ),
             Self::Retire(folder) => (
                 rotation::retire,

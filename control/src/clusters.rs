@@ -141,7 +141,7 @@ impl Invite {
             .collect();
         ensure!(
             !signing.is_empty(),
-            "no lead that answers signs certificates: give one an issuer (weft cert --ca ca --role lead --name NAME --issuer \
+            "no lead that answers signs certificates: give one an issuer (weft cert issue --ca ca --role lead --name NAME --issuer \
              --out its credentials folder)"
         );
         let secret = random_secret()?;
@@ -339,7 +339,7 @@ fn warn_of_certificates(mesh: &str, holders: &[String]) {
     if !holders.is_empty() {
         eprintln!(
             "warning: these keep their certificates, with which nodes can use the relays, and join a later cluster of that name and receive its secrets; unless they will return, revoke them:\n  \
-             for holder in {}; do weft certificate revoke weft://{mesh}/$holder; done",
+             for holder in {}; do weft cert revoke weft://{mesh}/$holder; done",
             holders.join(" ")
         );
     }

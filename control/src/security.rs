@@ -228,7 +228,7 @@ impl RevokeCertificate {
                 format!("certificate {certificate} of {} is revoked", request.holder)
             }
             None => format!(
-                "what {} was issued until now is revoked: weft cert issues another",
+                "what {} was issued until now is revoked: weft cert issue issues another",
                 request.holder
             ),
         };

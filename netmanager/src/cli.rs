@@ -26,7 +26,7 @@ use crate::{
     wireguard::{Tunnels, WireGuard},
 };
 
-/// Makes this node's kernel match its table.
+/// Weft's node daemon: configures this node's eBPF data path, WireGuard tunnel and routes.
 #[derive(Debug, Parser)]
 #[command(name = "weft-netmanager", version)]
 pub struct Cli {
@@ -50,7 +50,7 @@ enum Command {
     Ready(Ready),
     /// Blocks mesh traffic from leaving by a default route until `run` starts; use it early in boot.
     Guard(Guard),
-    /// Removes what `run` left in the kernel; the node leaves the mesh.
+    /// Removes the devices, routes and eBPF objects that `run` created; the node leaves the mesh.
     Remove(Remove),
     /// Prepares the node for the previous release: run it after this version was stopped, then start the previous one.
     Downgrade(Downgrade),
@@ -64,7 +64,7 @@ struct Run {
     /// Address on which the agent listens for nodes (HOST:PORT).
     #[arg(long, requires = "credentials", required_unless_present = "table")]
     agent: Option<String>,
-    /// Folder of tls.crt, tls.key and ca.crt.
+    /// Directory with tls.crt, tls.key and ca.crt.
     #[arg(long)]
     credentials: Option<PathBuf>,
     /// Obtain and renew the certificate at the agent's enrolment address (HOST:PORT). For Kubernetes nodes.
@@ -76,7 +76,7 @@ struct Run {
     /// The mesh's ca.crt, used to verify the agent.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// Follow a table from a file instead of an agent.
+    /// Read the node's table (VIPs, backends, peers) from this file instead of from an agent.
     #[arg(long, conflicts_with = "agent")]
     table: Option<PathBuf>,
     /// State directory: last table, attachments, tunnel key.
@@ -85,10 +85,10 @@ struct Run {
     /// The CNI socket.
     #[arg(long, default_value = DEFAULT_SOCKET)]
     socket: PathBuf,
-    /// Folder for pins on a BPF file system; one is mounted there if there is none.
+    /// Directory for pinned eBPF objects; a BPF file system is mounted there if there is none.
     #[arg(long, default_value = "/sys/fs/bpf/weft")]
     bpffs: PathBuf,
-    /// UDP port of the tunnel; a renewal also uses the next port. 0 picks free ports.
+    /// UDP port of the tunnel; --renew-tunnel also uses the next port. 0 picks free ports.
     #[arg(long, default_value_t = 27_460)]
     tunnel_port: u16,
     /// Name of the tunnel device, unique on this file system.
@@ -104,7 +104,7 @@ struct Run {
     /// Address by which other nodes reach this one, best first; else those of the default route's link.
     #[arg(long)]
     underlay: Vec<IpAddr>,
-    /// A public address that leads to the tunnel, such as a forwarded port; a renewal also uses the next port. Needed
+    /// A public address that leads to the tunnel, such as a forwarded port; --renew-tunnel also uses the next port. Needed
     /// only if the node cannot learn it from a relay.
     #[arg(long, value_name = "IP[:PORT]", requires = "credentials")]
     advertise: Vec<Advertised>,
@@ -113,16 +113,16 @@ struct Run {
     relay: Vec<HostPort>,
     #[command(flatten)]
     install: CniFolders,
-    /// Take the plugin out of the configurations in this host folder at the start, because Multus calls it now.
+    /// At startup, remove the CNI plugin from the configurations in this host directory; for use with Multus.
     #[arg(long, value_name = "DIR", conflicts_with = "cni_conf")]
     cni_unchain: Option<PathBuf>,
     /// Serve Prometheus metrics on this address (IP:PORT).
     #[arg(long)]
     metrics: Option<SocketAddr>,
-    /// Name of the host's own endpoint.
+    /// Name of the host's own mesh interface.
     #[arg(long, default_value = "weft-node")]
     endpoint_device: String,
-    /// Hook to which the programs attach; detected by default.
+    /// Kernel hook to which the eBPF programs attach; detected by default.
     #[arg(long)]
     hook: Option<Hook>,
     /// TCP connections that a pod may have, and half as many UDP flows; 0 is no limit.
@@ -131,13 +131,13 @@ struct Run {
     /// Maximum number of endpoints: pods and the node's own.
     #[arg(long, default_value_t = 1_024, value_parser = size(16..=65_536))]
     endpoints: u32,
-    /// Maximum number of TCP flow entries, two per connection; UDP and echoes get half as many.
+    /// Maximum number of TCP flow entries, two per connection; UDP and ICMP echo get half as many.
     #[arg(long, default_value_t = 131_072, value_parser = size(1_024..=16_777_216))]
     flows: u32,
     /// Maximum number of backends, including those that died in the last two minutes.
     #[arg(long, default_value_t = 16_384, value_parser = size(64..=4_194_304))]
     backends: u32,
-    /// Maximum number of slots: a backend has one per policy (two during a change), a sticky VIP has 16,381.
+    /// Maximum number of load-balancing slots: a backend has one per policy (two during a change), a sticky VIP has 16,381.
     #[arg(long, default_value_t = 262_144, value_parser = size(1_024..=67_108_864))]
     slots: u32,
     /// Maximum number of VIP entries: one per address, and one per declared port of each address.
@@ -155,13 +155,13 @@ struct Run {
 /// The host's folders for CNI, where the NetManager runs in a container and installs the plugin itself.
 #[derive(Debug, Args)]
 struct CniFolders {
-    /// Copy the plugin into this folder of the host (/opt/cni/bin).
+    /// Copy the CNI plugin into this directory of the host (/opt/cni/bin).
     #[arg(long, value_name = "DIR")]
     cni_bin: Option<PathBuf>,
     /// Append the plugin to the first configuration in this host folder (/etc/cni/net.d), which must be a *.conflist.
     #[arg(long, value_name = "DIR", requires = "cni_bin")]
     cni_conf: Option<PathBuf>,
-    /// The plugin that is copied.
+    /// The CNI plugin binary to copy to --cni-bin.
     #[arg(long, value_name = "FILE", default_value = "/bin/weft-cni")]
     cni_plugin: PathBuf,
 }
@@ -220,16 +220,16 @@ impl Guard {
 
 #[derive(Debug, Args)]
 struct Remove {
-    /// State directory, as given to `run`; it stays, with the numbers that were given out.
+    /// State directory, as given to `run`; it is kept, with its address allocations.
     #[arg(long, default_value = "/var/lib/weft/node")]
     state: PathBuf,
     /// Name of the tunnel device, as given to `run`.
     #[arg(long, default_value = "weft-tunnel")]
     tunnel_device: String,
-    /// Folder for pins, as given to `run`.
+    /// Directory for pinned eBPF objects, as given to `run`.
     #[arg(long, default_value = "/sys/fs/bpf/weft")]
     bpffs: PathBuf,
-    /// Name of the host's own endpoint, as given to `run`.
+    /// Name of the host's own mesh interface, as given to `run`.
     #[arg(long, default_value = "weft-node")]
     endpoint_device: String,
     /// Socket of `weft-netmanager tunnels`, as given to `run`.
@@ -244,7 +244,7 @@ struct Downgrade {
     /// State directory, as given to `run`.
     #[arg(long, default_value = "/var/lib/weft/node")]
     state: PathBuf,
-    /// Folder for pins, as given to `run`.
+    /// Directory for pinned eBPF objects, as given to `run`.
     #[arg(long, default_value = "/sys/fs/bpf/weft")]
     bpffs: PathBuf,
 }

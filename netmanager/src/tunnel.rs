@@ -91,7 +91,7 @@ pub const fn mtu_over(underlay_mtu: u32) -> u16 {
 /// The options of `weft-netmanager tunnel`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Name of the device; unique on this file system, because its socket is.
+    /// Name of the tunnel device; unique on this file system, since it also names the control socket.
     #[arg(long)]
     pub name: String,
     /// Folder with the private key and the pid file.

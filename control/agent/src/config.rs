@@ -137,7 +137,7 @@ pub struct KubernetesConfig {
     /// cluster's plugin chain.
     #[serde(default)]
     pub network: Option<String>,
-    /// Automatic node certificates. Without it, the operator issues them (`weft cert`).
+    /// Automatic node certificates. Without it, the operator issues them (`weft cert issue`).
     #[serde(default)]
     pub enrolment: Option<EnrolmentConfig>,
     /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.

@@ -109,7 +109,7 @@ pub enum AgentError {
     /// The certificate is not for this cluster's agent.
     #[error(
         "the certificate says {found}, but the configuration is for the agent of cluster {cluster:?}: correct `cluster` in the \
-         configuration, or issue a certificate with weft cert --role agent --name {cluster}"
+         configuration, or issue a certificate with weft cert issue --role agent --name {cluster}"
     )]
     Role { found: Identity, cluster: String },
     #[error("failed to use the state directory")]

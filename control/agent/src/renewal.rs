@@ -2,7 +2,7 @@
 //!
 //! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when a third of its lifetime
 //! remains, or as soon as the signing authority changes. The operator renews certificates that the authority signed
-//! directly (`weft renew`). No lead can replace the agent's trusted authorities.
+//! directly (`weft cert renew`). No lead can replace the agent's trusted authorities.
 
 use std::{
     sync::Arc,

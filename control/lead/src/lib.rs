@@ -100,7 +100,7 @@ pub enum LeadError {
         source: IdentityError,
     },
     #[error(
-        "the certificate is {found}, not lead {name:?}: issue one with weft cert --role lead --name {name}"
+        "the certificate is {found}, not lead {name:?}: issue one with weft cert issue --role lead --name {name}"
     )]
     OtherRole { found: String, name: String },
     #[error(transparent)]

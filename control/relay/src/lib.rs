@@ -63,7 +63,7 @@ pub enum RelayError {
         #[source]
         source: IdentityError,
     },
-    #[error("the certificate is {0}, not a relay's: issue one with weft cert --role relay")]
+    #[error("the certificate is {0}, not a relay's: issue one with weft cert issue --role relay")]
     OtherRole(String),
     #[error("--advertise names {count} addresses: give 1 to {limit}")]
     Addresses { count: usize, limit: usize },

@@ -95,10 +95,10 @@ impl Failure {
             }
             FailureKind::Name => "correct the host name, or this machine's DNS",
             FailureKind::LeadCertificateTime => {
-                "check this machine's clock; renew the lead's certificate with weft renew"
+                "check this machine's clock; renew the lead's certificate with weft cert renew"
             }
             FailureKind::OwnCertificateTime => {
-                "check the lead's clock; renew your certificate with weft renew"
+                "check the lead's clock; renew your certificate with weft cert renew"
             }
             FailureKind::Tls => {
                 "check that this is a lead's port, that your ca.crt is its mesh's, and that your certificate is not revoked"

@@ -253,7 +253,7 @@ fn check_signer(pem: &[u8], shown: &CertificateInfo, authority: &Contents) -> an
         Ok(())
     };
     verify().with_context(|| {
-        format!("was not signed by a CA in Secret {AUTHORITY}: replace it (weft cert)")
+        format!("was not signed by a CA in Secret {AUTHORITY}: replace it (weft cert issue)")
     })
 }
 
@@ -265,7 +265,7 @@ fn check_revocation(
     match revoked {
         Ok(revoked) => ensure!(
             !revoked.holds(shown),
-            "is revoked: replace it (weft cert), or remove it"
+            "is revoked: replace it (weft cert issue), or remove it"
         ),
         Err(error) => ensure!(
             matches!(shown.identity.role, Role::Lead { .. }),

@@ -26,7 +26,7 @@ fn remove_and_revoke(verb: &str) {
         }
     });
     let command = warning.lines().last().unwrap_or_default();
-    assert!(command.contains("weft certificate revoke"), "{warning}");
+    assert!(command.contains("weft cert revoke"), "{warning}");
 
     let programs = Path::new(env!("CARGO_BIN_EXE_weft")).parent().unwrap();
     eventually(|| {

@@ -95,7 +95,7 @@ impl Refusal {
     pub fn role(identity: &Identity, expected: &str) -> Self {
         let error = format!("{identity} may not do this: it takes the role {expected}");
         Self::new(StatusCode::FORBIDDEN, error)
-            .hint("weft cert --role ROLE issues a certificate for another role")
+            .hint("weft cert issue --role ROLE issues a certificate for another role")
     }
 
     pub fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
@@ -103,7 +103,7 @@ impl Refusal {
         let place = place.unwrap_or_default();
         let error = format!("{caller} may not do this{place}: it takes access {takes}");
         Self::new(StatusCode::FORBIDDEN, error)
-            .hint("ask an admin for a certificate (weft cert --role user --access ...) or a token (weft token create)")
+            .hint("ask an admin for a certificate (weft cert issue --role user --access ...) or a token (weft token create)")
     }
 
     pub fn nobody() -> Self {

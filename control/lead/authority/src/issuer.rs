@@ -1,7 +1,7 @@
 //! A lead's intermediate CA, which signs the certificates of agents and nodes.
 //!
 //! ```text
-//!  ca.key --weft cert --issuer--> LEAD/issuer.crt issuer.key (0600)     it may sign, and nothing below it may
+//!  ca.key --weft cert issue --issuer--> LEAD/issuer.crt issuer.key (0600)     it may sign, and nothing below it may
 //!            a request (CSR) --sign--> tls.crt: the agent's certificate, then issuer.crt
 //! ```
 //!
@@ -104,13 +104,13 @@ fn params(identity: &Identity) -> Result<CertificateParams, rcgen::Error> {
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     #[error(
-        "lead {0} signs no certificates: give it an issuer (weft cert --ca ca --role lead --name {0} --issuer --out \
+        "lead {0} signs no certificates: give it an issuer (weft cert issue --ca ca --role lead --name {0} --issuer --out \
          its credentials folder)"
     )]
     None(String),
     #[error("the request for a certificate does not serve: {0}")]
     Request(String),
-    #[error("the issuer of lead {name} does not serve: {why}; weft renew makes another")]
+    #[error("the issuer of lead {name} does not serve: {why}; weft cert renew makes another")]
     Issuer { name: String, why: String },
 }
 
@@ -420,7 +420,7 @@ mod tests {
         fs::remove_file(mesh.path("a").join(CERTIFICATE)).unwrap();
         let error = sign(&issuer).unwrap_err().to_string();
         assert!(
-            error.contains("weft cert --ca ca --role lead --name a --issuer"),
+            error.contains("weft cert issue --ca ca --role lead --name a --issuer"),
             "{error}"
         );
         assert_eq!(issuer.ends_ms(), None);

@@ -1,4 +1,4 @@
-//! The mesh's file-based certificate authority, behind `weft init` and `weft cert`.
+//! The mesh's file-based certificate authority, behind `weft init` and `weft cert issue`.
 //!
 //! ```text
 //!  DIR/ca.crt  DIR/ca.key (0600)  DIR/mesh.json          by init

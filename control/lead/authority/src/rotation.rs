@@ -37,7 +37,7 @@ pub fn prepare(ca: &Path) -> Result<(), AuthorityError> {
         return Err(order(
             ca,
             "has two authorities already",
-            "weft authority retire",
+            "weft cert rotate-ca retire",
         ));
     }
     let mesh = MeshFile::load(&ca.join("mesh.json"))?;
@@ -67,7 +67,11 @@ pub fn prepare(ca: &Path) -> Result<(), AuthorityError> {
 pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
     let (key_path, path) = (ca.join("next.key"), ca.join("next.crt"));
     if !path.exists() {
-        return Err(order(ca, "has no next authority", "weft authority prepare"));
+        return Err(order(
+            ca,
+            "has no next authority",
+            "weft cert rotate-ca prepare",
+        ));
     }
     let next = read(&path)?;
     let mut known = certificates(ca)?;
@@ -76,7 +80,7 @@ pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
         order(
             ca,
             "does not count the next authority yet",
-            "weft authority prepare",
+            "weft cert rotate-ca prepare",
         )
     })?;
     known.swap(0, place);
@@ -105,7 +109,7 @@ pub fn retire(ca: &Path) -> Result<(), AuthorityError> {
         return Err(order(
             ca,
             "has an authority that does not sign yet",
-            "weft authority switch",
+            "weft cert rotate-ca switch",
         ));
     }
     signer(ca)?;
@@ -114,7 +118,7 @@ pub fn retire(ca: &Path) -> Result<(), AuthorityError> {
         _ => Err(order(
             ca,
             "has one authority only",
-            "weft authority prepare",
+            "weft cert rotate-ca prepare",
         )),
     }
 }
@@ -177,7 +181,7 @@ pub(super) fn signer(ca: &Path) -> Result<String, AuthorityError> {
         order(
             ca,
             "holds a ca.key that is not of the first certificate in ca.crt: a switch was interrupted",
-            "weft authority switch",
+            "weft cert rotate-ca switch",
         )
     })?;
     Ok(signer)
@@ -277,15 +281,15 @@ mod tests {
             let error = result.unwrap_err().to_string();
             assert!(error.ends_with(first), "{error}");
         };
-        refused(switch(ca), "weft authority prepare");
-        refused(retire(ca), "weft authority prepare");
+        refused(switch(ca), "weft cert rotate-ca prepare");
+        refused(retire(ca), "weft cert rotate-ca prepare");
         prepare(ca).unwrap();
         prepare(ca).unwrap();
         assert_eq!(certificates(ca).unwrap().len(), 2);
-        refused(retire(ca), "weft authority switch");
+        refused(retire(ca), "weft cert rotate-ca switch");
         switch(ca).unwrap();
-        refused(prepare(ca), "weft authority retire");
-        refused(switch(ca), "weft authority prepare");
+        refused(prepare(ca), "weft cert rotate-ca retire");
+        refused(switch(ca), "weft cert rotate-ca prepare");
         retire(ca).unwrap();
     }
 
@@ -309,7 +313,7 @@ mod tests {
         replace(&ca.join("ca.crt"), &format!("{new}{old}"), 0o644).unwrap();
         let error = issue(ca, ann(), &dir.path().join("ann")).unwrap_err();
         assert!(
-            error.to_string().contains("weft authority switch"),
+            error.to_string().contains("weft cert rotate-ca switch"),
             "{error}"
         );
         assert!(!dir.path().join("ann").exists());

@@ -436,7 +436,7 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     let (_, request) = new_key();
     let (code, why) = join(&mesh, "a", ("dune", '1'), &request).await.unwrap_err();
     assert_eq!(code, Code::Unimplemented, "{why}");
-    assert!(why.contains("weft renew"), "{why}");
+    assert!(why.contains("weft cert renew"), "{why}");
     rotation::renew(&mesh.path().join("ca"), &stolen).unwrap();
     join(&mesh, "a", ("dune", '1'), &request).await.unwrap();
     mesh.end().await;

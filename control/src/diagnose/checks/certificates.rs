@@ -21,17 +21,17 @@ struct Renewal {
 /// The daemons log their own warnings from 30 days on.
 const MANUAL: Renewal = Renewal {
     days: 30,
-    remedy: "renew it: weft renew --ca DIR FOLDER",
+    remedy: "renew it: weft cert renew --ca DIR FOLDER",
 };
 /// An agent renews a lead-signed certificate when ten days remain.
 const AGENT: Renewal = Renewal {
     days: 7,
-    remedy: "let a lead sign renewals (weft cert --role lead --issuer), use weft renew, or join the cluster again",
+    remedy: "let a lead sign renewals (weft cert issue --role lead --issuer), use weft cert renew, or join the cluster again",
 };
 /// A rotation touches every machine, which takes time.
 const AUTHORITY: Renewal = Renewal {
     days: 90,
-    remedy: "rotate the CA, beginning with weft authority prepare",
+    remedy: "rotate the CA, beginning with weft cert rotate-ca prepare",
 };
 
 impl Renewal {
@@ -66,7 +66,7 @@ pub(super) fn check(snapshot: &Snapshot, inventory: Option<&Inventory<'_>>, foun
 fn local(local: &LocalCredentials, now_ms: u64, found: &mut Findings) {
     if let Some(error) = &local.error {
         let remedy =
-            "name a folder that weft cert made with --credentials, or use --token and --ca";
+            "name a folder that weft cert issue made with --credentials, or use --token and --ca";
         found.fault(error, remedy);
     }
     if let Some(own) = &local.certificate {

@@ -247,7 +247,7 @@ impl ReloadingCredentials {
                     SOON_BY_LEAD,
                     "a lead with an issuer renews it (weft lead list)",
                 ),
-                false => (SOON, "weft renew"),
+                false => (SOON, "weft cert renew"),
             };
             if expires < soon && complained.is_none_or(|at| at.elapsed() >= DAY) {
                 complained = Some(Instant::now());

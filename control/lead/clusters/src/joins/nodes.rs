@@ -48,7 +48,7 @@ impl MembershipService {
         let (lead, shown) = (&self.0.lead, &caller.shown);
         if !shown.is_renewable() {
             return Err(Status::permission_denied(
-                "this certificate is not from a join: weft renew replaces it, or on Kubernetes the agent",
+                "this certificate is not from a join: weft cert renew replaces it, or on Kubernetes the agent",
             ));
         }
         check_level(lead, Feature::Hosts)?;

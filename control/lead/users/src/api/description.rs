@@ -47,7 +47,7 @@ fn describe() -> Value {
     api["components"]["securitySchemes"] = json!({
         "certificate": {
             "type": "mutualTLS",
-            "description": "A certificate of role user (weft cert), at the address of weft lead --listen."
+            "description": "A certificate of role user (weft cert issue), at the address of weft lead --listen."
         },
         "token": {
             "type": "http",
