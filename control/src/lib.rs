@@ -222,7 +222,11 @@ const INCOMPLETE: u8 = 3;
 #[must_use]
 pub fn report(error: &anyhow::Error) -> ExitCode {
     eprintln!("error: {error:#}");
-    if error.is::<rollout::WaitFailed>() || error.is::<plan::Unmet>() {
+    let has_failed_claims = matches!(
+        error.downcast_ref(),
+        Some(weft_lab::LabError::ClaimsFailed { .. })
+    );
+    if has_failed_claims || error.is::<rollout::WaitFailed>() || error.is::<plan::Unmet>() {
         return ExitCode::from(INCOMPLETE);
     }
     match error.downcast_ref::<LeadError>() {

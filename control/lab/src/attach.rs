@@ -23,8 +23,8 @@ const INTERFACE: &str = "net1";
 /// The plugin's error code for a node that is not ready yet (CNI spec 1.1, section 5 "Error").
 const TRY_AGAIN: u64 = 11;
 /// Total retry time, and the pause between attempts.
-const PATIENCE: Duration = Duration::from_secs(10);
-const REST: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Makes the pod `name` on `node`; prints the plugin's result.
 pub(crate) fn attach(lab: &Lab, node: &str, name: &str) -> Result<(), LabError> {
@@ -59,10 +59,10 @@ pub(crate) fn attach(lab: &Lab, node: &str, name: &str) -> Result<(), LabError> 
                 let mut command = Command::new(manifest.binaries.join("weft-cni"));
                 command.env_clear().envs(environment.iter().cloned());
                 let said = run(command, network.to_string().as_bytes())?;
-                if said["code"] != TRY_AGAIN || start.elapsed() > PATIENCE {
+                if said["code"] != TRY_AGAIN || start.elapsed() > RETRY_TIMEOUT {
                     return Ok(said);
                 }
-                thread::sleep(REST);
+                thread::sleep(RETRY_DELAY);
             }
         })
     });
@@ -106,7 +106,7 @@ fn run(mut command: Command, stdin: &[u8]) -> Result<Value, LabError> {
     serde_json::from_slice(&output.stdout).map_err(|_| LabError::Failed {
         what: "weft-cni ADD".to_owned(),
         stderr: format!(
-            "it ended with {} and said nothing that is JSON",
+            "the plugin ended with {} and printed no valid JSON",
             output.status
         ),
     })

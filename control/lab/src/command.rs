@@ -1,15 +1,9 @@
 //! The `weft lab` subcommands.
 
-use std::{
-    env, fs, io,
-    path::PathBuf,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{fs, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use nix::mount::{MsFlags, mount};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     attach,
@@ -17,30 +11,32 @@ use crate::{
     enter,
     error::LabError,
     faults::{self, Traffic},
-    folder::{Lab, Manifest, ids},
-    hello, machines, mesh,
-    process::{self, LabProcess},
+    folder::{Lab, ids},
+    hello,
+    mock::Mock,
+    process,
+    scenario::Run,
     spec::Spec,
     status::{self, Format},
-    tool::Tool,
-    topology, wan,
+    topology, up, wan,
 };
 
 /// A whole mesh on this machine, in network namespaces.
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
-    /// Makes a lab of three clusters or from a topology file, starts the product in it and waits until all of it is ready.
+    /// Creates a lab of three clusters or from a topology file, starts Weft in it and waits until all nodes are ready.
     Up(Up),
+    /// Runs a scenario file in a new lab and writes a report with plots; exits with 3 if a claim fails.
+    Run(Run),
     /// Lists the labs.
-    List,
-    /// The networks and cuts of a lab, and its processes with their memory.
+    List(Output),
+    /// Shows a lab's sites, network cuts and processes with their memory use.
     Status {
         /// Selects the lab.
         #[command(flatten)]
         lab: LabSelector,
-        /// One JSON object.
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        output: Output,
     },
     /// Runs a command on a machine or in a pod of a lab.
     Exec {
@@ -100,7 +96,7 @@ pub enum LabCommand {
         #[arg(long)]
         udp: bool,
     },
-    /// Removes all cuts, those of a site, or that between two sites.
+    /// Restores the traffic that `cut` drops: everywhere, for one site, or between two sites.
     Heal {
         /// Selects the lab.
         #[command(flatten)]
@@ -110,7 +106,7 @@ pub enum LabCommand {
         /// The other site.
         other: Option<String>,
     },
-    /// Makes a site's NAT or firewall forget its connections.
+    /// Flushes the connection tracking table of a site's NAT or firewall.
     Flush {
         /// Selects the lab.
         #[command(flatten)]
@@ -128,10 +124,10 @@ pub enum LabCommand {
     },
     /// Removes a lab completely, and every lab whose owner process has died.
     Down {
-        /// The lab; defaults to the dead labs, or else the only one.
+        /// The lab's ID; by default the labs whose owner has exited, or else the only lab.
         #[arg(long)]
         lab: Option<String>,
-        /// Every lab.
+        /// Remove all labs.
         #[arg(long, conflicts_with = "lab")]
         all: bool,
     },
@@ -141,6 +137,8 @@ pub enum LabCommand {
         #[arg(long, default_value_t = 8080)]
         port: u16,
     },
+    /// Serves a synthetic microservice for scenarios, with a service time and calls to other services.
+    Mock(Mock),
     /// The WAN's forwarder, started by `up`.
     #[command(hide = true)]
     Wan {
@@ -153,15 +151,32 @@ pub enum LabCommand {
 /// Selects the lab.
 #[derive(Clone, Debug, Args)]
 pub struct LabSelector {
-    /// The lab's ID; may be left out when one is up.
+    /// The lab's ID; optional if only one lab is running.
     #[arg(long, env = process::MARK)]
     lab: Option<String>,
+}
+
+/// Selects the output format.
+#[derive(Clone, Debug, Args)]
+pub struct Output {
+    /// The output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Format,
+    /// The earlier spelling of `-o json`.
+    #[arg(long, hide = true)]
+    json: bool,
+}
+
+impl Output {
+    fn format(&self) -> Format {
+        if self.json { Format::Json } else { self.output }
+    }
 }
 
 fn lease(text: &str) -> Result<u64, String> {
     match control_core::goal::time::seconds(text).map_err(|error| error.to_string())? {
         seconds @ 1..=600 => Ok(seconds),
-        _ => Err("use 1 to 600 seconds".to_owned()),
+        _ => Err("use 1s to 10m".to_owned()),
     }
 }
 
@@ -174,21 +189,20 @@ pub struct Up {
     /// The one-way delay between two sites, for instance `cloud-edge=15ms`.
     #[arg(long = "delay")]
     delays: Vec<String>,
-    /// Time that a cluster may be silent before its instances are placed elsewhere, seconds.
-    #[arg(long, default_value_t = 3, value_parser = lease)]
+    /// Time that a cluster may be silent before its instances are placed elsewhere, as in 30s.
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = lease)]
     lease: u64,
-    /// The owner process; the lab counts as dead once it exits.
+    /// The PID of an owner process; once it exits, any `weft lab down` removes the lab.
     #[arg(long)]
     owner: Option<i32>,
-    /// The folder of the product's binaries; that of `weft` itself when it is left out.
+    /// The folder of Weft's binaries; by default that of this program.
     #[arg(long)]
     binaries: Option<PathBuf>,
-    /// The timeout for the lab to become ready, seconds.
-    #[arg(long, default_value_t = 60, value_parser = control_core::goal::time::seconds)]
-    within: u64,
-    /// One JSON object.
-    #[arg(long)]
-    json: bool,
+    /// The timeout for the lab to become ready, as in 90s or 5m.
+    #[arg(long, alias = "within", value_name = "TIME", default_value = "1m", value_parser = control_core::goal::time::seconds)]
+    timeout: u64,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl LabCommand {
@@ -197,22 +211,27 @@ impl LabCommand {
     /// # Errors
     /// If the caller is not root, a lab, machine or program is missing, or the system refuses.
     pub fn run(self) -> Result<(), LabError> {
-        if !nix::unistd::geteuid().is_root() && !matches!(self, Self::Hello { .. }) {
+        let needs_root = !matches!(
+            self,
+            Self::Hello { .. } | Self::Mock(_) | Self::Run(Run { dry_run: true, .. })
+        );
+        if needs_root && !nix::unistd::geteuid().is_root() {
             return Err(LabError::NotRoot);
         }
         match self {
             Self::Up(up) => up.run(),
-            Self::List => list(),
-            Self::Status { lab, json: true } => status::show(&lab.find()?, Format::Json),
-            Self::Status { lab, json: false } => status::show(&lab.find()?, Format::Table),
+            Self::Run(run) => run.run(),
+            Self::List(output) => list(output.format()),
+            Self::Status { lab, output } => status::show(&lab.find()?, output.format()),
             Self::Exec { lab, name, command } => enter::exec(&lab.find()?, &name, &command),
             Self::Attach { lab, node, name } => attach::attach(&lab.find()?, &node, &name),
             Self::Kill {
                 lab,
                 machines,
                 only,
-            } => down::kill_on(&lab.find()?, &machines, only.as_deref()),
-            Self::Start { lab, machines } => start(&lab.find()?, &machines),
+            } => down::kill_on(&lab.find()?, &machines, only.as_deref())
+                .map(|count| println!("killed {count} processes")),
+            Self::Start { lab, machines } => up::restart(&lab.find()?, &machines),
             Self::Cut {
                 lab,
                 site,
@@ -227,14 +246,20 @@ impl LabCommand {
                 let sites: Vec<_> = site.into_iter().chain(other).collect();
                 status::show_cuts(&faults::heal(&lab.find()?, &sites)?)
             }
-            Self::Flush { lab, site } => faults::flush(&lab.find()?, &site)
-                .map(|()| println!("the router of {site} has forgotten its connections")),
-            Self::Renumber { lab, site } => faults::renumber(&lab.find()?, &site)
-                .map(|new| println!("{site} is now at {}", status::public_addresses(&new))),
+            Self::Flush { lab, site } => faults::flush(&lab.find()?, &site).map(|()| {
+                println!("flushed the connection tracking table of the router of {site}")
+            }),
+            Self::Renumber { lab, site } => faults::renumber(&lab.find()?, &site).map(|new| {
+                println!(
+                    "the public addresses of {site} are now {}",
+                    status::public_addresses(&new)
+                )
+            }),
             Self::Down { lab: Some(id), .. } => down::down(TeardownScope::One(&id)),
             Self::Down { all: true, .. } => down::down(TeardownScope::All),
             Self::Down { .. } => down::down(TeardownScope::Only),
             Self::Hello { port } => hello::serve(port),
+            Self::Mock(mock) => mock.serve(),
             Self::Wan { lab } => wan::run(&lab.find()?.id),
         }
     }
@@ -257,148 +282,39 @@ impl Up {
         }
         let binaries = match &self.binaries {
             Some(dir) => fs::canonicalize(dir).map_err(LabError::file(dir))?,
-            None => own_folder()?,
+            None => up::own_folder()?,
         };
-        mesh::check_binaries(&binaries)?;
-        if self.file.is_some() {
-            Tool::NFT.check()?;
-        }
-        let own = i32::try_from(std::process::id()).ok();
-        let mut manifest = Manifest {
+        let lab = up::create(up::Options {
             spec,
-            owner: self.owner.or(own).and_then(process::of),
             binaries,
-            programs: Vec::new(),
-            cuts: Vec::new(),
-        };
-        let lab = Lab::create(&manifest)?;
-        let made = self.make(&lab, &mut manifest);
-        if made.is_err() {
-            // Report the original error.
-            if let Err(error) = down::one(&lab) {
-                tracing::warn!(lab = lab.id, %error, "failed to clean up");
-            }
-        }
-        made
-    }
-
-    fn make(&self, lab: &Lab, manifest: &mut Manifest) -> Result<(), LabError> {
-        machines::make(lab, &manifest.spec)?;
-        let bpffs = lab.folder("bpf")?;
-        mount(
-            Some("bpf"),
-            &bpffs,
-            Some("bpf"),
-            MsFlags::empty(),
-            Some("mode=0700"),
-        )
-        .map_err(LabError::system(format!(
-            "mount a bpffs on {}",
-            bpffs.display()
-        )))?;
-        manifest.programs = mesh::prepare(lab, manifest, self.lease)?;
-        lab.write(manifest)?;
-        for program in &manifest.programs {
-            mesh::start(lab, manifest, program)?;
-        }
-        wait_ready(lab, manifest, Duration::from_secs(self.within))?;
+            owner: self.owner,
+            lease_s: self.lease,
+            timeout: Duration::from_secs(self.timeout),
+        })?;
         if self.owner.is_none() {
-            lab.update(|manifest| {
-                manifest.owner = None;
-                Ok(())
-            })?;
+            up::detach(&lab)?;
         }
-        if self.json {
-            println!("{}", json!({ "lab": lab.id, "dir": lab.dir }));
-        } else {
-            println!("{}", hello::first_steps(lab, &manifest.spec)?);
-        }
-        Ok(())
+        status::print(&[match self.output.format() {
+            Format::Json => json!({ "lab": lab.id, "dir": lab.dir }).to_string(),
+            Format::Table => hello::first_steps(&lab, &lab.manifest()?.spec)?,
+        }])
     }
 }
 
-/// The folder that this program is in.
-fn own_folder() -> Result<PathBuf, LabError> {
-    let own = env::current_exe().map_err(LabError::file("/proc/self/exe"))?;
-    own.parent()
-        .map(ToOwned::to_owned)
-        .ok_or_else(|| LabError::file(own.clone())(io::Error::other("the program is in no folder")))
-}
-
-/// Waits until every cluster and node is ready, as the leads see it.
-fn wait_ready(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), LabError> {
-    let start = Instant::now();
-    loop {
-        let missing = match missing(lab, manifest) {
-            Ok(None) => return Ok(()),
-            Ok(Some(missing)) => missing,
-            Err(error) => error.to_string(),
-        };
-        if start.elapsed() > within {
-            return Err(LabError::NotReady {
-                id: lab.id.clone(),
-                seconds: within.as_secs(),
-                missing,
-                logs: status::last_words(lab, manifest),
-            });
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
-}
-
-/// Describes the parts that are not ready yet.
-fn missing(lab: &Lab, manifest: &Manifest) -> Result<Option<String>, LabError> {
-    let answer = mesh::ask(lab, manifest, &["get", "nodes", "-o", "json"])?;
-    let answer: Value = serde_json::from_str(&answer).map_err(|source| LabError::Manifest {
-        path: "weft get nodes -o json".into(),
-        source,
-    })?;
-    let nodes = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
-    let wanted: usize = manifest
-        .spec
-        .sites
-        .iter()
-        .map(|site| usize::from(site.nodes))
-        .sum();
-    let ready = nodes.iter().filter(|node| node["ready"] == true).count();
-    Ok((ready < wanted).then(|| format!("{ready} of {wanted} nodes are ready")))
-}
-
-fn list() -> Result<(), LabError> {
+fn list(format: Format) -> Result<(), LabError> {
+    let mut items = Vec::new();
     for lab in Lab::all()? {
         let state = if lab.is_dead() { "dead" } else { "up" };
         let processes = process::of_lab(&lab).len();
-        println!("{}  {state}  {processes} processes", lab.id);
-    }
-    Ok(())
-}
-
-fn start(lab: &Lab, machines: &[String]) -> Result<(), LabError> {
-    let manifest = lab.manifest()?;
-    let running = process::of_lab(lab);
-    for machine in machines {
-        let mut known = manifest
-            .programs
-            .iter()
-            .filter(|program| program.machine == *machine)
-            .peekable();
-        if known.peek().is_none() {
-            let programs = manifest.programs.iter();
-            let mut names: Vec<_> = programs.map(|it| it.machine.as_str()).collect();
-            names.dedup();
-            return Err(LabError::NoMachine {
-                id: lab.id.clone(),
-                name: machine.clone(),
-                known: names.join(", "),
-            });
-        }
-        for program in known {
-            let runs =
-                |found: &LabProcess| found.machine == *machine && found.runs(&program.command);
-            if !running.iter().any(runs) {
-                mesh::start(lab, &manifest, program)?;
+        match format {
+            Format::Table => println!("{}  {state}  {processes} processes", lab.id),
+            Format::Json => {
+                items.push(json!({ "lab": lab.id, "state": state, "processes": processes }))
             }
         }
+    }
+    if format == Format::Json {
+        println!("{}", json!({ "items": items }));
     }
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(crate) fn down(chosen: TeardownScope<'_>) -> Result<(), LabError> {
     let mut errors = Vec::new();
     for lab in dead.iter().chain(&live) {
         match one(lab) {
-            Ok(()) => println!("lab {} is gone", lab.id),
+            Ok(()) => println!("removed lab {}", lab.id),
             Err(error) => errors.push(error),
         }
     }
@@ -88,7 +88,7 @@ pub(crate) fn one(lab: &Lab) -> Result<(), LabError> {
     several(errors)
 }
 
-fn several(mut errors: Vec<LabError>) -> Result<(), LabError> {
+pub(crate) fn several(mut errors: Vec<LabError>) -> Result<(), LabError> {
     match errors.len() {
         0 => Ok(()),
         1 => Err(errors.remove(0)),
@@ -107,8 +107,8 @@ fn kill_all(lab: &Lab) -> Result<(), LabError> {
         if start.elapsed() > KILL_TIMEOUT {
             let left: Vec<_> = found.iter().map(|found| found.id.pid.to_string()).collect();
             return Err(LabError::Failed {
-                what: format!("kill the processes of lab {}", lab.id),
-                stderr: format!("still there: {}", left.join(", ")),
+                what: format!("failed to kill the processes of lab {}", lab.id),
+                stderr: format!("PIDs still running: {}", left.join(", ")),
             });
         }
         for found in &found {
@@ -118,9 +118,13 @@ fn kill_all(lab: &Lab) -> Result<(), LabError> {
     }
 }
 
-/// Kills the processes on these machines, and those in the pods that the machines are nodes of. Returns when they have
-/// ended, so that their successors find their ports and locks free.
-pub(crate) fn kill_on(lab: &Lab, machines: &[String], only: Option<&str>) -> Result<(), LabError> {
+/// Kills the processes on these machines, and those in the pods that the machines are nodes of. Returns their number
+/// once they have ended, so that their successors find their ports and locks free.
+pub(crate) fn kill_on(
+    lab: &Lab,
+    machines: &[String],
+    only: Option<&str>,
+) -> Result<usize, LabError> {
     let chosen = |found: &LabProcess| {
         found.is_on(machines) && only.is_none_or(|word| found.command.iter().any(|own| own == word))
     };
@@ -130,14 +134,13 @@ pub(crate) fn kill_on(lab: &Lab, machines: &[String], only: Option<&str>) -> Res
     while let Some(left) = killed.iter().find(|found| process::lives(found.id)) {
         if start.elapsed() > KILL_TIMEOUT {
             return Err(LabError::Failed {
-                what: format!("kill the processes on {}", machines.join(", ")),
-                stderr: format!("still there: {}", left.id.pid),
+                what: format!("failed to kill the processes on {}", machines.join(", ")),
+                stderr: format!("PIDs still running: {}", left.id.pid),
             });
         }
         thread::sleep(Duration::from_millis(10));
     }
-    println!("killed {} processes", killed.len());
-    Ok(())
+    Ok(killed.len())
 }
 
 fn end(found: &LabProcess) -> Result<(), LabError> {

@@ -26,7 +26,9 @@ pub(crate) fn exec(lab: &Lab, name: &str, command: &[String]) -> Result<(), LabE
         .map(|found| process::environment(found.id.pid))
         .find(|all| all.iter().any(|(name, _)| name == "WEFT_NODE"));
     let file = File::open(path).map_err(LabError::file(path))?;
-    setns(file, CloneFlags::CLONE_NEWNET).map_err(LabError::system(format!("enter {name}")))?;
+    setns(file, CloneFlags::CLONE_NEWNET).map_err(LabError::system(format!(
+        "enter the network namespace of {name}"
+    )))?;
     let (program, arguments) = match command.split_first() {
         Some((program, arguments)) => (program.as_str(), arguments),
         None => ("/bin/sh", &[][..]),

@@ -1,6 +1,6 @@
 //! The errors of lab commands.
 
-use std::{io, path::PathBuf};
+use std::{fmt, io, path::PathBuf};
 
 use control_core::goal::GoalErrors;
 
@@ -27,7 +27,7 @@ pub enum LabError {
         package: &'static str,
     },
     #[error("{path}: {errors}")]
-    Topology { path: PathBuf, errors: GoalErrors },
+    InvalidFile { path: PathBuf, errors: GoalErrors },
     #[error("there is no site {name:?}: there are {sites}")]
     NoSite { name: String, sites: String },
     #[error("{name} is named twice: name two different sites, or only one for all of its paths")]
@@ -36,7 +36,9 @@ pub enum LabError {
         "{name} is public, so it has no NAT or firewall to flush: give it another network in a topology file"
     )]
     NothingToFlush { name: String },
-    #[error("the nodes of the default lab have fixed addresses: make a lab by weft lab up -f FILE")]
+    #[error(
+        "the nodes of the default lab have fixed addresses: create a lab with weft lab up -f FILE"
+    )]
     FixedAddresses,
     /// A program ended with an error.
     #[error("{what}: {stderr}")]
@@ -61,20 +63,24 @@ pub enum LabError {
         source: nix::Error,
     },
     /// The manifest cannot be read.
-    #[error("{path} is no lab's manifest")]
+    #[error("{path} is not a valid lab manifest")]
     Manifest {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
     /// A product's binary is missing.
-    #[error("{name} is not beside weft in {dir}: build it, or say where by --binaries")]
+    #[error(
+        "the program {name} is missing from {dir}: install it there, or pass --binaries to weft lab up"
+    )]
     NoBinary { name: String, dir: PathBuf },
     /// No lab of that ID.
-    #[error("there is no lab {id:?}: weft lab list shows those there are")]
+    #[error("there is no lab {id:?}: weft lab list shows all labs")]
     NoLab { id: String },
     /// No ID was given and there is no single lab.
-    #[error("{count} labs are up: say which by --lab, of {ids}")]
+    #[error(
+        "{count} labs are up: create one with weft lab up, or select one of [{ids}] with --lab"
+    )]
     WhichLab { count: usize, ids: String },
     /// No machine or pod of that name.
     #[error("lab {id} has no machine or pod {name:?}: there are {known}")]
@@ -86,7 +92,7 @@ pub enum LabError {
     },
     /// A delay that cannot be read.
     #[error(
-        "{text:?} is not a delay between two sites: expected for instance cloud-edge=15ms, of {sites}"
+        "{text:?} is not a delay between two sites: expected for instance cloud-edge=15ms; the sites are {sites}"
     )]
     Delay { text: String, sites: String },
     /// The mesh did not come up in time.
@@ -98,13 +104,19 @@ pub enum LabError {
         /// The last lines of the logs.
         logs: String,
     },
+    #[error("interrupted by a signal")]
+    Interrupted,
+    #[error("the leads have not elected a leader")]
+    NoLeader,
+    #[error("{failed} of the scenario's {total} claims failed")]
+    ClaimsFailed { failed: usize, total: usize },
     /// The errors of steps that continue after a failure.
     #[error("{}", .0.iter().map(chain).collect::<Vec<_>>().join("\n"))]
     Several(Vec<LabError>),
 }
 
 /// An error with its causes on one line.
-fn chain(error: &LabError) -> String {
+pub(crate) fn chain(error: &LabError) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(source) = cause {
@@ -119,6 +131,15 @@ impl LabError {
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
+    }
+
+    /// An error of any other operation.
+    pub(crate) fn failed<E: fmt::Display>(what: impl Into<String>) -> impl FnOnce(E) -> Self {
+        let what = what.into();
+        move |error| Self::Failed {
+            what,
+            stderr: error.to_string(),
+        }
     }
 
     /// An error of a system call.

@@ -1,22 +1,14 @@
 //! The first application: a goal file, and a web server for it, so that trying Weft needs no other one.
 
-use std::{
-    env, fs,
-    io::{self, BufRead, BufReader, Read, Write},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream},
-    thread,
-    time::Duration,
-};
+use std::{env, fs};
 
 use control_core::report::Tier;
 
-use crate::{error::LabError, folder::Lab, spec::Spec};
+use crate::{error::LabError, folder::Lab, http, spec::Spec};
 
 const GOAL: &str = include_str!("../../../examples/hello.yaml");
 /// The address that [`GOAL`] asks for.
 const VIP: &str = "10.24.0.80";
-const MAX_REQUEST_BYTES: u64 = 16 << 10;
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes the goal file into the lab's folder and returns the text that `weft lab up` ends with.
 pub(crate) fn first_steps(lab: &Lab, spec: &Spec) -> Result<String, LabError> {
@@ -37,38 +29,16 @@ pub(crate) fn first_steps(lab: &Lab, spec: &Spec) -> Result<String, LabError> {
         false => format!("list its nodes: {exec} weft get nodes"),
     };
     Ok(format!(
-        "lab {id} is up; look: {weft} lab status --lab {id}\n\
+        "lab {id} is up; show its status: {weft} lab status --lab {id}\n\
          take it down: {weft} lab down --lab {id}\n{next}"
     ))
 }
 
 /// Serves until the process is killed.
 pub(crate) fn serve(port: u16) -> Result<(), LabError> {
-    // The first takes both families; the second is for kernels without IPv6.
-    let addresses = [
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)),
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
-    ];
-    let listener =
-        TcpListener::bind(&addresses[..]).map_err(|source| LabError::Listen { port, source })?;
-    for stream in listener.incoming().flatten() {
-        thread::spawn(move || answer(&stream));
-    }
-    Ok(())
-}
-
-fn answer(mut stream: &TcpStream) -> io::Result<()> {
-    stream.set_read_timeout(Some(READ_TIMEOUT))?;
-    for line in BufReader::new(stream.take(MAX_REQUEST_BYTES)).lines() {
-        if line?.is_empty() {
-            break;
-        }
-    }
-    let page = format!("Hello from {}\n", stream.local_addr()?.ip().to_canonical());
-    print!("{}: {page}", stream.peer_addr()?.ip().to_canonical());
-    let response = format!(
-        "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\r\n{page}",
-        page.len()
-    );
-    stream.write_all(response.as_bytes())
+    http::serve(port, |stream| {
+        let page = format!("Hello from {}\n", stream.local_addr()?.ip().to_canonical());
+        print!("{}: {page}", stream.peer_addr()?.ip().to_canonical());
+        Ok(page)
+    })
 }

@@ -126,14 +126,22 @@ pub(crate) fn environment(lab: &Lab, manifest: &Manifest) -> Vec<(&'static str, 
     ]
 }
 
+/// A command in which the CLI is the lab's admin, whichever mesh the user's variables select.
+pub(crate) fn client(lab: &Lab, manifest: &Manifest, program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for name in ["WEFT_CONTEXT", "WEFT_TOKEN", "WEFT_CA"] {
+        command.env_remove(name);
+    }
+    command.envs(environment(lab, manifest));
+    command
+}
+
 /// Runs the CLI on the first lead's machine and returns its output.
 pub(crate) fn ask(lab: &Lab, manifest: &Manifest, arguments: &[&str]) -> Result<String, LabError> {
     let leads = manifest.spec.leads();
     let lead = leads.first().map_or("wan", |machine| machine.name.as_str());
     inside(&lab.netns(lead), || {
-        let mut command = Command::new(manifest.binaries.join("weft"));
-        command.args(arguments).envs(environment(lab, manifest));
-        output(&mut command)
+        output(client(lab, manifest, &manifest.binaries.join("weft")).args(arguments))
     })
 }
 
@@ -277,21 +285,52 @@ fn driver(
 ) -> Result<Value, LabError> {
     let node = |node: &Machine<'_>| {
         let (site, facts) = (node.site, &node.site.facts);
-        let cpu = site.cpu.map(|it| format!("{}m", it.as_milli()));
-        let memory = site.memory.map(|it| format!("{}B", it.get()));
-        json!({
+        let host = site.hosts.get(&node.name).cloned().unwrap_or_default();
+        let cpu = host
+            .cpu
+            .or(site.cpu)
+            .map(|it| format!("{}m", it.as_milli()));
+        let memory = host
+            .memory
+            .or(site.memory)
+            .map(|it| format!("{}B", it.get()));
+        let mut entry = json!({
             "name": node.name,
             "netns": format!("/run/netns/{}", lab.netns(&node.name)),
             "cni_socket": socket(lab, &node.name),
             "cpu": cpu.unwrap_or(facts.cpu.to_string()),
             "memory": memory.unwrap_or(format!("{}Gi", facts.memory_gib)),
-        })
+        });
+        // Agents of earlier releases run in labs too, and refuse fields that they do not know.
+        if site.hosts.contains_key(&node.name) {
+            entry["gpus"] = json!(host.gpus);
+            entry["labels"] = json!(host.labels);
+        }
+        entry
     };
     let mut local = Value::Object(manifest.spec.local.clone());
     local["run_dir"] = json!(lab.folder(format!("{folder}/run"))?);
     local["cni_plugin"] = json!(manifest.binaries.join("weft-cni"));
     local["nodes"] = nodes.iter().map(node).collect();
+    let hosts = nodes.iter().filter_map(|it| it.site.hosts.get(&it.name));
+    let gpus: usize = hosts.map(|it| usize::from(it.gpus)).sum();
+    if gpus > 0 && local.get("cdi_dirs").is_none() {
+        local["cdi_dirs"] = json!([mock_gpus(lab, folder, gpus)?]);
+    }
     Ok(json!({ "local": local }))
+}
+
+/// Writes a CDI file whose GPUs only set a variable, and returns its directory.
+fn mock_gpus(lab: &Lab, folder: &str, count: usize) -> Result<PathBuf, LabError> {
+    let device = |index: usize| {
+        let edits = json!({ "env": [format!("MOCK_GPU_{index}=1")] });
+        json!({ "name": index.to_string(), "containerEdits": edits })
+    };
+    let devices: Value = (0..count).map(device).collect();
+    let content = json!({ "cdiVersion": "0.8.0", "kind": "weft.dev/gpu", "devices": devices });
+    let dir = lab.folder(format!("{folder}/cdi"))?;
+    fs::write(dir.join("gpus.json"), content.to_string()).map_err(LabError::file(&dir))?;
+    Ok(dir)
 }
 
 /// The address of the agent at a machine's site.

@@ -230,7 +230,9 @@ fn netns_of_process(pid: i32) -> Option<NetnsId> {
 pub(crate) fn enter(netns: &str) -> Result<(), LabError> {
     let path = Path::new(NAMES).join(netns);
     let file = File::open(&path).map_err(LabError::file(&path))?;
-    setns(file, CloneFlags::CLONE_NEWNET).map_err(LabError::system(format!("enter {netns}")))
+    setns(file, CloneFlags::CLONE_NEWNET).map_err(LabError::system(format!(
+        "enter the network namespace {netns}"
+    )))
 }
 
 /// Does `work` inside the named namespace, on a thread of its own.

@@ -4,7 +4,7 @@ mod address;
 mod facts;
 mod network;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use control_core::{
     goal::{Bytes, Cpu, Latency},
@@ -79,6 +79,19 @@ pub(crate) struct Site {
     /// Each node runs a worker, as a host of its own does. Otherwise the agent starts all instances.
     #[serde(default)]
     pub(crate) has_workers: bool,
+    /// The nodes that differ from the others, by name.
+    #[serde(default)]
+    pub(crate) hosts: BTreeMap<String, Host>,
+}
+
+/// The capacity and labels of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Host {
+    pub(crate) cpu: Option<Cpu>,
+    pub(crate) memory: Option<Bytes>,
+    /// The number of mock GPUs.
+    pub(crate) gpus: u8,
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 fn write_lead<S: Serializer>(lead: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -131,6 +144,7 @@ impl Default for Spec {
             families: ipv4_only(),
             generation: 0,
             has_workers: false,
+            hosts: BTreeMap::new(),
         };
         let delay = |a: &str, b: &str, millis: u64| Delay {
             between: [a.to_owned(), b.to_owned()],

@@ -35,7 +35,7 @@ struct Row {
     map_kib: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     Table,
     Json,
@@ -76,7 +76,7 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
 }
 
 /// Prints lines; a reader that stops early, such as `head`, is no error.
-fn print(lines: &[String]) -> Result<(), LabError> {
+pub(crate) fn print(lines: &[String]) -> Result<(), LabError> {
     match writeln!(io::stdout(), "{}", lines.join("\n")) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         other => other.map_err(LabError::file("/dev/stdout")),
@@ -145,7 +145,7 @@ pub(crate) fn show_cuts(cuts: &[Cut]) -> Result<(), LabError> {
 
 fn cut_lines(cuts: &[Cut]) -> Vec<String> {
     match cuts {
-        [] => vec!["nothing is cut".to_owned()],
+        [] => vec!["no traffic is cut off".to_owned()],
         _ => cuts.iter().map(|cut| format!("cut: {cut}")).collect(),
     }
 }

@@ -18,6 +18,8 @@ impl Tool {
     pub(crate) const IP: Self = Self::new("ip", "iproute2");
     pub(crate) const NFT: Self = Self::new("nft", "nftables");
     pub(crate) const CONNTRACK: Self = Self::new("conntrack", "conntrack");
+    pub(crate) const RUNC: Self = Self::new("runc", "runc");
+    pub(crate) const CRUN: Self = Self::new("crun", "crun");
 
     const fn new(program: &'static str, package: &'static str) -> Self {
         Self { program, package }

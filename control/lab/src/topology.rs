@@ -1,6 +1,6 @@
 //! Reads and checks a topology file; `docs/lab.md` lists its fields.
 
-mod document;
+pub(crate) mod document;
 #[cfg(test)]
 mod tests;
 
@@ -28,18 +28,27 @@ const LEADS: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
 const MAX_NAME_BYTES: usize = 32;
 
 pub(crate) fn load(path: &Path) -> Result<Spec, LabError> {
+    read(path, "topology", parse)
+}
+
+/// Reads and parses a YAML file of some `kind`, within the size limit of goal files.
+pub(crate) fn read<T>(
+    path: &Path,
+    kind: &str,
+    parse: impl FnOnce(&str) -> Result<T, GoalErrors>,
+) -> Result<T, LabError> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
         .map_err(LabError::file(path))?;
     let text = if bytes.len() > MAX_FILE_BYTES {
-        let message = format!("has more than {MAX_FILE_BYTES} bytes: is it a topology file?");
+        let message = format!("has more than {MAX_FILE_BYTES} bytes: is it a {kind} file?");
         Err(GoalError::new("", 0, &message))
     } else {
         yaml::decode(&bytes)
     };
-    let spec = text.map_err(GoalErrors::from).and_then(|text| parse(&text));
-    spec.map_err(|errors| LabError::Topology {
+    let parsed = text.map_err(GoalErrors::from).and_then(|text| parse(&text));
+    parsed.map_err(|errors| LabError::InvalidFile {
         path: path.to_owned(),
         errors,
     })
@@ -75,14 +84,14 @@ pub(crate) fn parse(text: &str) -> Result<Spec, GoalErrors> {
     check.place_leads(&mut spec.sites, &document.clusters);
     check.names(&spec);
     // These rules would only repeat an earlier error.
-    if check.refusals == 0 {
+    if check.is_empty() {
         check.reachability(&spec);
     }
-    check.errors.finish().map(|()| spec)
+    check.finish().map(|()| spec)
 }
 
 /// Collects the errors of a file, each with its line.
-struct Check<'text> {
+pub(crate) struct Check<'text> {
     text: &'text str,
     errors: ErrorList,
     refusals: usize,
@@ -94,7 +103,7 @@ fn field(site: &Site, name: &str) -> String {
 }
 
 impl<'text> Check<'text> {
-    fn new(text: &'text str) -> Self {
+    pub(crate) fn new(text: &'text str) -> Self {
         Self {
             text,
             errors: ErrorList::default(),
@@ -102,7 +111,15 @@ impl<'text> Check<'text> {
         }
     }
 
-    fn refuse(&mut self, path: &str, message: &str) {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.refusals == 0
+    }
+
+    pub(crate) fn finish(self) -> Result<(), GoalErrors> {
+        self.errors.finish()
+    }
+
+    pub(crate) fn refuse(&mut self, path: &str, message: &str) {
         // A field that is left out is reported at its parent. Each search reads the file, so only listed errors get one.
         let parent = path.rsplit_once('.').map(|(parent, _)| parent);
         let line = [Some(path), parent]
@@ -129,6 +146,7 @@ impl<'text> Check<'text> {
             families: families.map_or(vec![Family::Ipv4], |it| it.0.clone()),
             generation: 0,
             has_workers: cluster.workers == Some(true),
+            hosts: cluster.hosts(),
         };
         if site.name.len() > MAX_NAME_BYTES {
             let name = &site.name;
@@ -145,9 +163,17 @@ impl<'text> Check<'text> {
                 }
             }
         }
+        for name in site.hosts.keys() {
+            let (cluster, nodes) = (&site.name, site.nodes);
+            if (1..=nodes).all(|it| *name != format!("{cluster}-{it}")) {
+                let message =
+                    format!("unknown node {name:?}: use {cluster}-1 to {cluster}-{nodes}");
+                self.refuse(&field(&site, "hosts"), &message);
+            }
+        }
         let is_nat = site.network.translates() && site.network != Network::Tcp443;
         if site.families.is_empty() {
-            let message = "there is none: use ipv4, ipv6 or [ipv4, ipv6]";
+            let message = "the list is empty: use ipv4, ipv6 or [ipv4, ipv6]";
             self.refuse(&field(&site, "families"), message);
         } else if is_nat && site.families == [Family::Ipv6] {
             let message = format!(
@@ -220,7 +246,7 @@ impl<'text> Check<'text> {
             let message = match taken {
                 None => continue,
                 Some((other, _)) if other.name == *name => {
-                    format!("{name:?} stands twice: name each cluster once")
+                    format!("{name:?} is used twice: name each cluster once")
                 }
                 Some((other, machine)) => format!(
                     "{name:?} and {:?} would both have a machine {machine}: rename one",

@@ -97,7 +97,7 @@ fn sites(packet: &[u8]) -> Option<(u8, u8)> {
 /// Forwards until it is killed.
 pub(crate) fn run(lab: &str) -> Result<(), LabError> {
     let spec = Lab::find(Some(lab))?.manifest()?.spec;
-    tracing::info!(delays = ?spec.delays, "forwarding");
+    tracing::info!(delays = ?spec.delays, "forwarding packets between sites");
     forward(&mut Wan::new(spec))
 }
 
@@ -151,7 +151,11 @@ fn pass(device: &SyncDevice, wan: &mut Wan) -> io::Result<()> {
             for (pair, line) in &mut wan.lines {
                 let dropped = line.take_dropped();
                 if dropped > 0 {
-                    tracing::warn!(?pair, dropped, "a line is full");
+                    tracing::warn!(
+                        ?pair,
+                        dropped,
+                        "dropped packets: the WAN queue between two sites is full"
+                    );
                 }
             }
             wan.lines.retain(|_, line| line.next().is_some());

@@ -10,11 +10,11 @@ use control_core::{
 };
 use ipnet::IpNet;
 use serde::{
-    Deserialize, Deserializer,
+    Deserialize, Deserializer, Serialize,
     de::{self, IntoDeserializer, SeqAccess, Visitor, value::SeqAccessDeserializer},
 };
 
-use crate::spec::{Facts, Family, Network};
+use crate::spec::{Facts, Family, Host, Network};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,6 +37,7 @@ pub(super) struct Cluster {
     pub(super) workers: Option<bool>,
     pub(super) cpu: Option<Parsed<Cpu>>,
     pub(super) memory: Option<Parsed<Bytes>>,
+    hosts: Option<BTreeMap<String, WrittenHost>>,
     facts: Option<WrittenFacts>,
     sources: Option<serde_json::Map<String, serde_json::Value>>,
 }
@@ -63,7 +64,27 @@ struct WrittenFacts {
     uplink: Option<Parsed<Uplink>>,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenHost {
+    cpu: Option<Parsed<Cpu>>,
+    memory: Option<Parsed<Bytes>>,
+    gpus: Option<u8>,
+    labels: Option<BTreeMap<String, String>>,
+}
+
 impl Cluster {
+    pub(super) fn hosts(&self) -> BTreeMap<String, Host> {
+        let host = |written: &WrittenHost| Host {
+            cpu: written.cpu.map(|it| it.0),
+            memory: written.memory.map(|it| it.0),
+            gpus: written.gpus.unwrap_or(0),
+            labels: written.labels.clone().unwrap_or_default(),
+        };
+        let hosts = self.hosts.iter().flatten();
+        hosts.map(|(name, it)| (name.clone(), host(it))).collect()
+    }
+
     /// The written facts over the defaults of the tier.
     pub(super) fn facts(&self) -> Facts {
         let written = self.facts.clone().unwrap_or_default();
@@ -91,7 +112,7 @@ impl Cluster {
 
 /// A scalar, with or without quotes, read by its type's `FromStr`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parsed<T>(pub(super) T);
+pub(crate) struct Parsed<T>(pub(crate) T);
 
 impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Parsed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -101,9 +122,9 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Parsed<T> {
 }
 
 /// A fact's number, rounded to a whole unit as the agent does.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Numeral")]
-struct Rounded(u64);
+pub(crate) struct Rounded(u64);
 
 impl TryFrom<Numeral> for Rounded {
     type Error = String;

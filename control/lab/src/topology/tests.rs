@@ -60,6 +60,16 @@ fn the_documented_example_overrides_the_defaults_of_its_tier() {
 }
 
 #[test]
+fn a_node_may_differ_from_its_cluster_but_must_exist() {
+    let text = "clusters: [{name: x, nodes: 2, hosts: {x-2: {gpus: 1, cpu: 3}}}]";
+    let spec = parse(text).unwrap();
+    let host = &spec.sites[0].hosts["x-2"];
+    assert_eq!((host.gpus, host.cpu), (1, Some(Cpu::milli(3000))));
+    let error = parse(&text.replace("x-2", "x-3")).unwrap_err().to_string();
+    assert!(error.ends_with("use x-1 to x-2"), "{error}");
+}
+
+#[test]
 fn without_a_wish_the_first_willing_site_has_the_lead() {
     let spec = parse("clusters: [{name: x, lead: false}, {name: y}, {name: z}]").unwrap();
     let leads: Vec<_> = spec.sites.iter().map(|site| site.lead.as_deref()).collect();
@@ -106,7 +116,7 @@ fn a_mistake_is_refused_with_its_line_its_field_and_the_way_out() {
             "{name: x}, {name: x}",
             "",
             "clusters[1].name",
-            "stands twice",
+            "is used twice",
         ),
         (
             "{name: agent}, {name: '1'}",
