@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     bench, build, check, demo, ebpf, faults, fuzz, host, imports, kubernetes, lint, mixed, network,
-    package, sim, software, suites, tally::Tally, upgrade, vm,
+    package, sim, software, stories, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -44,6 +44,10 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
     Software(software::SoftwareArgs),
+    /// Installs the package on a fresh host and runs the scenarios of `examples/scenarios` from it.
+    Stories(stories::StoriesArgs),
+    /// Checks `weft lab run` itself with a small scenario: events, a false claim, the report and the cleanup.
+    Scenario(stories::Binaries),
     /// Converts a folder of other systems' applications, and tries each on a lead.
     Imports(imports::ImportsArgs),
     /// Runs meshes behind NATs and firewalls, with no network flag, each claim checked.
@@ -93,6 +97,8 @@ impl Xtask {
             Command::Ebpf => ebpf::rebuild(),
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
+            Command::Stories(args) => stories::run(&args),
+            Command::Scenario(args) => stories::check_runner(&args),
             Command::Imports(args) => imports::run(&args),
             Command::Network(args) => network::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),

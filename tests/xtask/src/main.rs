@@ -26,6 +26,7 @@ mod registry;
 mod room;
 mod sim;
 mod software;
+mod stories;
 mod suites;
 mod tally;
 mod upgrade;

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-pub(crate) use self::install::Page;
+pub(crate) use self::install::{Page, on, script};
 use crate::{
     arch::Arch,
     build::{self, Profile},
@@ -77,6 +77,11 @@ pub(crate) fn test(page: Page) -> Result<()> {
 /// Builds the product and writes only its .deb.
 pub(crate) fn deb(arch: Arch, profile: Profile) -> Result<PathBuf> {
     Packer::built(arch, profile)?.deb()
+}
+
+/// Writes the .deb of the binaries in a folder.
+pub(crate) fn prebuilt_deb(binaries: PathBuf) -> Result<PathBuf> {
+    Packer::new(Arch::HOST, binaries, None)?.deb()
 }
 
 struct Packer {

@@ -11,7 +11,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Adds what is too slow for CI: the demo, servers as host programs, outages, the installation by hand, the long
+    /// Adds what is too slow for CI: the demo, the two scenarios, servers as host programs, outages, the installation by hand, the long
     /// network and Kubernetes stories, the MCS suite, upgrades from each release, ten minutes of faults and 1,000 seeds of the
     /// simulation.
     #[arg(long)]
@@ -86,6 +86,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         }),
         special("netns", || check::netns(None)),
         plain("network", None),
+        plain("scenario", None),
         plain("software --only images,hosts,imports", None),
         plain("software --only trust,postgres,etcd", None),
         special("package --test --page install", || {
@@ -106,6 +107,7 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
                 package::test(package::Page::InstallManual).map(|()| Tally::PASSED)
             })
         },
+        plain("stories --rounds 3", slow.clone()),
         plain("network --long", slow.clone()),
         plain("sim --seeds 1000", slow.clone()),
         plain("faults --minutes 10 --debug", slow.clone()),
@@ -170,12 +172,12 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "9 passed, 0 failed, 13 skipped"),
-            (&CI, Some("no cpuset"), "", "8 passed, 0 failed, 14 skipped"),
-            (&demo, None, "", "10 passed, 0 failed, 12 skipped"),
-            (&all, None, "", "22 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "21 passed, 1 failed, 0 skipped"),
-            (&all, None, "golden", "0 passed, 1 failed, 21 skipped"),
+            (&CI, None, "", "10 passed, 0 failed, 14 skipped"),
+            (&CI, Some("no cpuset"), "", "9 passed, 0 failed, 15 skipped"),
+            (&demo, None, "", "11 passed, 0 failed, 13 skipped"),
+            (&all, None, "", "24 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "23 passed, 1 failed, 0 skipped"),
+            (&all, None, "golden", "0 passed, 1 failed, 23 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

@@ -150,7 +150,7 @@ impl Drop for Hosts {
 }
 
 /// Runs shell commands on a host and returns their output; each must succeed.
-fn on(host: &str, commands: &str) -> Result<String> {
+pub(crate) fn on(host: &str, commands: &str) -> Result<String> {
     let shell = ["timeout", "120", "bash", "-exc", commands];
     let ran = script().args(["on", host]).args(shell).output()?;
     let [printed, trace] = [&ran.stdout, &ran.stderr].map(|it| String::from_utf8_lossy(it));
@@ -159,7 +159,7 @@ fn on(host: &str, commands: &str) -> Result<String> {
     Ok(printed.into_owned())
 }
 
-fn script() -> Command {
+pub(crate) fn script() -> Command {
     let mut command = Command::new(build::root().join("tests/hosts.sh"));
     command.env("WEFT_HOSTS", process::id().to_string());
     command.stdin(Stdio::null());
