@@ -44,11 +44,14 @@ impl Case {
     pub(crate) fn path(&self, family: Family) -> Option<Path<'_>> {
         let wanted = |address: &&IpAddr| address.is_ipv4() == (family == Family::Ipv4);
         let address = *self.addresses.iter().find(wanted)?;
+        let is_one_node = [DIRECT, VIP, IPTABLES, NFTABLES].contains(&self.name);
         Some(Path {
             client: &self.client,
             server: &self.server,
             address,
             tunnels: &self.tunnels,
+            // Linux's default. BBR paces, so within one node its estimate sets the rate, and not the cost of a packet.
+            congestion_control: is_one_node.then_some("cubic"),
         })
     }
 

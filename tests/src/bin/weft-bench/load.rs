@@ -174,6 +174,8 @@ pub(crate) struct Path<'a> {
     pub(crate) address: IpAddr,
     /// The processes of the userspace tunnels between them.
     pub(crate) tunnels: &'a [u32],
+    /// The congestion control of its stream; `None` for the machine's.
+    pub(crate) congestion_control: Option<&'static str>,
 }
 
 impl Path<'_> {

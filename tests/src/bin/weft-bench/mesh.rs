@@ -151,6 +151,7 @@ impl Machine {
                 server,
                 address,
                 tunnels: &[],
+                congestion_control: None,
             };
             let _listener = server
                 .run(|| TcpListener::bind(way.listen(Metric::Throughput)))

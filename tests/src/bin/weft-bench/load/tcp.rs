@@ -9,9 +9,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::{
-    socket::{setsockopt, sockopt::ReceiveTimeout},
+    socket::{
+        setsockopt,
+        sockopt::{ReceiveTimeout, TcpCongestion},
+    },
     time::TimeVal,
 };
+use socket2::{Domain, Socket, Type};
 
 use super::{Metric, PATIENCE, Path, pin};
 use crate::memory::cpu_time;
@@ -42,7 +46,9 @@ pub(super) fn measure(path: &Path<'_>, metric: Metric, time: Duration) -> Result
         let client = path.client.run(|| {
             pin(metric.cpus()[0])?;
             match metric {
-                Metric::Throughput | Metric::CpuPerGb => pour(target, time),
+                Metric::Throughput | Metric::CpuPerGb => {
+                    pour(target, path.congestion_control, time)
+                }
                 Metric::Connections | Metric::ConnectionsOneCpu => connect(target, time),
                 Metric::Latency => median_round_trip(&mut open(target)?, time, Duration::ZERO),
                 _ => ask(target, time),
@@ -77,7 +83,10 @@ pub(super) fn listen(path: &Path<'_>, metric: Metric) -> Result<TcpListener> {
 }
 
 pub(super) fn open(target: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&target, PATIENCE).context("failed to connect")?;
+    configure(TcpStream::connect_timeout(&target, PATIENCE).context("failed to connect")?)
+}
+
+fn configure(stream: TcpStream) -> Result<TcpStream> {
     stream
         .set_nodelay(true)
         .context("failed to set TCP_NODELAY")?;
@@ -104,8 +113,16 @@ pub(super) fn next(listener: &TcpListener) -> Result<TcpStream> {
 /// Bytes and duration of a stream, if the server measures it.
 type ServerSample = Option<(u64, Duration)>;
 
-fn pour(target: SocketAddr, time: Duration) -> Result<f64> {
-    let stream = open(target)?;
+fn pour(target: SocketAddr, congestion_control: Option<&str>, time: Duration) -> Result<f64> {
+    let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
+    // Pacing, once begun, would outlast a later change.
+    if let Some(name) = congestion_control {
+        setsockopt(&socket, TcpCongestion, &name.into())
+            .with_context(|| format!("failed to select the congestion control {name}"))?;
+    }
+    let connected = socket.connect_timeout(&target.into(), PATIENCE);
+    connected.context("failed to connect")?;
+    let stream = configure(socket.into())?;
     let start = Instant::now();
     write_until(stream, || start.elapsed() >= time)?;
     Ok(start.elapsed().as_secs_f64())
