@@ -7,9 +7,10 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use serde_json::json;
 use weft_agent::join::{JoinArgs, join};
 
-use crate::daemon;
+use crate::{daemon, user::Output};
 
 /// Runs a cluster's agent, or makes this machine one.
 #[derive(Debug, Args)]
@@ -24,7 +25,12 @@ pub(crate) struct Agent {
 #[derive(Debug, Subcommand)]
 enum Step {
     /// Joins a mesh as a cluster; reads the output of weft cluster join-string from standard input.
-    Join(JoinArgs),
+    Join {
+        #[command(flatten)]
+        args: JoinArgs,
+        #[command(flatten)]
+        output: Output,
+    },
 }
 
 /// Helper processes that weft agent starts for its instances.
@@ -78,14 +84,14 @@ impl Agent {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let runtime = daemon::runtime()?;
         match (self.step, self.run) {
-            (Some(Step::Join(args)), _) => runtime.block_on(run_join(args)),
+            (Some(Step::Join { args, output }), _) => runtime.block_on(run_join(args, output)),
             (None, Some(run)) => Ok(runtime.block_on(weft_agent::run(run))?),
-            (None, None) => anyhow::bail!("what shall the agent do: see weft agent --help"),
+            (None, None) => anyhow::bail!("missing subcommand or options: see weft agent --help"),
         }
     }
 }
 
-async fn run_join(args: JoinArgs) -> anyhow::Result<()> {
+async fn run_join(args: JoinArgs, output: Output) -> anyhow::Result<()> {
     if stdin().is_terminal() {
         eprintln!("paste what weft cluster join-string has printed:");
     }
@@ -99,11 +105,15 @@ async fn run_join(args: JoinArgs) -> anyhow::Result<()> {
         .iter()
         .map(|lead| format!("--lead {lead}"))
         .collect();
-    println!(
-        "{} is in {out}; its agent renews it. Start the agent with\n  weft agent --config CONFIG --credentials {out} {} \
-         --listen IP:PORT --state DIR",
+    let text = format!(
+        "wrote the certificate of {} to {out}; the agent renews it. Start the agent with\n  weft agent --config CONFIG --credentials {out} {} --listen IP:PORT --state DIR",
         member.identity,
         leads.join(" ")
     );
-    Ok(())
+    let fields = json!({
+        "identity": member.identity.to_string(),
+        "dir": out.to_string(),
+        "leads": member.leads,
+    });
+    output.format.print(&fields, &text)
 }

@@ -1,12 +1,18 @@
-//! `weft init`, `weft cert issue`, `weft cert renew` and `weft cert rotate-ca`.
+//! `weft init` and `weft cert`.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::{Ipv4Net, Ipv6Net};
-use netmanager_api::identity::{Access, Role};
+use netmanager_api::identity::{Access, Identity, Role};
+use serde_json::json;
 use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions, rotation};
+
+use crate::{
+    security::{List, RevokeCertificate},
+    user::{Format, Output},
+};
 
 /// Creates a mesh.
 #[derive(Debug, Args)]
@@ -19,6 +25,8 @@ pub(crate) struct Init {
     mesh: String,
     #[command(flatten)]
     prefixes: Prefixes,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// The address space of a new mesh.
@@ -27,7 +35,7 @@ pub(crate) struct Prefixes {
     /// The mesh's IPv4 space, /12 to /16.
     #[arg(long, value_name = "PREFIX", default_value_t = DEFAULT_PREFIX4)]
     prefix4: Ipv4Net,
-    /// The mesh has no IPv4.
+    /// Create an IPv6-only mesh.
     #[arg(long, conflicts_with = "prefix4")]
     no_ipv4: bool,
     /// The mesh's ULA /48; random when it is left out.
@@ -47,17 +55,74 @@ impl Prefixes {
 
 impl Init {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let wish = self.prefixes.of_mesh(self.mesh);
-        let mesh = authority::init(&self.dir, &wish)?;
+        let options = self.prefixes.of_mesh(self.mesh);
+        let mesh = authority::init(&self.dir, &options)?;
         let prefix4 = mesh.prefix4.map(|prefix| format!(" and {prefix}"));
         let dir = self.dir.display();
-        println!(
-            "mesh {} has {}{}; its authority and mesh.json are in {dir} (keep {dir}/ca.key safe)",
+        let text = format!(
+            "created mesh {} with the address space {}{}; its CA and mesh.json are in {dir} (keep {dir}/ca.key safe)",
             mesh.name,
             mesh.prefix6,
             prefix4.unwrap_or_default(),
         );
-        Ok(())
+        let fields = json!({
+            "mesh": mesh.name,
+            "prefix4": mesh.prefix4,
+            "prefix6": mesh.prefix6,
+            "dir": dir.to_string(),
+        });
+        self.output.format.print(&fields, &text)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    arg_required_else_help = true
+)]
+#[command(override_usage = "weft cert <COMMAND>", mut_args = |arg| arg.hide(true))]
+pub(crate) struct Cert {
+    #[command(subcommand)]
+    command: Option<CertCommand>,
+    // The earlier spelling of `weft cert issue` has no subcommand.
+    #[command(flatten)]
+    issue: Option<Issue>,
+}
+
+#[derive(Debug, Subcommand)]
+enum CertCommand {
+    /// Issues a certificate for a lead, agent, node, relay or user.
+    Issue {
+        #[command(flatten)]
+        issue: Issue,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Renews certificates in place.
+    Renew(Renew),
+    /// Revokes one certificate, or all that were issued to an identity so far.
+    Revoke(RevokeCertificate),
+    /// Lists the revoked certificates and identities.
+    Revocations(List),
+    /// Rotates the mesh's certificate authority (CA) without downtime, in three steps.
+    #[command(subcommand)]
+    RotateCa(Authority),
+}
+
+impl Cert {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        match self.command {
+            Some(CertCommand::Issue { issue, output }) => issue.run(output.format),
+            Some(CertCommand::Renew(renew)) => renew.run(),
+            Some(CertCommand::Revoke(revoke)) => revoke.run(),
+            Some(CertCommand::Revocations(list)) => list.revocations(),
+            Some(CertCommand::RotateCa(step)) => step.run(),
+            None => self
+                .issue
+                .context("missing subcommand: see weft cert --help")?
+                .run(Format::Table),
+        }
     }
 }
 
@@ -71,10 +136,9 @@ enum RoleKind {
     User,
 }
 
-/// Issues a certificate.
 #[derive(Debug, Args)]
-pub(crate) struct Cert {
-    /// The folder that `weft init` made.
+struct Issue {
+    /// The CA directory that `weft init` created.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// The role of the certificate's holder.
@@ -98,20 +162,30 @@ pub(crate) struct Cert {
     out: PathBuf,
 }
 
-impl Cert {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
+impl Issue {
+    fn run(self, format: Format) -> anyhow::Result<()> {
+        let (dir, issuer) = (self.out.display().to_string(), self.issuer);
+        let identity = self.sign()?.to_string();
+        let files = if issuer {
+            "certificate and intermediate CA"
+        } else {
+            "certificate"
+        };
+        let text = format!("wrote the {files} of {identity} to {dir}");
+        format.print(
+            &json!({ "identity": identity, "dir": dir, "issuer": issuer }),
+            &text,
+        )
+    }
+
+    fn sign(self) -> anyhow::Result<Identity> {
         let name = self.name;
         if self.issuer {
             ensure!(
                 self.role == RoleKind::Lead,
-                "--issuer is for --role lead: only leads sign for the authority"
+                "--issuer is for --role lead: only leads may hold an intermediate CA"
             );
-            let identity = authority::delegate(&self.ca, &name, &self.out)?;
-            println!(
-                "{identity} is in {}, and signs certificates of agents",
-                self.out.display()
-            );
-            return Ok(());
+            return Ok(authority::delegate(&self.ca, &name, &self.out)?);
         }
         let role = match self.role {
             RoleKind::Lead => Role::Lead { name },
@@ -128,51 +202,63 @@ impl Cert {
                 node: name,
             },
         };
-        let identity = authority::issue(&self.ca, role, &self.out)?;
-        println!("{identity} is in {}", self.out.display());
-        Ok(())
+        Ok(authority::issue(&self.ca, role, &self.out)?)
     }
 }
 
 /// Renews certificates.
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
-    /// The folder that `weft init` made.
+    /// The CA directory that `weft init` created.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// Folders that `weft cert issue` made. Their tls.crt, tls.key and ca.crt are replaced; running processes reload them
     /// within seconds.
     #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl Renew {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        for folder in &self.folders {
-            let identity = rotation::renew(&self.ca, folder)?;
-            println!("{identity} in {} is new", folder.display());
+        let (format, mut items) = (self.output.format, Vec::new());
+        let outcome = self.folders.iter().try_for_each(|folder| {
+            let identity = rotation::renew(&self.ca, folder)?.to_string();
+            let dir = folder.display().to_string();
+            if format.is_text() {
+                println!("renewed the certificate of {identity} in {dir}");
+            }
+            items.push(json!({ "identity": identity, "dir": dir }));
+            Ok(())
+        });
+        // Certificates renewed before a failure are reported too.
+        if !format.is_text() {
+            format.print(&json!({ "items": items }), "")?;
         }
-        Ok(())
+        outcome
     }
 }
 
 /// Rotates the mesh's certificate authority without downtime.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Authority {
-    /// Creates the next authority and adds it to the trusted ones.
+    /// Step 1: creates the new CA and adds it to ca.crt.
     Prepare(Folder),
-    /// Lets the next authority sign, and deletes the old one's key.
+    /// Step 2: signs with the new CA from now on, and deletes the old CA's key.
     Switch(Folder),
-    /// Stops trusting the old authority.
+    /// Step 3: removes the old CA from ca.crt.
     Retire(Folder),
 }
 
 /// The authority's location.
 #[derive(Debug, Args)]
 pub(crate) struct Folder {
-    /// The folder that `weft init` made.
+    /// The CA directory that `weft init` created.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl Authority {
@@ -181,21 +267,25 @@ impl Authority {
             Self::Prepare(folder) => (
                 rotation::prepare,
                 folder,
-                "copy it to every folder of a lead, agent, node, relay and user, then: weft cert rotate-ca switch",
+                "copy it to the credentials directory of every lead, agent, node, relay and user, then: weft cert rotate-ca switch",
             ),
             Self::Switch(folder) => (
                 rotation::switch,
                 folder,
-                "every certificate is to be issued anew (weft cert renew), then: weft cert rotate-ca retire",
+                "renew every certificate (weft cert renew), then: weft cert rotate-ca retire",
             ),
             Self::Retire(folder) => (
                 rotation::retire,
                 folder,
-                "copy it to every folder of a lead, agent, node, relay and user",
+                "copy it to the credentials directory of every lead, agent, node, relay and user",
             ),
         };
         step(&folder.ca)?;
-        println!("{} is new: {next}", folder.ca.join("ca.crt").display());
-        Ok(())
+        let file = folder.ca.join("ca.crt").display().to_string();
+        let text = format!("updated {file}: {next}");
+        folder
+            .output
+            .format
+            .print(&json!({ "file": file, "next": next }), &text)
     }
 }

@@ -4,44 +4,75 @@ use std::{fs, path::PathBuf};
 
 use ::http::Method;
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{Args, ValueEnum, error::ErrorKind};
 use control_api::http::Restored;
+use serde_json::json;
 use weft_lead::Recovery;
 
 use crate::{
     client::{ApiRequest, Leads, is_undone},
     security::write_out,
-    user::Common,
+    user::{Common, Format, Output},
 };
 
 /// Writes a backup of the leads' state to a file.
 #[derive(Debug, Args)]
+#[command(override_usage = "weft backup [OPTIONS] --out <FILE>")]
 pub(crate) struct Backup {
     /// The file, which must not exist; only its owner may read it.
-    #[arg(short, long, value_name = "FILE")]
-    out: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "file_or_format")]
+    out: Option<PathBuf>,
+    /// The output format; -o is short for it if --out is given.
+    #[arg(long, value_enum, default_value = "table")]
+    output: Format,
+    /// Without --out, this keeps its earlier meaning: the file.
+    #[arg(short = 'o', hide = true, value_name = "OUTPUT")]
+    file_or_format: Option<PathBuf>,
     #[command(flatten)]
     leads: Leads,
 }
 
 impl Backup {
+    fn file_and_format(&self) -> Result<(&PathBuf, Format), String> {
+        match (&self.out, &self.file_or_format) {
+            (Some(file), None) | (None, Some(file)) => Ok((file, self.output)),
+            (Some(file), Some(format)) => {
+                let name = format.to_string_lossy();
+                let invalid =
+                    |_| format!("invalid value {name:?} for -o: use table, wide, json or yaml");
+                Ok((file, Format::from_str(&name, false).map_err(invalid)?))
+            }
+            (None, None) => Err("--out FILE is missing".to_owned()),
+        }
+    }
+
     pub(crate) fn run(self) -> anyhow::Result<()> {
+        let (file, format) = self
+            .file_and_format()
+            .unwrap_or_else(|error| clap::Error::raw(ErrorKind::InvalidValue, error + "\n").exit());
         let text = self.leads.ask_bytes(&ApiRequest::get("/v1/backup"))?;
-        let out = self.out.display();
+        let out = file.display();
         let text = std::str::from_utf8(&text).context("the lead's answer is not a backup")?;
-        let (header, base) = control_core::backup::read(text).context("the answer is not sound")?;
-        write_out(&self.out, text)?;
-        println!(
-            "mesh {} up to entry {} is in {out}",
+        let (header, base) =
+            control_core::backup::read(text).context("the lead sent an invalid backup")?;
+        write_out(file, text)?;
+        let mut summary = format!(
+            "wrote a backup of mesh {} up to log entry {} to {out}",
             header.mesh, header.index
         );
         let secrets = base.secrets.iter().count();
         if secrets > 0 {
-            println!(
-                "the values of {secrets} secrets are not in it: a restore keeps those that the leads have, and weft secret set sets the others"
+            summary += &format!(
+                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set"
             );
         }
-        Ok(())
+        let fields = json!({
+            "mesh": header.mesh,
+            "index": header.index,
+            "file": out.to_string(),
+            "omitted_secrets": secrets,
+        });
+        format.print(&fields, &summary)
     }
 }
 
@@ -67,8 +98,7 @@ impl Restore {
         };
         let text = |restored: &Restored| {
             format!(
-                "the mesh is what it was at entry {}, in incarnation {}: its agents resync, and what runs and is \
-                 not in the backup is left alone",
+                "restored the mesh to log entry {}, as incarnation {}: agents resynchronise, and running instances that are not in the backup keep running",
                 restored.backup_index, restored.incarnation
             )
         };
@@ -76,7 +106,7 @@ impl Restore {
         answer.map_err(|error| match is_undone(&error) {
             true => error.context(format!("{file} was not restored")),
             false => error.context(format!(
-                "whether {file} was restored is not known: weft audit says"
+                "{file} may or may not have been restored: check with weft audit"
             )),
         })
     }
@@ -91,13 +121,15 @@ pub(crate) struct Recover {
     /// Perform the recovery; without this flag, only show what would be lost.
     #[arg(long)]
     accept_loss: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// The warning about the consequences of losing a majority.
 const RISK: &str = "\
-what may be lost: every change that the lost leads acknowledged and this one had not received. Take the surviving \
+Data loss: changes that the lost leads acknowledged and this one had not received are lost. Recover the surviving \
 lead with the highest term, and among those the highest entry.
-what must never happen: that a lead with old data starts again. Two leads of the old group would elect a leader of \
+Split brain: never start a lead with old data again. Two leads of the old group would elect a leader of \
 their own, and the mesh would have two. Delete the data of every other lead before this one starts; then add them \
 again with weft lead add.";
 
@@ -105,7 +137,7 @@ impl Recover {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let recovery = Recovery::open(self.data.clone())?;
         let found = recovery.survivor();
-        println!(
+        let state = format!(
             "lead {} (member {}) has term {}, entry {}, incarnation {}; its group was {}",
             found.name,
             found.id,
@@ -114,14 +146,27 @@ impl Recover {
             found.incarnation,
             found.members.join(", ")
         );
+        let mut fields = json!({
+            "name": found.name,
+            "id": found.id,
+            "term": found.term,
+            "index": found.index,
+            "incarnation": found.incarnation,
+            "previous_members": found.members,
+            "recovered": self.accept_loss,
+        });
         if !self.accept_loss {
-            bail!("nothing was changed: read this, and repeat it with --accept-loss\n{RISK}");
+            self.output.format.print(&fields, &state)?;
+            bail!(
+                "nothing was changed: read this warning, then repeat the command with --accept-loss\n{RISK}"
+            );
         }
         let now = recovery.run()?;
-        println!(
-            "lead {} is a group of its own, in incarnation {}: start it as before\n{RISK}",
+        fields["incarnation"] = now.incarnation.into();
+        let text = format!(
+            "{state}\nlead {} is now a single-member group, in incarnation {}: start it with its usual options\n{RISK}",
             now.name, now.incarnation
         );
-        Ok(())
+        self.output.format.print(&fields, &text)
     }
 }

@@ -27,14 +27,14 @@ use tokio::{
 use weft_lead::dial::{DialError, Lines, dial_by, talk};
 
 pub(crate) use self::port_forward::PortForward;
-use crate::client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, runtime};
+use crate::client::{ApiRequest, Leads, RESPONSE_TIMEOUT, Refused, RequestAuth, runtime};
 
 mod port_forward;
 
 /// Chunks buffered for a slow lead.
 const QUEUE: usize = 8;
 /// Limit of instances followed at once; equal to a lead's limit.
-const MOST: usize = 64;
+const MAX_FOLLOWED: usize = 64;
 
 /// Selects a service's instances: all, one slot, or one epoch of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +104,9 @@ impl Target {
         let proof = leads.proof()?;
         let path = format!("/v1/services/{}/instances", self.service);
         let (lead, answer) = leads.in_turn(&proof, &ApiRequest::get(&path)).await?;
-        let list: List<Binding> = serde_json::from_slice(&answer)
-            .context("the lead's answer cannot be read: is it another version?")?;
+        let list: List<Binding> = serde_json::from_slice(&answer).context(
+            "failed to parse the lead's response: check that its version matches this command's",
+        )?;
         let is_meant = |it: &Instance| {
             self.instance.is_none_or(|number| number == it.number)
                 && self.epoch.is_none_or(|epoch| epoch == it.epoch)
@@ -129,9 +130,9 @@ impl CallRoute {
         let body = body.unwrap_or_else(|| mpsc::channel(1).1);
         let request = self.proof.request(ask)?.map(|_| body);
         let answer = talk(dial_by(self.proof.tls.clone(), &self.lead), request);
-        let answer = timeout(ANSWER, answer).await;
-        let answer =
-            answer.map_err(|_| anyhow!("lead {}: no answer within {ANSWER:?}", self.lead))?;
+        let answer = timeout(RESPONSE_TIMEOUT, answer).await;
+        let answer = answer
+            .map_err(|_| anyhow!("lead {}: no answer within {RESPONSE_TIMEOUT:?}", self.lead))?;
         let (status, mut answer) = answer
             .map_err(|error| anyhow!("lead {}: {}", self.lead, anyhow!(error).root_cause()))?;
         if status == StatusCode::OK {
@@ -145,13 +146,13 @@ impl CallRoute {
 /// Shows what the instances of a service write to standard output and standard error.
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// namespace/application/service, with #INSTANCE for one; weft get bindings also knows the epochs for #INSTANCE@EPOCH.
+    /// namespace/application/service, with #INSTANCE or #INSTANCE@EPOCH to select one instance; see weft get bindings.
     #[arg(value_name = "SERVICE[#INSTANCE]")]
     target: Target,
     /// Stream new output until the instances end.
     #[arg(short, long)]
     follow: bool,
-    /// Show the output of the previous instance in the same place.
+    /// Show the output of the previous instance of the same replica.
     #[arg(long, conflicts_with = "follow")]
     previous: bool,
     /// Show only this many final lines of each instance.
@@ -188,12 +189,12 @@ impl Logs {
             return reader(number, epoch, String::new()).tell().await;
         }
         if found.is_empty() {
-            bail!("{service} runs nowhere: weft explain {service} says why");
+            bail!("{service} has no running instance: weft explain {service} shows why");
         }
         let count = found.len();
-        if self.follow && count > MOST {
+        if self.follow && count > MAX_FOLLOWED {
             bail!(
-                "{service} has {count} instances, and {MOST} can be followed at once: name one, as in {service}#0"
+                "{service} has {count} instances, and {MAX_FOLLOWED} can be followed at once: name one, as in {service}#0"
             );
         }
         let (mut failed, mut following) = (0, JoinSet::new());
@@ -215,7 +216,7 @@ impl Logs {
             failed += usize::from(!told?);
         }
         if failed > 0 {
-            bail!("the output of {failed} of {count} instances is not all there");
+            bail!("the logs of {failed} of {count} instances are incomplete");
         }
         Ok(())
     }
@@ -223,7 +224,10 @@ impl Logs {
 
 /// The error for a truncated response.
 fn broke_off(error: DialError) -> anyhow::Error {
-    anyhow!("the lead broke off: {}", anyhow!(error).root_cause())
+    anyhow!(
+        "the stream from the lead was interrupted: {}",
+        anyhow!(error).root_cause()
+    )
 }
 
 /// Prints one instance's log.
@@ -266,7 +270,7 @@ impl Reader {
 /// Runs a command inside an instance, as its user and with its environment; ends with the command's exit code.
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
-    /// namespace/application/service, with #INSTANCE for a certain one.
+    /// namespace/application/service, with #INSTANCE to select one instance.
     #[arg(value_name = "SERVICE[#INSTANCE]")]
     target: Target,
     /// Give the command a terminal.
@@ -291,7 +295,7 @@ impl Exec {
 
     async fn talk(self) -> anyhow::Result<i32> {
         let terminal = match self.tty {
-            true => Some(window().context("standard input is no terminal: leave out --tty")?),
+            true => Some(window().context("standard input is not a terminal: omit --tty")?),
             false => None,
         };
         let (way, mut found) = self.target.find(&self.leads).await?;
@@ -332,7 +336,7 @@ impl Exec {
             }
             let part = answer.part().await;
             let part = part.map_err(broke_off)?;
-            let part = part.context("the lead ended it before the command did")?;
+            let part = part.context("the lead closed the connection before the command exited")?;
             frames.push(&part);
         }
     }

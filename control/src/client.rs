@@ -24,7 +24,7 @@ pub(crate) use crate::reach::{Leads, RequestAuth};
 use crate::show::moment;
 
 /// Timeout per lead; longer than a lead waits for a leader and for the plan.
-pub(crate) const ANSWER: Duration = Duration::from_secs(20);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The idempotency key of a change.
 #[derive(Debug, Args)]
@@ -107,8 +107,9 @@ pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 impl Leads {
     /// Asks the leads in turn and reads the answer of the first that gives one.
     pub(crate) fn ask<T: DeserializeOwned>(&self, ask: &ApiRequest<'_>) -> anyhow::Result<T> {
-        serde_json::from_slice(&self.ask_bytes(ask)?)
-            .context("the lead's answer cannot be read: is it another version?")
+        serde_json::from_slice(&self.ask_bytes(ask)?).context(
+            "failed to parse the lead's response: check that its version matches this command's",
+        )
     }
 
     /// Like `ask`, inside an existing runtime.
@@ -117,8 +118,9 @@ impl Leads {
         ask: &ApiRequest<'_>,
     ) -> anyhow::Result<T> {
         let (_, answer) = self.in_turn(&self.proof()?, ask).await?;
-        serde_json::from_slice(&answer)
-            .context("the lead's answer cannot be read: is it another version?")
+        serde_json::from_slice(&answer).context(
+            "failed to parse the lead's response: check that its version matches this command's",
+        )
     }
 
     /// Like `ask`, but returns the raw body.
@@ -198,9 +200,9 @@ async fn one(
 ) -> anyhow::Result<(StatusCode, Bytes)> {
     let channel = dial_for(proof.tls.clone(), lead, ask.body.len());
     let request = proof.request(ask)?;
-    let limit = ANSWER + Duration::from_secs(change_time(ask.body.len()).as_secs());
+    let limit = RESPONSE_TIMEOUT + Duration::from_secs(change_time(ask.body.len()).as_secs());
     let answer = match timeout(limit, follow(channel, request)).await {
-        Ok(Ok((status, body))) => body.rest(ANSWER).await.map(|body| (status, body)),
+        Ok(Ok((status, body))) => body.rest(RESPONSE_TIMEOUT).await.map(|body| (status, body)),
         Ok(Err(error)) => Err(error),
         Err(_) => bail!("no answer within {limit:?}"),
     };
@@ -211,12 +213,12 @@ async fn one(
             let cause = error.root_cause();
             let text = match proof.lasts.filter(|_| is_by_time(cause)) {
                 Some([from, until]) => format!(
-                    "by its clock the certificate {}: it counts from {} to {} (UTC)",
+                    "by the lead's clock your certificate {}: it is valid from {} to {} (UTC)",
                     verdict(from, until),
                     moment(from),
                     moment(until)
                 ),
-                None => format!("failed to reach it: {cause}"),
+                None => format!("failed to connect: {cause}"),
             };
             Err(match cause.downcast_ref::<io::Error>() {
                 // `NotFound` is a name without an address.

@@ -18,6 +18,7 @@ use control_api::{
 };
 use control_core::{feature::Feature, name::Name};
 use netmanager_api::{dial::HostPort, identity::is_node_name};
+use serde_json::json;
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs},
@@ -44,9 +45,9 @@ pub(crate) enum Clusters {
     Drain(Drain),
     /// Returns a drained cluster to service.
     Undrain(Undrain),
-    /// Removes a cluster from the mesh: drains it, revokes its agent's certificates and forgets it.
+    /// Removes a cluster from the mesh: drains it, revokes its agent's certificates and deletes its record.
     Leave(Leave),
-    /// Forgets a cluster that has no running agent and no bindings.
+    /// Deletes the record of a cluster that has no running agent and no instances.
     Forget(Forget),
 }
 
@@ -84,11 +85,14 @@ impl ListClusters {
 pub(crate) struct Invite {
     /// The cluster.
     pub(crate) name: Name,
-    /// The string's lifetime.
-    #[arg(long, value_name = "MINUTES", default_value_t = 15, value_parser = control_core::goal::time::minutes)]
-    minutes: u64,
+    /// The join string's lifetime in whole minutes, as in 30m or 2h.
+    #[arg(long = "ttl", value_name = "TIME", default_value = "15m", value_parser = daemon::whole_minutes)]
+    ttl_minutes: u64,
+    /// The earlier spelling of --ttl.
+    #[arg(long, hide = true, conflicts_with = "ttl_minutes", value_parser = control_core::goal::time::minutes)]
+    minutes: Option<u64>,
     /// Invalidate unused join strings instead of printing one.
-    #[arg(long, conflicts_with_all = ["minutes", "out"])]
+    #[arg(long, conflicts_with_all = ["ttl_minutes", "minutes", "out"])]
     pub(crate) withdraw: bool,
     /// The leads' addresses as the joining machine reaches them, such as a load balancer or node ports; defaults to the
     /// names or addresses that the leads advertise.
@@ -113,7 +117,7 @@ impl Invite {
             return self.withdraw_at(&path);
         }
         let string = self.new_string()?;
-        let usage = "on its machine: weft join STRING, or weft agent join --out DIR, which reads it from standard input";
+        let usage = "on the new cluster's host, run weft join STRING, or pipe it into weft agent join --out DIR";
         self.hand_out(&path, string.hash(), &string.to_string(), usage)
     }
 
@@ -123,8 +127,11 @@ impl Invite {
             ..ApiRequest::get(path)
         };
         let text = |changed: &Changed| match changed.changed {
-            true => format!("what was printed for cluster {} counts no more", self.name),
-            false => format!("nothing was printed for cluster {}", self.name),
+            true => format!(
+                "invalidated the unused join strings of cluster {}",
+                self.name
+            ),
+            false => format!("cluster {} has no unused join string", self.name),
         };
         self.common.answer(&ask, text)
     }
@@ -141,8 +148,7 @@ impl Invite {
             .collect();
         ensure!(
             !signing.is_empty(),
-            "no lead that answers signs certificates: give one an issuer (weft cert issue --ca ca --role lead --name NAME --issuer \
-             --out its credentials folder)"
+            "no reachable lead can sign certificates: give one an issuer (weft cert issue --ca ca --role lead --name NAME --issuer --out CREDENTIALS_DIR)"
         );
         let secret = random_secret()?;
         Ok(JoinString {
@@ -166,7 +172,7 @@ impl Invite {
     ) -> anyhow::Result<()> {
         let request = InvitationRequest {
             hash,
-            minutes: self.minutes,
+            minutes: self.minutes.unwrap_or(self.ttl_minutes),
         };
         let ask = ApiRequest {
             method: Method::POST,
@@ -176,14 +182,20 @@ impl Invite {
         let content = format!("{string}\n");
         let invite = || self.common.leads.ask::<Changed>(&ask);
         match &self.out {
-            Some(out) => keep_secret(out, &content, "the join says", invite)?,
+            Some(out) => keep_secret(out, &content, "try to join with it", invite)?,
             None => invite()?,
         };
-        eprintln!("good for one host and {} minutes; {usage}", self.minutes);
-        if self.out.is_none() {
-            print!("{content}");
+        eprintln!(
+            "the join string is valid for one host and {} minutes; {usage}",
+            request.minutes
+        );
+        let mut fields = json!({ "cluster": self.name, "minutes": request.minutes });
+        match &self.out {
+            Some(_) if self.common.output.is_text() => return Ok(()),
+            Some(out) => fields["file"] = out.display().to_string().into(),
+            None => fields["join_string"] = string.into(),
         }
-        Ok(())
+        self.common.output.print(&fields, string)
     }
 }
 
@@ -203,7 +215,7 @@ pub(crate) struct Drain {
     /// Wait up to this long for the cluster to be empty.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
-    /// Move the slots that have volumes there too. They start empty.
+    /// Move the slots that have volumes there too. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -233,7 +245,9 @@ impl Drain {
                 eprintln!("warning: {}", stay_with_data(name, &tied));
             }
             return self.common.write(&changed, |_| {
-                format!("cluster {name} is drained: weft cluster list says what still runs there")
+                format!(
+                    "cluster {name} is drained: weft cluster list shows the remaining instances"
+                )
             });
         };
         wait_until_empty(&self.common, name, wait)?;
@@ -247,7 +261,8 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
     let end = Instant::now() + wait;
     loop {
         let cluster = find(common, name)?;
-        let cluster = cluster.with_context(|| format!("cluster {name} was forgotten meanwhile"))?;
+        let cluster =
+            cluster.with_context(|| format!("cluster {name} was removed during the wait"))?;
         let tied = tied_slots(common, name)?;
         // Only a user's word moves the rest.
         if !tied.is_empty() && (cluster.bindings as usize <= tied.len() || Instant::now() >= end) {
@@ -283,7 +298,7 @@ fn tied_slots(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
 fn stay_with_data(name: &Name, slots: &[String]) -> String {
     let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
     format!(
-        "these stay in cluster {name} with their volumes: {}; weft cluster drain {name} --abandon-data starts them empty elsewhere",
+        "these instances stay in cluster {name} with their volumes: {}; weft cluster drain {name} --abandon-data starts them elsewhere with empty volumes",
         some_of(&slots)
     )
 }
@@ -321,7 +336,7 @@ fn find(common: &Common, name: &Name) -> anyhow::Result<Option<Shown>> {
 
 fn mesh_name(common: &Common) -> anyhow::Result<String> {
     let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
-    let mesh = status.mesh.context("there is no mesh yet")?;
+    let mesh = status.mesh.context("the mesh is not initialised yet")?;
     Ok(mesh.name)
 }
 
@@ -338,8 +353,7 @@ fn node_holders(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
 fn warn_of_certificates(mesh: &str, holders: &[String]) {
     if !holders.is_empty() {
         eprintln!(
-            "warning: these keep their certificates, with which nodes can use the relays, and join a later cluster of that name and receive its secrets; unless they will return, revoke them:\n  \
-             for holder in {}; do weft cert revoke weft://{mesh}/$holder; done",
+            "warning: the cluster's certificates stay valid, so its nodes can use the relays, and join a later cluster of that name and receive its secrets; unless they will return, revoke them:\n  for holder in {}; do weft cert revoke weft://{mesh}/$holder; done",
             holders.join(" ")
         );
     }
@@ -356,7 +370,7 @@ pub(crate) struct Leave {
     /// gone.
     #[arg(long)]
     abandon: bool,
-    /// Move the slots that have volumes there too. They start empty.
+    /// Move the slots that have volumes there too. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -369,7 +383,7 @@ impl Leave {
         let Self { name, common, .. } = &self;
         let again = || {
             format!(
-                "cluster {name} is leaving, and stays where it is: weft cluster leave {name} goes on"
+                "cluster {name} has not finished leaving: run weft cluster leave {name} again to continue"
             )
         };
         self.change(Method::POST, "/leave")?;
@@ -419,7 +433,7 @@ impl Leave {
         while find(&self.common, &self.name)?.is_some_and(|it| it.state != "lost") {
             ensure!(
                 Instant::now() < end,
-                "its agent still has a stream after {:?}: is a lead cut off from the others (weft lead list)?",
+                "the cluster's agent is still connected after {:?}: check weft lead list for a lead that is cut off from the others",
                 self.wait
             );
             std::thread::sleep(POLL_INTERVAL);
@@ -446,7 +460,7 @@ impl Undrain {
             key: self.once.key(),
             ..ApiRequest::get(&path)
         };
-        let text = |_: &Changed| format!("cluster {} is used again", self.name);
+        let text = |_: &Changed| format!("cluster {} accepts instances again", self.name);
         self.common.answer(&ask, text)
     }
 }
@@ -480,7 +494,7 @@ impl Forget {
         if changed.changed {
             warn_of_certificates(&mesh, &holders);
         }
-        let text = |_: &Changed| format!("cluster {} is forgotten", self.name);
+        let text = |_: &Changed| format!("cluster {} is removed from the mesh", self.name);
         self.common.write(&changed, text)
     }
 }

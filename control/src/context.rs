@@ -23,6 +23,8 @@ use control_core::goal::decode;
 use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
 
+use crate::user::Output;
+
 /// Lead addresses and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -86,7 +88,7 @@ impl Contexts {
             Err(error) => return Err(error).context(format!("failed to read {}", path.display())),
         };
         Self::parse(&text, path.parent().unwrap_or(Path::new("")))
-            .with_context(|| format!("{} is no configuration file", path.display()))
+            .with_context(|| format!("{} is not a valid configuration file", path.display()))
     }
 
     /// Reads the text of a file in `dir`.
@@ -110,7 +112,10 @@ impl Contexts {
         let found = self.contexts.get(name).cloned();
         found.with_context(|| match known.is_empty() {
             true => format!("there is no context {name:?}: weft context set makes one"),
-            false => format!("there is no context {name:?}, but {}", known.join(", ")),
+            false => format!(
+                "there is no context {name:?}; available contexts: {}",
+                known.join(", ")
+            ),
         })
     }
 
@@ -128,7 +133,7 @@ impl Contexts {
         let known = self.contexts.get(name);
         ensure!(
             known.is_none_or(|it| it.credentials == context.credentials),
-            "context {name} is another mesh's: choose another --mesh, or run weft context remove {name}"
+            "context {name} belongs to another mesh: choose another --mesh, or run weft context remove {name}"
         );
         let known = self.contexts.entry(name.to_owned());
         let known = known.or_insert_with(|| context.clone());
@@ -173,7 +178,7 @@ fn path() -> Option<PathBuf> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Lists the contexts; * is the current one.
-    List,
+    List(Output),
     /// Creates a context or updates the given fields; the first context becomes the current one.
     Set(Set),
     /// Makes a context the current one.
@@ -200,7 +205,10 @@ impl Command {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let mut all = Contexts::read()?;
         match self {
-            Self::List => {
+            Self::List(Output { format }) if !format.is_text() => {
+                return format.print(&serde_json::to_value(&all)?, "");
+            }
+            Self::List(_) => {
                 for (name, context) in &all.contexts {
                     let mark = if all.current.as_ref() == Some(name) {
                         "*"

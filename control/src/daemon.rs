@@ -23,7 +23,7 @@ use weft_lead::{DATABASE, Options, REQUESTS, Timers};
 use crate::{heap, relay};
 
 /// Retry interval for host names that do not resolve.
-const AGAIN: Duration = Duration::from_secs(1);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Threads of a daemon: enough that one may wait for the disk; more would only cost memory.
 const THREADS: usize = 2;
@@ -31,10 +31,10 @@ const THREADS: usize = 2;
 /// The options of a lead.
 #[derive(Debug, Args)]
 pub(crate) struct Daemon {
-    /// Its name, as in its certificate.
+    /// The lead's name, as in its certificate.
     #[arg(long)]
     name: String,
-    /// The directory of its database.
+    /// The directory of the lead's database.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The folder with tls.crt, tls.key and ca.crt, role lead.
@@ -71,14 +71,14 @@ pub(crate) struct Daemon {
     /// A lead of the group that this one joins; needed on the first start of a lead that was added.
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = peer, value_delimiter = ',')]
     join: Vec<(String, HostPort)>,
-    /// The time after which a silent cluster is lost; read on the first start only.
-    #[arg(long, default_value = "10s", value_parser = duration)]
+    /// The time without contact after which a cluster counts as lost; read on the first start only.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     lease: Duration,
     /// The leader's minimum heartbeat interval and timeout; it grows when the leads are far apart.
-    #[arg(long, default_value = "250ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = duration)]
     heartbeat: Duration,
     /// The minimum election timeout; at least three heartbeats.
-    #[arg(long, default_value = "750ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "750ms", value_parser = duration)]
     election: Duration,
     /// Disk space to keep free. Below it a leader hands over, and changes are refused unless a majority has more.
     /// Defaults to 256Mi, or a twentieth of a smaller disk.
@@ -88,14 +88,14 @@ pub(crate) struct Daemon {
     #[arg(long, value_name = "COUNT", default_value_t = REQUESTS)]
     requests_per_second: NonZeroU32,
     /// A namespace in which Kubernetes clusters may export Services and keep goals: every cluster, or the one named. `*` stands
-    /// for all namespaces. Give all leads the same.
+    /// for all namespaces. Use the same setting on all leads.
     #[arg(
         long = "share",
         value_name = "NAMESPACE[@CLUSTER]",
         value_delimiter = ','
     )]
     shares: Vec<weft_lead::Share>,
-    /// Do not relay between nodes that have no direct path. Give all leads the same.
+    /// Do not relay between nodes that have no direct path. Use the same setting on all leads.
     #[arg(long)]
     no_relay: bool,
     /// The cap of all traffic that this lead relays; keep it below the bandwidth of its link.
@@ -181,7 +181,7 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
 }
 
 pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
-    let catch = |kind| signal(kind).context("failed to wait for signals");
+    let catch = |kind| signal(kind).context("failed to install the signal handlers");
     let (mut interrupt, mut terminate) = (
         catch(SignalKind::interrupt())?,
         catch(SignalKind::terminate())?,
@@ -191,7 +191,7 @@ pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        tracing::info!("ending");
+        tracing::info!("shutting down");
         shutdown.cancel();
     });
     Ok(())
@@ -227,9 +227,9 @@ async fn addresses(
                 break;
             }
             if !std::mem::replace(&mut said, true) {
-                tracing::warn!(lead, %host, "waiting for the address of this host");
+                tracing::warn!(lead, %host, "failed to resolve the lead's host name; retrying");
             }
-            sleep(AGAIN).await;
+            sleep(RESOLVE_RETRY_DELAY).await;
         }
     }
     found
@@ -238,8 +238,20 @@ async fn addresses(
 /// A positive time with its unit, as in `250ms`, `10s` or `1h30m`.
 pub(crate) fn duration(text: &str) -> anyhow::Result<Duration> {
     let time = time::duration(text)?;
-    ensure!(!time.is_zero(), "it must be more than nothing");
+    ensure!(!time.is_zero(), "the duration must be greater than zero");
     Ok(time)
+}
+
+/// A [`duration`] in minutes, for an API field that counts them.
+pub(crate) fn whole_minutes(text: &str) -> anyhow::Result<u64> {
+    duration(text)?;
+    Ok(time::minutes(text)?)
+}
+
+/// A [`duration`] in days, for an API field that counts them.
+pub(crate) fn whole_days(text: &str) -> anyhow::Result<u64> {
+    duration(text)?;
+    Ok(time::days(text)?)
 }
 
 #[cfg(test)]

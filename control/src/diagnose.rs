@@ -50,7 +50,7 @@ impl Diagnose {
             let workloads = client.map(|client| runtime.block_on(Workloads::gather(&client)));
             bundle::write(path, &report, &snapshot, workloads)
                 .with_context(|| format!("failed to write --bundle {}", path.display()))?;
-            eprintln!("the bundle is in {}", path.display());
+            eprintln!("wrote the diagnostic bundle to {}", path.display());
         }
         let faults = report.count(Verdict::Fault);
         ensure!(faults == 0, "found {}", counted(faults, "fault"));

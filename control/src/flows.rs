@@ -32,13 +32,13 @@ pub(crate) struct Flows {
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     per_second: u32,
     #[command(flatten)]
-    door: ObserveClient,
+    client: ObserveClient,
 }
 
 fn verdict(name: &str) -> Result<Verdict, String> {
     Verdict::from_name(name).ok_or_else(|| {
         let names = Verdict::ALL.map(Verdict::name);
-        format!("it is one of {}", names.join(", "))
+        format!("expected one of {}", names.join(", "))
     })
 }
 
@@ -54,7 +54,7 @@ impl Flows {
             per_second: self.per_second,
         };
         let until = (!self.follow).then_some(DEFAULT_DURATION);
-        self.door.ask(&Request::Flows(request), until)
+        self.client.ask(&Request::Flows(request), until)
     }
 }
 

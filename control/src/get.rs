@@ -70,12 +70,12 @@ pub(crate) struct Get {
     /// Stream changes, failing over between leads; with -o json, print one API event per line.
     #[arg(short, long, conflicts_with = "stale")]
     watch: bool,
-    /// With links: print those that were used, to take the place of `links: all` in a goal file.
+    /// With links: print the links seen in use, to replace `links: all` in a goal file.
     #[arg(long, conflicts_with_all = ["watch", "output"])]
     suggest: bool,
     #[command(flatten)]
     leads: Leads,
-    /// The output format; goal prints one application as a goal file, and takes a deployer of its namespace.
+    /// The output format; goal prints one application as a goal file, and needs deployer access to its namespace.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Output,
 }
@@ -157,7 +157,7 @@ impl Get {
     fn list<T: Rows + Serialize + DeserializeOwned>(&self, kind: &str) -> anyhow::Result<()> {
         ensure!(
             self.namespace.is_none() || T::IS_NAMESPACED,
-            "{kind} are in no namespace: leave --namespace out"
+            "{kind} are not namespaced: omit --namespace"
         );
         if !self.watch {
             return self.write(self.fetch::<T>(kind, "")?);
@@ -165,10 +165,10 @@ impl Get {
         let form = match self.format() {
             Format::Table => Form::Rows,
             Format::Wide => {
-                bail!("--watch shows the usual columns: leave -o wide out, or take -o json")
+                bail!("--watch does not support -o wide: omit it, or use -o json")
             }
             Format::Json => Form::Lines,
-            Format::Yaml => bail!("what changes is told in lines: --watch takes -o json"),
+            Format::Yaml => bail!("--watch does not support -o yaml: use -o json"),
         };
         watch::run::<T>(&self.leads, kind, form, self.prefix())
     }
@@ -209,7 +209,7 @@ impl Get {
             }
             Err(error) => found
                 .warnings
-                .push(format!("the load is missing: {error:#}")),
+                .push(format!("failed to read the services' load: {error:#}")),
         }
         self.write(found)
     }

@@ -52,7 +52,7 @@ impl Apply {
         let is_one = files.len() == 1;
         ensure!(
             is_one || self.once.key().is_none(),
-            "--idempotency-key is one change's: apply the files one by one with a key each"
+            "--idempotency-key covers a single change: apply the files one by one with a key each"
         );
         let secrets = secrets::plan(&self.common.leads, &files)?;
         if !self.dry_run && (!is_one || !secrets.is_empty()) {
@@ -116,7 +116,7 @@ impl Apply {
         answer.map_err(|error| match is_undone(&error) || dry_run {
             true => error.context(format!("{name} was not applied")),
             false => error.context(format!(
-                "whether {name} was applied is not known: weft get applications says"
+                "{name} may or may not have been applied: check with weft get applications"
             )),
         })
     }
@@ -248,7 +248,7 @@ impl Delete {
         names.extend(self.import.names(&self.files)?);
         ensure!(
             names.len() == 1 || self.once.key().is_none(),
-            "--idempotency-key is one change's: delete the applications one by one with a key each"
+            "--idempotency-key covers a single change: delete the applications one by one with a key each"
         );
         for (done, application) in names.iter().enumerate() {
             let path = format!("/v1/applications/{application}");

@@ -63,7 +63,7 @@ impl History {
             Err(error) => {
                 versions
                     .warnings
-                    .push(format!("the moves are missing: {error:#}"));
+                    .push(format!("failed to read the migration history: {error:#}"));
                 None
             }
         };
@@ -155,7 +155,7 @@ impl Rollback {
         };
         let text = |changed: &Changed| match changed.changed {
             true => format!(
-                "{service} goes back to an earlier version, until weft apply says otherwise"
+                "{service} is rolling back to an earlier version; the next weft apply overrides this"
             ),
             false => format!("{service} has that version already"),
         };

@@ -11,9 +11,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use control_core::goal::yaml;
 use serde::Deserialize;
+use serde_json::json;
 use weft_image::{Listed, Prune, Settings, Store, format_size};
 
-use crate::{show, terminal, user::Format};
+use crate::{show, user::Output};
 
 /// The file and the state directory of each of the package's units that runs instances.
 const UNITS: [(&str, &str); 2] = [
@@ -32,15 +33,16 @@ pub(crate) enum Images {
         tag: Option<String>,
         #[command(flatten)]
         location: Location,
+        #[command(flatten)]
+        output: Output,
     },
     /// Lists the images of this host.
     #[command(alias = "ls")]
     List {
-        /// The output format.
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: Format,
         #[command(flatten)]
         location: Location,
+        #[command(flatten)]
+        output: Output,
     },
     /// Removes the pulled images that no instance uses.
     Prune {
@@ -52,6 +54,8 @@ pub(crate) enum Images {
         all: bool,
         #[command(flatten)]
         location: Location,
+        #[command(flatten)]
+        output: Output,
     },
 }
 
@@ -68,29 +72,32 @@ pub(crate) struct Location {
 
 impl Images {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let text = match self {
+        match self {
             Self::Load {
                 file,
                 tag,
                 location,
+                output,
             } => {
                 let (store, settings) = location.open()?;
                 let loaded = store.load(open_archive(&file)?, tag.as_deref(), &settings);
-                table(&loaded.with_context(|| format!("failed to load {}", file.display()))?)
+                let images =
+                    loaded.with_context(|| format!("failed to load {}", file.display()))?;
+                output.format.print(&json!(images), &table(&images))
             }
             Self::List { output, location } => {
                 let images = location.open()?.0.list()?;
-                match output {
-                    Format::Json => terminal::json(&images)?,
-                    Format::Yaml => terminal::yaml(&images)?,
-                    Format::Table | Format::Wide if images.is_empty() => "nothing there".to_owned(),
-                    Format::Table | Format::Wide => table(&images),
-                }
+                let text = match images.is_empty() {
+                    true => "nothing there".to_owned(),
+                    false => table(&images),
+                };
+                output.format.print(&json!(images), &text)
             }
             Self::Prune {
                 images,
                 all,
                 location,
+                output,
             } => {
                 let scope = match (all, images.is_empty()) {
                     (true, _) => Prune::All,
@@ -100,10 +107,11 @@ impl Images {
                 let removed = location.open()?.0.prune(&scope)?;
                 let (images, layers) = (removed.images, removed.layers);
                 let size = format_size(removed.bytes);
-                format!("removed {images} image(s) and {layers} layer(s): {size}")
+                let text = format!("removed {images} image(s) and {layers} layer(s): {size}");
+                let fields = json!({ "images": images, "layers": layers, "bytes": removed.bytes });
+                output.format.print(&fields, &text)
             }
-        };
-        terminal::write(&format!("{text}\n")).map(drop)
+        }
     }
 }
 

@@ -32,6 +32,17 @@ pub(crate) struct Convert {
     files: Vec<PathBuf>,
     #[command(flatten)]
     import: ImportArgs,
+    /// The output format.
+    #[arg(short, long, value_enum, default_value = "yaml")]
+    output: GoalFormat,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum GoalFormat {
+    /// One YAML document per application.
+    Yaml,
+    /// One JSON object per application.
+    Json,
 }
 
 impl Convert {
@@ -57,12 +68,23 @@ impl Convert {
             }
         }
         goals::warn_of_split_arguments(&files);
-        terminal::write(&documents.join("---\n")).map(drop)
+        let as_json = |document: &String| {
+            let goal: serde_json::Value = goal::yaml::document(document)?;
+            anyhow::Ok(terminal::json(&goal)? + "\n")
+        };
+        let text = match self.output {
+            GoalFormat::Yaml => documents.join("---\n"),
+            GoalFormat::Json => documents
+                .iter()
+                .map(as_json)
+                .collect::<Result<String, _>>()?,
+        };
+        terminal::write(&text).map(drop)
     }
 }
 
 fn unknown_format(name: &str) -> String {
-    format!("{name} is no goal file, and has none of the formats that Weft converts")
+    format!("{name} is neither a goal file nor in a format that Weft converts")
 }
 
 /// The variables whose names suggest a secret.
@@ -150,7 +172,9 @@ impl ImportArgs {
     pub(crate) fn names(&self, paths: &[PathBuf]) -> anyhow::Result<Vec<AppName>> {
         let ((files, groups), mut names) = (self.sort(paths)?, Vec::new());
         for File { name, text, .. } in files {
-            names.extend(goal::names(&text).with_context(|| format!("{name} is no goal file"))?);
+            names.extend(
+                goal::names(&text).with_context(|| format!("{name} is not a valid goal file"))?,
+            );
         }
         for group in groups {
             names.extend(weft_import::names(

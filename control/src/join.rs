@@ -80,7 +80,7 @@ impl InviteNode {
             join: invite.new_string()?,
             agents: agent,
         };
-        let usage = "there, as root: weft node join STRING";
+        let usage = "on the new host, run as root: weft node join STRING";
         invite.hand_out(&path, string.join.hash(), &string.to_string(), usage)
     }
 }
@@ -107,7 +107,9 @@ fn join_unless_member(
     match current {
         Some(Ok(())) => return Ok(Start::Keep),
         Some(Err(rejected)) => redeem().with_context(|| {
-            format!("this host's certificate was not accepted: {rejected}\njoining anew failed too")
+            format!(
+                "this host's certificate was not accepted: {rejected}\njoining again failed too"
+            )
         })?,
         None => redeem()?,
     };
@@ -157,7 +159,8 @@ impl JoinNode {
         })?;
         let start = settings.write()?.max(joined);
         let node = format!("{}/{name}", join.cluster);
-        host.start_node(&node, &[WORKER, NETMANAGER], &join.leads, start)
+        host.start_node(&node, &[WORKER, NETMANAGER], &join.leads, start)?;
+        host.print_result(serde_json::json!({ "cluster": join.cluster, "node": name }))
     }
 }
 
@@ -200,6 +203,7 @@ impl JoinCluster {
         }
         let start = settings.write()?.max(joined);
         let node = format!("{}/{name}", join.cluster);
-        host.start_node(&node, &[AGENT, NETMANAGER], &join.leads, start)
+        host.start_node(&node, &[AGENT, NETMANAGER], &join.leads, start)?;
+        host.print_result(serde_json::json!({ "cluster": join.cluster, "node": name }))
     }
 }

@@ -131,7 +131,7 @@ impl Init {
         match objects.read(AUTHORITY).await? {
             Some(files) => write(&ca, &files)?,
             None if objects.read(LEADS).await?.is_some() => {
-                println!("the mesh is there, and its key is kept outside of the cluster");
+                println!("the mesh already exists, and its CA key is kept outside of the cluster");
                 return Ok(());
             }
             None => {
@@ -191,7 +191,7 @@ impl Join {
                 let dir = tempdir()?;
                 let out = dir.path().join("agent");
                 let member = weft_agent::join::join(&string, &out).await?;
-                println!("this cluster is {}", member.identity);
+                println!("this cluster joined as {}", member.identity);
                 let files = read(&out, "")?;
                 objects.make(AGENT, files.clone()).await?;
                 files
@@ -206,7 +206,7 @@ impl Join {
 
 fn tempdir() -> anyhow::Result<Folder> {
     let path = std::env::temp_dir().join(format!("weft-{}", std::process::id()));
-    fs::create_dir(&path).with_context(|| format!("failed to make {}", path.display()))?;
+    fs::create_dir(&path).with_context(|| format!("failed to create {}", path.display()))?;
     Ok(Folder(path))
 }
 
@@ -222,7 +222,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "keys are left in this folder");
+            tracing::warn!(path = %self.0.display(), %error, "failed to delete a temporary directory that holds private keys");
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Lead {
 enum Change {
     /// Lists the leads with their roles and reachability.
     List(ListLeads),
-    /// Adds a lead: it catches up, then it votes.
+    /// Adds a lead, which becomes a voting member once it has caught up.
     Add(Add),
     /// Removes a lead from the group; a leader hands over first.
     Remove(Remove),
@@ -55,7 +55,7 @@ impl Lead {
             (Some(Change::Drain(drain)), _) => drain.run(),
             (Some(Change::Recover(recover)), _) => recover.run(),
             (None, Some(run)) => run.run(),
-            (None, None) => anyhow::bail!("what shall the lead do: see weft lead --help"),
+            (None, None) => anyhow::bail!("missing subcommand or options: see weft lead --help"),
         }
     }
 }
@@ -84,7 +84,7 @@ struct Add {
     /// The address at which the other leads reach the new one (its --advertise).
     #[arg(long, value_name = "HOST:PORT")]
     address: HostPort,
-    /// Wait up to this long until it votes.
+    /// Wait up to this long until the lead is a voting member.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -144,12 +144,13 @@ fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyh
     loop {
         let list: List<Shown> = common.leads.ask(&ApiRequest::get("/v1/leads"))?;
         if settled(&list.items, added.id) {
-            let text = |_: &LeadAdded| format!("lead {} votes (member {})", added.name, added.id);
+            let text =
+                |_: &LeadAdded| format!("lead {} is a voting member (ID {})", added.name, added.id);
             return common.write(&added, text);
         }
         ensure!(
             std::time::Instant::now() < end,
-            "lead {} does not vote after {wait:?}: is it running? {}",
+            "lead {} is not a voting member after {wait:?}: check that it is running; {}",
             added.name,
             show::lead_added(&added)
         );
@@ -190,7 +191,9 @@ impl Remove {
                 format!("lead {name} is removed: its data may be deleted")
             }
             // A replacement of the same name was pending.
-            Ok(_) => format!("the newer lead {name} is removed; the older one needs its data"),
+            Ok(_) => format!(
+                "the newer of the two leads named {name} is removed; keep the data of the older one"
+            ),
             Err(_) => format!(
                 "lead {name} is removed: its data may be deleted unless weft lead list names it"
             ),
@@ -217,9 +220,9 @@ impl Drain {
             method: Method::POST,
             ..ApiRequest::get(&path)
         };
-        let text = |drained: &Drained| format!("lead {} leads", drained.leader);
+        let text = |drained: &Drained| format!("lead {} is the leader", drained.leader);
         let answer = self.common.answer(&ask, text);
-        answer.context("nobody else leads")
+        answer.context("no other lead has taken over the leadership")
     }
 }
 

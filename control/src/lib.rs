@@ -22,6 +22,7 @@ mod flows;
 mod get;
 mod goals;
 mod heap;
+mod help;
 mod history;
 mod image;
 mod import;
@@ -56,13 +57,13 @@ use std::{
     process::ExitCode,
 };
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::{Shell, generate};
 use tracing_subscriber::EnvFilter;
 use weft_lab::LabCommand;
 use weft_lead::LeadError;
 
-/// Gives every microservice an address that says how it wants to be reached, and decides where they run.
+/// Weft is a multi-cluster service mesh and scheduler for Kubernetes and Linux hosts.
 #[derive(Debug, Parser)]
 #[command(name = "weft", version)]
 pub struct Cli {
@@ -72,23 +73,24 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes this host the first of a new mesh: authority, lead, admin context and a cluster, started and ready.
+    /// Sets up and starts a new mesh on this host: CA, lead, admin context and first cluster.
     Setup(Box<setup::Setup>),
-    /// Makes this host the first of a new cluster, with the output of weft cluster join-string.
+    /// Joins this host to a mesh as a new cluster, with the output of weft cluster join-string.
     Join(Box<join::JoinCluster>),
-    /// Creates a mesh: its certificate authority and its mesh file.
+    /// Creates only a mesh's CA and mesh file, for a manual installation.
     Init(authority::Init),
-    /// Issues a certificate.
-    Cert(authority::Cert),
-    /// Renews certificates.
+    /// Issues, renews and revokes certificates, and rotates the CA.
+    Cert(Box<authority::Cert>),
+    /// The earlier spelling of weft cert renew.
+    #[command(hide = true)]
     Renew(authority::Renew),
-    /// Rotates the mesh's certificate authority without downtime.
-    #[command(subcommand)]
+    /// The earlier spelling of weft cert rotate-ca.
+    #[command(subcommand, hide = true)]
     Authority(authority::Authority),
-    /// Revokes certificates.
-    #[command(subcommand)]
+    /// The earlier spelling of weft cert revoke and weft cert revocations.
+    #[command(subcommand, hide = true)]
     Certificate(security::Certificates),
-    /// Tokens for the control API.
+    /// Creates, lists or revokes tokens for the control API.
     #[command(subcommand)]
     Token(security::Token),
     /// Limits the total resources that a namespace's goals request.
@@ -100,9 +102,9 @@ enum Command {
     /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),
-    /// Shows who changed what.
+    /// Shows the audit log of changes.
     Audit(security::Audit),
-    /// Runs a lead or changes the group's membership.
+    /// Runs a lead (a control plane server), or adds and removes leads.
     Lead(Box<leads::Lead>),
     /// Runs a relay without a lead, for nodes that have no direct path.
     Relay(relay::Relay),
@@ -112,9 +114,9 @@ enum Command {
     /// Joins, drains or removes the hosts of a cluster.
     #[command(subcommand)]
     Node(nodes::Nodes),
-    /// Runs a cluster's agent, or makes this machine one.
+    /// Runs a cluster's agent, or obtains its certificate with a join string.
     Agent(Box<agent::Agent>),
-    /// Runs the instances of a further host for its cluster's agent.
+    /// Runs the instances of an additional host for its cluster's agent.
     Worker(weft_agent::worker::WorkerArgs),
     #[command(flatten)]
     Helpers(agent::Helpers),
@@ -129,19 +131,21 @@ enum Command {
     Teardown(teardown::Teardown),
     /// Applies goal files, or Compose, Kubernetes, Oakestra, QONNECT or CODECO files.
     Apply(goals::Apply),
-    /// Prints the goal file for Compose, Kubernetes, Oakestra, QONNECT or CODECO files; needs no lead.
+    /// Converts Compose, Kubernetes, Oakestra, QONNECT or CODECO files to a goal file, offline.
     Convert(import::Convert),
-    /// Shows what goal files or assumptions would change, and changes nothing; exits with 3 if an instance would stay pending or an update fail.
+    /// Previews the effect of goal files or assumptions, without changing anything.
+    ///
+    /// Exits with 3 if an instance would stay pending or an update would fail.
     Plan(plan::Plan),
-    /// Lists resources of one kind.
+    /// Lists applications, services, clusters, nodes or other resources.
     Get(get::Get),
     /// Explains the placement of a service or of an application.
     Explain(explain::Explain),
-    /// Sums each application's cost, energy and carbon over a period, beside those of staying put.
+    /// Reports each application's cost, energy and carbon, and the savings from migrations.
     Report(report::Report),
     /// Deletes applications.
     Delete(goals::Delete),
-    /// Moves a slot to another cluster.
+    /// Moves one replica (slot) of a service to another cluster.
     Migrate(user::Migrate),
     /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
@@ -168,7 +172,7 @@ enum Command {
     Backup(backup::Backup),
     /// Restores the mesh from a backup.
     Restore(backup::Restore),
-    /// Shows what happens to flows on this node.
+    /// Shows the connections that open, close or are refused on this node.
     Flows(flows::Flows),
     /// Shows what this node would do with a packet, and why.
     Trace(trace::Trace),
@@ -184,9 +188,17 @@ enum Command {
     #[cfg(feature = "kubernetes")]
     #[command(subcommand, hide = true)]
     Kubernetes(kubernetes::Kubernetes),
-    /// A whole mesh on this machine, in network namespaces.
+    /// Runs a test mesh on this machine, in network namespaces.
     #[command(subcommand)]
     Lab(LabCommand),
+}
+
+/// Parses the process's arguments; exits after a usage error, `--help` or `--version`.
+#[must_use]
+pub fn parse() -> Cli {
+    let mut command = help::grouped(Cli::command());
+    let parsed = Cli::from_arg_matches_mut(&mut command.get_matches_mut());
+    parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
 /// Starts logging to standard error, filtered by `WEFT_LOG`, as in `info,weft_lead=debug`.

@@ -3,10 +3,8 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 fn main() -> ExitCode {
-    let cli = weft::Cli::parse();
+    let cli = weft::parse();
     weft::start_tracing(&cli);
     match weft::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

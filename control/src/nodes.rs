@@ -10,7 +10,7 @@ mod drain;
 /// The nodes of the clusters.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Nodes {
-    /// Prints a single-use string with which a further host joins this cluster (weft node join).
+    /// Prints a single-use string with which an additional host joins this cluster (weft node join).
     JoinString(InviteNode),
     /// Makes this host a node of a cluster, and waits until it is ready.
     Join(JoinNode),
@@ -18,7 +18,7 @@ pub(crate) enum Nodes {
     Drain(Drain),
     /// Returns a drained node to service.
     Undrain(Undrain),
-    /// Removes a joined host from its cluster: drains it, revokes its certificates and forgets it.
+    /// Removes a joined host from its cluster: drains it, revokes its certificates and deletes its record.
     Remove(Remove),
 }
 

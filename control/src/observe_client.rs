@@ -8,11 +8,19 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use control_core::text::printable_json;
 use netmanager_api::observe::{DEFAULT_SOCKET, ObserveReply, Request};
 
 use crate::terminal::{self, Pipe};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LineFormat {
+    /// Human-readable text.
+    Table,
+    /// One JSON object per line.
+    Json,
+}
 
 /// Connection and output options.
 #[derive(Debug, Args)]
@@ -20,8 +28,11 @@ pub(crate) struct ObserveClient {
     /// The observe socket of this node's NetManager.
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SOCKET)]
     socket: PathBuf,
-    /// One JSON object per line.
-    #[arg(long)]
+    /// The output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: LineFormat,
+    /// The earlier spelling of -o json.
+    #[arg(long, hide = true, conflicts_with = "output")]
     json: bool,
 }
 
@@ -31,7 +42,8 @@ impl ObserveClient {
         let stream = connect(&self.socket, request)?;
         let deadline = until.map(|until| Instant::now() + until);
         let mut lines = BufReader::new(DeadlineStream { stream, deadline });
-        tell(&mut lines, self.json, terminal::write)
+        let json = self.json || self.output == LineFormat::Json;
+        print_replies(&mut lines, json, terminal::write)
     }
 }
 
@@ -46,7 +58,7 @@ fn connect(socket: &Path, request: &Request) -> anyhow::Result<UnixStream> {
     line.push(b'\n');
     stream
         .write_all(&line)
-        .context("the NetManager did not take the request")?;
+        .context("failed to send the request to the NetManager")?;
     Ok(stream)
 }
 
@@ -73,7 +85,7 @@ impl Read for DeadlineStream {
 }
 
 /// Prints the responses line by line.
-fn tell(
+fn print_replies(
     lines: &mut impl BufRead,
     json: bool,
     mut write: impl FnMut(&str) -> anyhow::Result<Pipe>,
@@ -83,12 +95,12 @@ fn tell(
         line.clear();
         lines
             .read_line(&mut line)
-            .context("failed to read what the NetManager says")?;
+            .context("failed to read the NetManager's response")?;
         if !line.ends_with('\n') {
             return Ok(());
         }
         let said: ObserveReply = serde_json::from_str(&line)
-            .context("the NetManager's answer cannot be read: is it another version?")?;
+            .context("failed to parse the NetManager's response: check that its version matches this command's")?;
         if let ObserveReply::Refused { message } | ObserveReply::Cut { why: message } = &said {
             bail!("{message}");
         }
@@ -109,7 +121,7 @@ mod tests {
 
     fn told(lines: &str, json: bool) -> anyhow::Result<String> {
         let mut out = String::new();
-        tell(&mut lines.as_bytes(), json, |text| {
+        print_replies(&mut lines.as_bytes(), json, |text| {
             out += text;
             Ok(Pipe::Open)
         })?;

@@ -36,7 +36,7 @@ pub(crate) struct Plan {
     /// Assume weights, as in energy=3: energy, cost, latency or performance. The others stay as they are.
     #[arg(long, value_name = "TERM=NUMBER", value_delimiter = ',', value_parser = assignment)]
     weights: Vec<(String, String)>,
-    /// Give the weights only to this namespace/application; by default to those of the files, or else to all.
+    /// Apply --weights only to this namespace/application; by default to those of the files, or else to all.
     #[arg(long = "application", value_name = "APPLICATION", requires = "weights")]
     applications: Vec<AppName>,
     #[command(flatten)]
@@ -121,8 +121,7 @@ fn joined(files: &[File]) -> Option<String> {
 fn assignment(text: &str) -> anyhow::Result<(String, String)> {
     let parts = text.split_once('=');
     let parts = parts.filter(|(key, value)| !key.is_empty() && !value.is_empty());
-    let (key, value) =
-        parts.context("write a name, = and a number; a decimal number takes a point")?;
+    let (key, value) = parts.context("expected NAME=NUMBER, with a point for decimals")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -86,7 +86,7 @@ impl Set {
             ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| match changed.changed {
-            true => format!("namespace {} has a quota", self.namespace),
+            true => format!("set the quota of namespace {}", self.namespace),
             false => format!("namespace {} had that quota already", self.namespace),
         };
         self.common.answer(&ask, text)

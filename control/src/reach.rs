@@ -127,7 +127,7 @@ impl Flags {
         };
         if leads.is_empty() {
             bail!(
-                "no lead is named: --lead HOST:PORT, WEFT_LEAD=HOST:PORT, or a context (weft context set)"
+                "no lead address given: use --lead HOST:PORT, WEFT_LEAD=HOST:PORT, or a context (weft context set)"
             );
         }
         let asker = self.asker(is_typed, named.as_ref(), current.as_ref())?;
@@ -144,7 +144,9 @@ impl Flags {
         match (&self.token, &self.credentials) {
             (Some(token), _) if is_typed("token") => {
                 if !token.exists() && is_token(token) {
-                    bail!("--token takes the name of a file: others see what a command line says");
+                    bail!(
+                        "--token takes the name of a file, not the token itself: other users can see command lines"
+                    );
                 }
                 self.by_token(Token::File(token.clone()), named.or(current))
             }
@@ -191,7 +193,7 @@ fn of_context(context: Option<&Context>) -> anyhow::Result<CredentialSource> {
             ..
         } => Ok(CredentialSource::Certificate(dir.clone())),
         _ => bail!(
-            "who asks? --credentials DIR, or --token FILE and --ca FILE; or a context (weft context set)"
+            "no credentials given: use --credentials DIR, or --token FILE and --ca FILE, or a context (weft context set)"
         ),
     }
 }
@@ -237,7 +239,7 @@ impl Leads {
     pub(crate) fn authorities(&self) -> anyhow::Result<BTreeSet<String>> {
         let path = self.ca_file();
         let prints = fingerprints_of_file(&path)
-            .with_context(|| format!("{} does not serve as the CA", path.display()))?;
+            .with_context(|| format!("failed to load the CA certificate {}", path.display()))?;
         Ok(prints.into_iter().collect())
     }
 
@@ -246,8 +248,9 @@ impl Leads {
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
         match &self.asker {
             CredentialSource::Token { token, ca } => {
-                let tls = client_without_certificate(ca, &[b"h2"], is_lead)
-                    .with_context(|| format!("{} does not serve as the CA", ca.display()))?;
+                let tls = client_without_certificate(ca, &[b"h2"], is_lead).with_context(|| {
+                    format!("failed to load the CA certificate {}", ca.display())
+                })?;
                 let bearer = Some(token.bearer()?);
                 Ok(RequestAuth {
                     tls,
@@ -256,7 +259,7 @@ impl Leads {
                 })
             }
             CredentialSource::Certificate(dir) => {
-                let bad = || format!("the credentials in {} do not serve", dir.display());
+                let bad = || format!("failed to load the credentials in {}", dir.display());
                 let credentials = Credentials::load(dir).with_context(bad)?;
                 let tls = credentials.client(&[b"h2"], is_lead).with_context(bad)?;
                 let CertificateInfo {
@@ -278,8 +281,8 @@ impl Leads {
 impl Token {
     fn bearer(&self) -> anyhow::Result<HeaderValue> {
         let bad = || match self {
-            Self::File(path) => format!("the token in {} does not serve", path.display()),
-            Self::Text(_) => "the token in WEFT_TOKEN does not serve".to_owned(),
+            Self::File(path) => format!("failed to load the token in {}", path.display()),
+            Self::Text(_) => "the token in WEFT_TOKEN is invalid".to_owned(),
         };
         let text = match self {
             Self::File(path) => {

@@ -15,7 +15,7 @@ pub(crate) struct Relay {
     /// The address to listen on for nodes.
     #[arg(long, value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// An address at which nodes reach it; up to 4.
+    /// An address at which nodes reach the relay; up to 4.
     #[arg(long, value_name = "HOST:PORT", required = true, value_delimiter = ',')]
     advertise: Vec<HostPort>,
     /// The folder with tls.crt, tls.key and ca.crt, role relay.

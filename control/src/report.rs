@@ -34,7 +34,7 @@ pub(crate) struct Report {
     /// The start of the period, in UTC: 2026-03-01 or 2026-03-01T08:00.
     #[arg(long, value_name = "DATE", value_parser = unix_ms)]
     from: Option<u64>,
-    /// The end of the period, likewise; a date is its first moment. By default now.
+    /// The end of the period, in UTC; a date alone means 00:00. By default now.
     #[arg(long, value_name = "DATE", value_parser = unix_ms)]
     to: Option<u64>,
     #[command(flatten)]

@@ -25,7 +25,7 @@ use crate::{
 mod budget;
 
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval of polls while only other applications change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -192,10 +192,10 @@ impl RolloutProgress {
         }
         let since = is_stuck.then(|| self.stuck.unwrap_or(now));
         self.stuck = since;
-        let waits = since.is_some_and(|since| now.duration_since(since) < PATIENCE);
+        let waits = since.is_some_and(|since| now.duration_since(since) < PENDING_TIMEOUT);
         let refused = match is_over || (is_stuck && !waits) {
             true => Err(WaitFailed(format!(
-                "{} does not come to be as its goals say:{}",
+                "the rollout of {} cannot complete:{}",
                 rollout.name,
                 reasons(&rollout)
             ))),
@@ -269,7 +269,7 @@ impl Rollouts<'_> {
         for wait in self.waits.iter().filter(|wait| !wait.is_done) {
             text += &match &wait.rollout {
                 Some(rollout) => format!("\n{}{}", progress(rollout), reasons(rollout)),
-                None => format!("\n{}: no lead said how it is", wait.name),
+                None => format!("\n{}: no lead reported its status", wait.name),
             };
         }
         text
@@ -365,7 +365,9 @@ impl Listener<Migration> for Move<'_> {
         };
         let (slot, to) = (self.slot, self.to);
         let Some(news) = news.filter(|news: &Migration| news.to == to.as_str()) else {
-            let why = format!("{slot} does not move to {to} any more: weft get migrations");
+            let why = format!(
+                "the migration of {slot} to {to} is no longer in progress: see weft get migrations"
+            );
             return Err(WaitFailed(why).into());
         };
         (self.state, self.target) = (news.state, news.target);
@@ -489,7 +491,7 @@ impl Scale {
             let (service, replicas) = (&self.service, self.replicas);
             match changed.changed {
                 true => {
-                    format!("{service} has {replicas} replicas, until weft apply says otherwise")
+                    format!("{service} has {replicas} replicas; the next weft apply overrides this")
                 }
                 false => format!("{service} had {replicas} replicas already"),
             }

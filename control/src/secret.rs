@@ -76,7 +76,7 @@ pub(crate) struct List {
 
 #[derive(Debug, Args)]
 pub(crate) struct Set {
-    /// Its name; the namespace is default unless it is named.
+    /// The secret's name; the namespace defaults to `default`.
     #[arg(value_name = "[NAMESPACE/]NAME")]
     name: SecretName,
     /// The file with the value, taken as it is; standard input without it.
@@ -108,7 +108,7 @@ impl Set {
         let changed = set(&self.common.leads, &self.name.to_string(), value)?;
         let name = &self.name;
         let text = |changed: &Changed| match changed.changed {
-            true => format!("secret {name} is set; weft restart gives it to what runs already"),
+            true => format!("secret {name} is set; running instances get it after weft restart"),
             false => format!("secret {name} had that value already"),
         };
         self.common.write(&changed, text)
@@ -159,7 +159,7 @@ fn read() -> io::Result<Vec<u8>> {
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// Its name; the namespace is default unless it is named.
+    /// The secret's name; the namespace defaults to `default`.
     #[arg(value_name = "[NAMESPACE/]NAME")]
     name: SecretName,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `weft token`, `weft certificate` and `weft audit`.
+//! `weft token`, certificate revocation and `weft audit`.
 
 use std::{
     fs::{self, OpenOptions},
@@ -19,7 +19,7 @@ use weft_lead::authority;
 
 use crate::{
     client::{ApiRequest, Refused},
-    show,
+    daemon, show,
     user::Common,
 };
 
@@ -57,14 +57,17 @@ pub(crate) struct List {
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// Its name, in the audit log.
+    /// The token's name, shown in the audit log.
     name: Name,
     /// The token's access: viewer, deployer/NAMESPACE[/NAMESPACE...] or admin.
     #[arg(long, value_name = "ACCESS")]
     access: Access,
-    /// The token's lifetime.
-    #[arg(long, value_name = "DAYS", default_value_t = 30, value_parser = control_core::goal::time::days)]
-    days: u64,
+    /// The token's lifetime in whole days, as in 90d.
+    #[arg(long = "ttl", value_name = "TIME", default_value = "30d", value_parser = daemon::whole_days)]
+    ttl_days: u64,
+    /// The earlier spelling of --ttl.
+    #[arg(long, hide = true, conflicts_with = "ttl_days", value_parser = control_core::goal::time::days)]
+    days: Option<u64>,
     /// The file to write the token to; it must not exist, and only its owner may read it.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -79,7 +82,7 @@ impl Create {
             name: self.name.to_string(),
             hash: fingerprint(secret.as_bytes()),
             access: self.access.to_string(),
-            days: self.days,
+            days: self.days.unwrap_or(self.ttl_days),
         };
         let ask = ApiRequest {
             method: Method::POST,
@@ -87,14 +90,14 @@ impl Create {
             ..ApiRequest::get("/v1/tokens")
         };
         let text = |_: &Changed| {
-            let (name, access, days) = (&self.name, &self.access, self.days);
+            let (name, access, days) = (&self.name, &self.access, request.days);
             format!(
-                "token {name} ({access}, {days} days) is in {}",
+                "wrote token {name} ({access}, {days} days) to {}",
                 self.out.display()
             )
         };
         let content = format!("{}.{secret}\n", self.name);
-        keep_secret(&self.out, &content, "weft token list says", || {
+        keep_secret(&self.out, &content, "check with weft token list", || {
             self.common.answer(&ask, text)
         })
     }
@@ -141,14 +144,14 @@ pub(crate) fn keep_secret<T>(
             return error;
         }
         error.context(format!(
-            "whether what is in {out} counts is not known ({check})"
+            "the secret in {out} may or may not have been registered ({check})"
         ))
     })
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
-    /// Its name.
+    /// The token's name.
     name: Name,
     #[command(flatten)]
     common: Common,
@@ -162,14 +165,14 @@ impl Revoke {
             ..ApiRequest::get(&path)
         };
         let text = |changed: &Changed| match changed.changed {
-            true => format!("token {} counts no more", self.name),
+            true => format!("token {} is revoked", self.name),
             false => format!("there was no token {}", self.name),
         };
         self.common.answer(&ask, text)
     }
 }
 
-/// Manages certificate revocations.
+/// The earlier spellings of `weft cert revoke` and `weft cert revocations`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certificates {
     /// Revokes certificates: all that a holder was issued until now, or one.
@@ -182,11 +185,17 @@ impl Certificates {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Revoke(revoke) => revoke.run(),
-            Self::List(list) => list.common.answer(
-                &ApiRequest::get("/v1/revocations"),
-                show::list::<Revocation>,
-            ),
+            Self::List(list) => list.revocations(),
         }
+    }
+}
+
+impl List {
+    pub(crate) fn revocations(self) -> anyhow::Result<()> {
+        self.common.answer(
+            &ApiRequest::get("/v1/revocations"),
+            show::list::<Revocation>,
+        )
     }
 }
 
@@ -203,18 +212,19 @@ pub(crate) struct RevokeCertificate {
 }
 
 impl RevokeCertificate {
-    fn run(self) -> anyhow::Result<()> {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
         let request = match (&self.file, self.holder) {
             (Some(file), _) => {
                 let certificate = Certificate::of_file(file)
-                    .with_context(|| format!("{} is no certificate", file.display()))?;
+                    .with_context(|| format!("{} is not a valid certificate", file.display()))?;
                 RevocationRequest {
                     holder: certificate.identity.to_string(),
                     certificate: Some(certificate.fingerprint),
                 }
             }
             (None, holder) => RevocationRequest {
-                holder: holder.context("whose certificates? name the holder, or --file")?,
+                holder: holder
+                    .context("missing certificate to revoke: name its holder, or use --file")?,
                 certificate: None,
             },
         };
@@ -228,7 +238,7 @@ impl RevokeCertificate {
                 format!("certificate {certificate} of {} is revoked", request.holder)
             }
             None => format!(
-                "what {} was issued until now is revoked: weft cert issue issues another",
+                "all certificates issued to {} so far are revoked: create a new one with weft cert issue",
                 request.holder
             ),
         };

@@ -117,7 +117,7 @@ impl Setup {
                 let status: Status = client.ask(&ApiRequest::get("/v1/status"))?;
                 ensure!(
                     status.level >= LEVEL,
-                    "the lead has not founded the mesh yet"
+                    "the lead has not initialised the mesh yet"
                 );
                 Ok(())
             })?;
@@ -126,7 +126,7 @@ impl Setup {
             settings.clear(LEAD_ENV, "FIRST_START")?;
             settings.write()?;
         } else {
-            println!("start weft-lead first, and empty FIRST_START in lead.env once it runs");
+            host.progress("start weft-lead first, and empty FIRST_START in lead.env once it runs");
         }
         let (mesh, cluster) = (&self.mesh, &self.cluster_name);
         host.start_node(
@@ -135,16 +135,18 @@ impl Setup {
             &leads,
             start,
         )?;
-        println!(
+        host.progress(&format!(
             "mesh {mesh} has its lead at {address}, and context {mesh} logs in as its admin\n\
              the key of its authority is {}: it controls the mesh, so back up that directory and keep it secret\n\
              to add a host: weft node join-string {cluster}",
             host.path(CA).join("ca.key").display()
-        );
+        ));
         if !contexts.is_current(mesh.as_str()) {
             eprintln!("warning: another context is the current one: weft context use {mesh}");
         }
-        Ok(())
+        let fields =
+            serde_json::json!({ "mesh": mesh, "lead": address, "cluster": cluster, "node": node });
+        host.print_result(fields)
     }
 
     fn checked_address(&self) -> anyhow::Result<HostPort> {
@@ -229,7 +231,7 @@ impl Setup {
     /// Makes the authority and the certificates that are missing.
     fn make_credentials(&self, options: &MeshOptions, node: &str) -> anyhow::Result<()> {
         let [ca, admin, lead] = [CA, ADMIN, LEAD].map(|it| self.host.path(it));
-        let failed = |path: &Path| format!("failed to make {}", path.display());
+        let failed = |path: &Path| format!("failed to create {}", path.display());
         let etc = self.host.path("");
         fs::create_dir_all(&etc).with_context(|| failed(&etc))?;
         if !ca.join("mesh.json").exists() {

@@ -62,7 +62,7 @@ impl Teardown {
         });
         ended.with_context(|| {
             format!(
-                "some instances in {} have not ended",
+                "some instances in {} have not stopped",
                 local.run_dir.display()
             )
         })

@@ -52,7 +52,7 @@ pub(crate) fn write(text: &str) -> anyhow::Result<Pipe> {
     match written.and_then(|()| out.flush()) {
         Ok(()) => Ok(Pipe::Open),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Pipe::Closed),
-        Err(error) => Err(error).context("failed to write the answer"),
+        Err(error) => Err(error).context("failed to write to standard output"),
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Trace {
     /// The VIP, with its port: `10.24.0.5:80`, `[fd12::5]:80`; without a port an ICMP echo.
     #[arg(long, value_parser = target)]
     to: Target,
-    /// The protocol; else TCP where there is a port.
+    /// The protocol; by default TCP if --to has a port, otherwise ICMP.
     #[arg(long, value_enum)]
     proto: Option<Protocol>,
     /// The source port, or an echo's identifier: which backend is picked depends on it.
@@ -26,7 +26,7 @@ pub(crate) struct Trace {
     #[arg(long)]
     probe: bool,
     #[command(flatten)]
-    door: ObserveClient,
+    client: ObserveClient,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,7 +44,9 @@ fn target(text: &str) -> Result<Target, String> {
     text.parse()
         .map(|address: SocketAddr| Target(address.ip(), Some(address.port())))
         .or_else(|_| text.parse().map(|address| Target(address, None)))
-        .map_err(|_| "it is an address or ADDRESS:PORT, IPv6 with a port in brackets".to_owned())
+        .map_err(|_| {
+            "expected ADDRESS or ADDRESS:PORT, as in 10.24.0.5:80 or [fd12::5]:80".to_owned()
+        })
 }
 
 impl Trace {
@@ -67,7 +69,7 @@ impl Trace {
             sport: self.sport,
             probe: self.probe,
         };
-        self.door.ask(&Request::Trace(request), None)
+        self.client.ask(&Request::Trace(request), None)
     }
 }
 

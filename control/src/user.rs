@@ -5,6 +5,7 @@ use clap::{Args, ValueEnum};
 use control_api::http::{Changed, MigrationRequest};
 use control_core::name::{Name, NameError, Slot};
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs, Leads},
@@ -17,11 +18,11 @@ use crate::{
 pub(crate) enum Format {
     /// Human-readable text.
     Table,
-    /// The same with more columns, where there are any.
+    /// Text with additional columns, if there are any.
     Wide,
-    /// The API's JSON response.
+    /// JSON, for scripts.
     Json,
-    /// The same in YAML.
+    /// YAML, with the same fields as JSON.
     Yaml,
 }
 
@@ -39,6 +40,30 @@ impl Format {
         };
         terminal::write(&format!("{text}\n")).map(drop)
     }
+
+    /// Writes a result that the command made itself: `text` for people, else `fields`.
+    pub(crate) fn print(self, fields: &Value, text: &str) -> anyhow::Result<()> {
+        self.write(fields, |_| text.to_owned())
+    }
+
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Self::Table | Self::Wide)
+    }
+}
+
+/// The output option of commands that call no lead.
+#[derive(Debug, Args)]
+pub(crate) struct Output {
+    /// The output format.
+    #[arg(
+        id = "output",
+        short = 'o',
+        long = "output",
+        value_name = "OUTPUT",
+        value_enum,
+        default_value = "table"
+    )]
+    pub(crate) format: Format,
 }
 
 /// Connection and output options.
@@ -80,7 +105,7 @@ pub(crate) struct Migrate {
     /// The destination cluster.
     #[arg(long, value_name = "CLUSTER")]
     to: Name,
-    /// Move it although its volumes stay behind. It takes the copies that are in the destination, or starts empty.
+    /// Move the replica without its volumes. It uses existing copies in the destination, or starts with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]

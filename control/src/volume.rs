@@ -16,7 +16,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Volumes {
-    /// Deletes a slot's volumes and their data, unless it uses them. A hostPath is only taken off the record.
+    /// Deletes a slot's volumes and their data, unless they are in use. The files of a hostPath volume are kept.
     Delete(Delete),
 }
 

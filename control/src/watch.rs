@@ -19,7 +19,7 @@ use weft_lead::dial::{Lines, dial_by, follow};
 
 use self::board::PrintedRows;
 use crate::{
-    client::{ANSWER, ApiRequest, Leads, Refused, RequestAuth, explain, runtime},
+    client::{ApiRequest, Leads, RESPONSE_TIMEOUT, Refused, RequestAuth, explain, runtime},
     show::Rows,
     terminal::{self, Pipe},
 };
@@ -27,7 +27,7 @@ use crate::{
 /// Idle timeout; a lead sends a line every five seconds.
 const SILENCE: Duration = Duration::from_secs(20);
 /// Retry delay after all leads failed.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
@@ -174,11 +174,11 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
                 bail!("no lead served the watch:{failures}");
             }
             if !is_heard && !is_waiting {
-                eprintln!("the watch waits for a lead that serves it:{failures}");
+                eprintln!("no lead is available for the watch; retrying:{failures}");
             }
             is_waiting = !is_heard;
             if is_waiting {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -191,21 +191,25 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
         let path = format!("/v1/watch/{}{}", self.kind, from.unwrap_or_default());
         let channel = dial_by(proof.tls.clone(), lead);
         let answer = follow(channel, proof.request(&ApiRequest::get(&path))?);
-        let (status, mut lines) = match timeout(ANSWER, answer).await {
+        let (status, mut lines) = match timeout(RESPONSE_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => {
                 let error = anyhow::anyhow!(error);
                 return Ok(WatchEnd::Unheard(format!(
-                    "failed to reach it: {}",
+                    "failed to connect: {}",
                     error.root_cause()
                 )));
             }
-            Err(_) => return Ok(WatchEnd::Unheard(format!("no answer within {ANSWER:?}"))),
+            Err(_) => {
+                return Ok(WatchEnd::Unheard(format!(
+                    "no answer within {RESPONSE_TIMEOUT:?}"
+                )));
+            }
         };
         if !status.is_success() {
             return self.refused(status, &mut lines).await;
         }
-        let mut left = WatchEnd::Unheard("it told nothing".to_owned());
+        let mut left = WatchEnd::Unheard("the lead sent no events".to_owned());
         // After any failure, the next lead resumes from the bookmark.
         while let Ok(Ok(Some(line))) = timeout(SILENCE, lines.next()).await {
             if self.hear(&line).await? == WatchControl::Enough {
@@ -217,7 +221,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
     }
 
     async fn refused(&mut self, status: StatusCode, lines: &mut Lines) -> anyhow::Result<WatchEnd> {
-        let answer = timeout(ANSWER, lines.next()).await;
+        let answer = timeout(RESPONSE_TIMEOUT, lines.next()).await;
         let answer = answer.ok().and_then(Result::ok).flatten();
         let answer = answer.unwrap_or_default();
         match status {
@@ -242,8 +246,9 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
 
     /// Processes one event line.
     async fn hear(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
-        let event = terminal::for_display(line)
-            .context("the lead's answer cannot be read: is it another version?")?;
+        let event = terminal::for_display(line).context(
+            "failed to parse the lead's response: check that its version matches this command's",
+        )?;
         if let (WatchEvent::Put { key, .. } | WatchEvent::Delete { key }, Some(within)) =
             (&event, &self.within)
             && !key.starts_with(within)
@@ -270,7 +275,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
         self.told.clear();
         self.from = from;
         if from.is_none() {
-            eprintln!("the watch begins anew: {}", problem.error);
+            eprintln!("restarting the watch: {}", problem.error);
         }
     }
 }

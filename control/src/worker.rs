@@ -1,4 +1,4 @@
-//! `weft worker`: runs the instances of a further host for its cluster's agent.
+//! `weft worker`: runs the instances of an additional host for its cluster's agent.
 
 use anyhow::Context;
 use tokio::runtime::Builder;

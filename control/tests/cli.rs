@@ -15,6 +15,8 @@ mod names;
 mod nodes;
 #[path = "cli/placement.rs"]
 mod placement;
+#[path = "cli/spellings.rs"]
+mod spellings;
 
 use std::{
     fs::File,

@@ -15,6 +15,8 @@ Generated from the programs' `--help` by `cargo xtask fix`. `weft-cni` has no co
 complete or when `weft plan` leaves an instance pending, and 65 when a lead cannot use its data. Logs go to standard error.
 `WEFT_LOG` filters those of `weft` and `RUST_LOG` those of `weft-netmanager`, as in `info,weft_lead=debug`.
 
+A `<TIME>` is one or more numbers with units: `250ms`, `30s`, `5m`, `1h30m`, `90d`. Commands that print a result take `-o json`.
+
 ## Client options
 
 Commands that call the leads share these options.
@@ -66,7 +68,7 @@ fn sections(command: &Command, client: &[&Arg]) -> String {
     let name = command.get_bin_name().unwrap_or(command.get_name());
     let level = "#".repeat(name.split(' ').count() + 1);
     let about = command.get_long_about().or(command.get_about()).unwrap();
-    let about = about.to_string();
+    let about = about.to_string().replace("\n\n", " ");
     let mut text = format!("\n{level} {name}\n\n{}.", about.trim_end_matches('.'));
     let mut items: Vec<_> = arguments(command).map(item).collect();
     let (shared, missing): (Vec<&Arg>, Vec<&Arg>) =

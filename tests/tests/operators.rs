@@ -88,7 +88,7 @@ fn a_leader_whose_clock_is_months_ahead_ends_no_token() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn messages_and_exit_codes_say_what_is_so() {
     let mut desk = three("messages");
-    desk.done("faketime -f +2h weft cert --ca ca --role user --name bob --out bob");
+    desk.done("faketime -f +2h weft cert issue --ca ca --role user --name bob --out bob");
     desk.soon("weft get applications --credentials bob 2>&1 | grep 'is not valid yet'");
     desk.soon("weft backup --out backup");
     for change in ["apply -f small.yaml", "restore backup"] {
@@ -101,7 +101,7 @@ fn messages_and_exit_codes_say_what_is_so() {
     assert_eq!(desk.exit_code("c"), Some(65));
     desk.kill("b");
     let said = desk.run(None, "weft apply -f small.yaml").unwrap_err();
-    assert!(said.contains("is not known"), "{said}");
+    assert!(said.contains("may or may not have been"), "{said}");
     let logged = |env| {
         desk.done(&format!(
             "{env} WEFT_LOG=trace script -qc 'weft status' /dev/null"

@@ -167,7 +167,7 @@ pub(super) fn write(
     let is_special = fs::symlink_metadata(path).is_ok_and(|it| !it.is_file());
     ensure!(!is_special, "it is not a regular file: name another");
     let path = std::path::absolute(path)?;
-    let staged = NamedTempFile::new_in(path.parent().context("it names no file")?)?;
+    let staged = NamedTempFile::new_in(path.parent().context("the path has no file name")?)?;
     let mut archive = tar::Builder::new(staged);
     let workloads = workloads.into_iter().flat_map(Workloads::files);
     for (name, value) in files(report, snapshot).into_iter().chain(workloads) {

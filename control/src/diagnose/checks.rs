@@ -26,7 +26,7 @@ use super::{
     snapshot::{MeshView, Snapshot},
 };
 
-const NEEDS_ANSWER: &str = "a lead tells it while it is up and runs 0.2.0 or later";
+const NEEDS_ANSWER: &str = "only running leads of version 0.2.0 or later report this";
 
 pub(super) fn run(snapshot: &Snapshot) -> Report {
     let mut findings = Vec::new();

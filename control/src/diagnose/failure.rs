@@ -126,7 +126,7 @@ impl fmt::Display for Failure {
                 )
             }
             FailureKind::OwnCertificateTime => {
-                f.write_str("by its clock, your certificate has expired or is not valid yet")
+                f.write_str("by the lead's clock, your certificate has expired or is not valid yet")
             }
             FailureKind::Tls => write!(f, "TLS failed ({detail})"),
             FailureKind::Closed => write!(f, "it closed the connection ({detail})"),

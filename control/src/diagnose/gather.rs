@@ -58,7 +58,8 @@ impl LeadClient<'_> {
             return Err(Failure::of_response(status, &body));
         }
         serde_json::from_slice(&body).map_err(|error| {
-            let detail = format!("the answer cannot be read, is it another version? {error}");
+            let detail =
+                format!("failed to parse the response, possibly from another version: {error}");
             Failure::new(FailureKind::Other, &detail)
         })
     }

@@ -60,7 +60,7 @@ impl SecretWrite<'_> {
             .with_context(|| format!("failed to set the secret {name}, so no goal was applied"))?;
         match (changed, self.exists) {
             (true, true) => eprintln!(
-                "secret {name} has a new value; weft restart gives it to what runs already"
+                "secret {name} has a new value; running instances get it after weft restart"
             ),
             (true, false) => eprintln!("secret {name} is set"),
             (false, _) => {}

@@ -17,9 +17,10 @@ use netmanager_api::{
     dial::HostPort,
     identity::{CertificateInfo, Role, fingerprints_of_file},
 };
+use serde_json::{Value, json};
 use weft_agent::join::node_status;
 
-use crate::{client::runtime, daemon};
+use crate::{client::runtime, daemon, user::Output};
 
 /// Units `weft-NAME`. The lead and the agent have their credentials in `/etc/weft/NAME`.
 pub(crate) const LEAD: &str = "lead";
@@ -37,7 +38,7 @@ pub(crate) const RESET: &str = "to use this host anew, take it out of its mesh, 
 
 #[derive(Debug, Args)]
 pub(crate) struct Host {
-    /// Replace settings that were edited and do not fit; each old file is kept as FILE.old. Another mesh's credentials
+    /// Overwrite existing settings that conflict with these options; each old file is kept as FILE.old. Another mesh's credentials
     /// are never replaced.
     #[arg(long)]
     pub(crate) force: bool,
@@ -50,6 +51,8 @@ pub(crate) struct Host {
     /// The time that the node has to become ready.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration, default_value = "90s")]
     timeout: Duration,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// The treatment of units that run already.
@@ -148,7 +151,7 @@ impl Host {
     ) -> anyhow::Result<()> {
         ensure!(
             address.port() != 0,
-            "{option}: other hosts cannot find port 0"
+            "{option}: port 0 is not allowed, because other hosts need a fixed port"
         );
         if !self.starts() || property(unit, "ActiveState")? == "active" {
             return Ok(());
@@ -272,10 +275,10 @@ impl Host {
     ) -> anyhow::Result<()> {
         if !self.starts() {
             let (dir, units) = (self.below("etc/weft"), units.join(" and weft-"));
-            println!(
+            self.progress(&format!(
                 "node {node} is set up in {}, and not started: start weft-{units}",
                 dir.display()
-            );
+            ));
             return Ok(());
         }
         let (runtime, dir) = (runtime()?, self.path(NODE));
@@ -287,11 +290,29 @@ impl Host {
         })?;
         if container_runtime.is_empty() {
             eprintln!(
-                "warning: this node takes no images: install runc or crun, and restart weft-{}",
+                "warning: this node cannot run container images: install runc or crun, and restart weft-{}",
                 units[0]
             );
         }
-        println!("node {node} is ready");
+        self.progress(&format!("node {node} is ready"));
         Ok(())
+    }
+
+    /// Prints a line for people; to standard error if standard output is for JSON or YAML.
+    pub(crate) fn progress(&self, line: &str) {
+        match self.output.format.is_text() {
+            true => println!("{line}"),
+            false => eprintln!("{line}"),
+        }
+    }
+
+    /// Prints the command's result for -o json and yaml: `fields`, and the state of this host.
+    pub(crate) fn print_result(&self, mut fields: Value) -> anyhow::Result<()> {
+        if self.output.format.is_text() {
+            return Ok(());
+        }
+        fields["dir"] = json!(self.below("etc/weft").display().to_string());
+        fields["started"] = json!(self.starts());
+        self.output.format.print(&fields, "")
     }
 }

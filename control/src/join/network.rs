@@ -30,8 +30,7 @@ pub(crate) async fn first_reachable(agents: &[HostPort]) -> anyhow::Result<(Host
         failures += &format!("\n  {agent}: {why}");
     }
     bail!(
-        "this host does not reach the cluster's agent:{failures}\nstart the agent and open that TCP port, or make a string \
-         with another address (weft node join-string --agent HOST:PORT); this string is not spent"
+        "this host does not reach the cluster's agent:{failures}\nstart the agent and open that TCP port, or create a join string with another address (weft node join-string --agent HOST:PORT); this join string is still valid"
     )
 }
 

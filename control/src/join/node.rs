@@ -63,7 +63,7 @@ impl NodeOptions {
                 let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
                 let unfit = || {
                     format!(
-                        "the host name {:?} makes no node's name: give --name",
+                        "the host name {:?} is not a valid node name: give --name",
                         host.trim()
                     )
                 };

@@ -164,7 +164,7 @@ impl<'a> Settings<'a> {
             if !words.contains(flag) {
                 text = with_value(&text, "OPTIONS", format!("{found} {flag} {value}").trim());
             } else if !words.windows(2).any(|it| it == [*flag, value.as_str()]) {
-                conflicts.push(format!("OPTIONS has another {flag} than {value}"));
+                conflicts.push(format!("OPTIONS sets {flag} to a value other than {value}"));
                 text = with_value(&text, "OPTIONS", &replace_option(&found, flag, value));
             }
         }

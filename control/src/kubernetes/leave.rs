@@ -215,7 +215,7 @@ fn has_cleaned(pod: &Pod) -> bool {
 /// The patch that makes each NetManager's pod remove what it made, and then wait. `None` if an earlier run has applied it.
 fn leaving(set: &DaemonSet) -> anyhow::Result<Option<Value>> {
     let pod = set.spec.as_ref().and_then(|it| it.template.spec.as_ref());
-    let pod = pod.context("DaemonSet weft-netmanager has no pod")?;
+    let pod = pod.context("DaemonSet weft-netmanager has no pod template")?;
     let mut first = pod.init_containers.iter().flatten();
     if first.any(|it| it.name == CLEANER) {
         return Ok(None);

@@ -33,7 +33,7 @@ pub(super) fn write(dir: &Path, files: &Contents) -> anyhow::Result<()> {
     use netmanager_api::identity::files::write_new;
     fs::create_dir_all(dir)?;
     for (name, content) in files {
-        ensure!(!name.contains('/'), "{name:?} is no file's name");
+        ensure!(!name.contains('/'), "{name:?} is not a valid file name");
         write_new(&dir.join(name), content, 0o600)?;
     }
     Ok(())
@@ -74,8 +74,8 @@ impl Objects {
             ..Secret::default()
         };
         let made = self.secrets.create(&PostParams::default(), &secret).await;
-        made.with_context(|| format!("failed to make Secret {name}"))?;
-        println!("made Secret {name}");
+        made.with_context(|| format!("failed to create Secret {name}"))?;
+        println!("created Secret {name}");
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl Objects {
             ..ConfigMap::default()
         };
         let made = self.maps.create(&PostParams::default(), &map).await;
-        made.context("failed to make ConfigMap weft-authority")?;
+        made.context("failed to create ConfigMap weft-authority")?;
         Ok(())
     }
 }

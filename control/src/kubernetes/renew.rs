@@ -87,7 +87,9 @@ impl Renew {
                 Ok(true) if name == LEADS => {
                     for _ in 0..TRIES {
                         let Err(error) = &revoked else { break };
-                        println!("waiting for the leads' revocations: {error:#}");
+                        println!(
+                            "failed to read the revocation list from the leads; retrying: {error:#}"
+                        );
                         tokio::time::sleep(PAUSE).await;
                         revoked = self.revocations(authority.as_ref()).await;
                     }
@@ -104,7 +106,7 @@ impl Renew {
     async fn revocations(&self, authority: Option<&Contents>) -> anyhow::Result<Revoked> {
         let dir = tempfile::tempdir()?;
         let (ca, own) = (dir.path().join("ca"), dir.path().join("own"));
-        write(&ca, authority.context("the mesh's key is missing")?)?;
+        write(&ca, authority.context("the mesh's CA key is missing")?)?;
         let role = Role::User {
             name: "weft-renew".to_owned(),
             access: Access::Admin,
@@ -152,7 +154,7 @@ async fn renew_secret(
     let Renewal { changes, refusals } = renewed(&secret, role, authority, revoked, now_ms)?;
     if changes.is_empty() {
         ensure!(refusals.is_empty(), "{}", refusals.join("; "));
-        println!("nothing is due in Secret {name}");
+        println!("no certificate in Secret {name} is due for renewal");
         return Ok(false);
     }
     let data = changes
@@ -191,7 +193,7 @@ fn renewed(
             Some(((*file).to_owned(), content.clone()))
         });
         let mut own: Contents = own.collect();
-        let trusted = secret.get("ca.crt").context("it has no ca.crt")?;
+        let trusted = secret.get("ca.crt").context("the Secret has no ca.crt")?;
         own.insert("ca.crt".to_owned(), trusted.clone());
         let dir = tempfile::tempdir()?;
         let (holder, ca) = (dir.path().join("holder"), dir.path().join("ca"));
@@ -207,8 +209,7 @@ fn renewed(
         );
         let authority = authority.with_context(|| {
             format!(
-                "{prefix}{CERTIFICATE} is due, and there is no Secret {AUTHORITY} with the mesh's key: \
-                 create it from your copy, at least until this job has run"
+                "{prefix}{CERTIFICATE} is due for renewal, and there is no Secret {AUTHORITY} with the CA key: create it from your copy, at least until this job has run"
             )
         })?;
         write(&ca, authority)?;
@@ -240,7 +241,9 @@ fn renewed(
 /// Verifies a certificate at the time of its issue, so that an expired one passes.
 fn check_signer(pem: &[u8], shown: &CertificateInfo, authority: &Contents) -> anyhow::Result<()> {
     let verify = || -> anyhow::Result<()> {
-        let trusted = authority.get("ca.crt").context("that has no ca.crt")?;
+        let trusted = authority
+            .get("ca.crt")
+            .context("the CA's Secret has no ca.crt")?;
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(trusted) {
             roots.add(root?)?;

@@ -29,7 +29,7 @@ pub(crate) struct Drain {
     /// Wait for the node to be empty; exit with code 3 if something stays. Without a time: 5m, not counting image pulls.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Option<Duration>>,
-    /// Replace the slots that have volumes there too. They start empty.
+    /// Replace the slots that have volumes there too. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -51,10 +51,13 @@ impl Drain {
             let mut drain = progress(common, node)?;
             drain.instances.retain(|it| it.has_data);
             if !drain.instances.is_empty() {
-                eprintln!("warning: these stay on node {node}:{}", reasons(&drain));
+                eprintln!(
+                    "warning: these instances stay on node {node}:{}",
+                    reasons(&drain)
+                );
             }
             return common.write(&changed, |_| {
-                format!("node {node} is drained: weft get bindings says what still runs there")
+                format!("node {node} is drained: weft get bindings shows the remaining instances")
             });
         };
         let drain = wait_until_empty(common, node, Budget::new(limit))?;
@@ -156,7 +159,7 @@ impl Undrain {
             ..ApiRequest::get(&path)
         };
         self.common.answer(&ask, |_: &Changed| {
-            format!("node {} is used again", self.node)
+            format!("node {} accepts instances again", self.node)
         })
     }
 }
@@ -242,7 +245,7 @@ impl Remove {
                 .iter()
                 .any(|it| it.name == listed.cluster && it.state == "lost")
             {
-                return Err(pending("its cluster is lost, and only its agent can end that").into());
+                return Err(pending("its cluster is unreachable, and only the cluster's agent can complete the removal").into());
             }
             if budget.is_spent() {
                 return Err(pending("its agent still reports it").into());

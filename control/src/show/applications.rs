@@ -110,7 +110,7 @@ impl Rows for Migration {
 
     fn notes(&self) -> Vec<String> {
         let failure = self.failure.as_ref();
-        let note = |failure| format!("{} came back: {failure}", self.slot);
+        let note = |failure| format!("the migration of {} was rolled back: {failure}", self.slot);
         failure.map(note).into_iter().collect()
     }
 }

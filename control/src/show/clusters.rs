@@ -73,7 +73,7 @@ impl Rows for Cluster {
         let note = |(cluster, figure): (&Self, &ClusterFigure)| {
             let problem = figure.problem.as_ref()?;
             Some(format!(
-                "{}: {} does not follow {}: {problem}",
+                "{}: {} is not updated from source {}: {problem}",
                 cluster.name, figure.name, figure.source
             ))
         };
@@ -85,7 +85,7 @@ impl Rows for Cluster {
 fn origin(figure: &ClusterFigure) -> String {
     let source = &figure.source;
     match (&figure.problem, figure.age_ms) {
-        (Some(_), _) => format!("declared; {source} not followed"),
+        (Some(_), _) => format!("declared; {source} not in use"),
         (None, Some(age_ms)) => format!("{source}, {} old", span(age_ms)),
         (None, None) if source == "declared" || figure.read_ms.is_some() => source.clone(),
         (None, None) => format!("declared; waiting for {source}"),
@@ -168,13 +168,13 @@ mod tests {
                 "1Gbps",
                 "99.97%",
                 "0.04 EUR/h (declared)",
-                "9.5 W (declared; kepler not followed)",
+                "9.5 W (declared; kepler not in use)",
                 "142 g/kWh (great_britain, 25 min old)",
             ]
         );
         assert_eq!(
             Cluster::wide_notes(&all),
-            ["edge: cpu_power_mw does not follow kepler: it is stale"]
+            ["edge: cpu_power_mw is not updated from source kepler: it is stale"]
         );
         let carbon = &mut all[0].figures[2];
         (carbon.read_ms, carbon.age_ms) = (None, None);

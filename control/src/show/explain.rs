@@ -107,7 +107,7 @@ fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
     }
     if slot.is_skipped {
         lines.push(
-            "the clusters were not evaluated for it: the answer is at its limit of size or time"
+            "the clusters were not evaluated for this instance: the response reached its size or time limit"
                 .to_owned(),
         );
     } else if slot.now.is_empty() {

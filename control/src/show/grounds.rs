@@ -42,8 +42,8 @@ pub(super) fn lines(decision: &Decision, grounds: &Grounds) -> Vec<String> {
 fn standing(site: &Site) -> String {
     let heard = match site.report {
         ReportAge::Lately => None,
-        ReportAge::Never => Some("not heard yet".to_owned()),
-        ReportAge::Before(age_s) => Some(format!("last heard {age_s} s before")),
+        ReportAge::Never => Some("no report yet".to_owned()),
+        ReportAge::Before(age_s) => Some(format!("last report {age_s} s earlier")),
     };
     let is = |is: bool, word: &str| is.then(|| word.to_owned());
     let words = [
@@ -142,7 +142,7 @@ mod tests {
             [
                 format!("edge: round trip cloud 12ms, {}", facts(320)),
                 format!(
-                    "cloud: lost, last heard 45 s before, round trip edge 12ms, {}",
+                    "cloud: lost, last report 45 s earlier, round trip edge 12ms, {}",
                     facts(20)
                 ),
             ]

@@ -59,7 +59,7 @@ fn state(state: &LeadState) -> String {
 fn disk(disk: LeadDisk) -> String {
     let free = Bytes::new(disk.free_bytes).rounded();
     match disk.is_short {
-        true => format!("{free}, short"),
+        true => format!("{free}, low"),
         false => free.to_string(),
     }
 }
@@ -114,7 +114,7 @@ pub(crate) fn status(status: &Status) -> String {
     }
     if status.stale {
         text += &format!(
-            "no majority of the leads is reached: changes wait, stale reads are {}\n",
+            "no majority of the leads is reachable: changes are blocked, stale reads are {}\n",
             age(status.age_ms)
         );
     }

@@ -159,7 +159,7 @@ fn forecast(it: &Forecast) -> String {
         return "has no forecast yet: it learns the daily pattern first".to_owned();
     }
     format!(
-        "{} its forecast: over {} forecasts it was off by {}%, and plain reaction by {}%",
+        "{} its forecast: over {} forecasts the error was {}%, against {}% without forecasting",
         if it.is_used {
             "follows"
         } else {
@@ -234,7 +234,7 @@ mod tests {
             [
                 "a/b/c is saturated: it is at its limit",
                 "a/b/c autoscales: the load is above its target",
-                "a/b/c does not follow its forecast: over 288 forecasts it was off by 12.5%, and plain reaction by 9%",
+                "a/b/c does not follow its forecast: over 288 forecasts the error was 12.5%, against 9% without forecasting",
             ]
         );
         let read: Service = serde_saphyr::from_str(&terminal::yaml(&it).unwrap()).unwrap();

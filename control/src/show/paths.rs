@@ -52,7 +52,7 @@ pub(super) fn faults(nodes: &[Node]) -> Vec<String> {
         if let more @ 1.. = pairs.len().saturating_sub(PAIRS_LISTED) {
             lines.push(format!("  and {more} more"));
         }
-        lines.push(format!("  way out: {remedy}"));
+        lines.push(format!("  remedy: {remedy}"));
     }
     lines
 }
@@ -75,12 +75,13 @@ pub(super) fn status(summary: &PathSummary) -> Vec<(&'static str, String)> {
     for it in &summary.breaks {
         let ([a, b], [node, peer]) = (&it.clusters, &it.nodes);
         let extent = match it.is_total {
-            true => "no path, so no link is placed across".to_owned(),
+            true => "no network path, so linked services are not split between these clusters"
+                .to_owned(),
             false => format!("{} of the pairs of nodes unreachable", it.pairs),
         };
         lines.push(("break", format!("{}: {extent}", between(a, b))));
         lines.push(("", format!("{node} -> {peer}: {}", it.reason)));
-        lines.push(("", format!("way out: {}", it.remedy)));
+        lines.push(("", format!("remedy: {}", it.remedy)));
     }
     let named: u32 = summary
         .breaks
@@ -96,7 +97,7 @@ pub(super) fn status(summary: &PathSummary) -> Vec<(&'static str, String)> {
             "relayed",
             format!("such as {node} -> {peer}: {}", it.reason),
         ));
-        lines.push(("", format!("way out: {}", it.remedy)));
+        lines.push(("", format!("remedy: {}", it.remedy)));
     }
     lines
 }
@@ -147,11 +148,11 @@ mod tests {
             [
                 "edge - fog unreachable: no relay",
                 "  edge/n1 -> fog/n1",
-                "  way out: run one",
+                "  remedy: run one",
                 "cloud - edge relayed: no UDP",
                 "  cloud/n1 -> edge/n1 through lead/a",
                 "  edge/n1 -> cloud/n1 through lead/a",
-                "  way out: open it",
+                "  remedy: open it",
             ]
         );
     }
@@ -174,12 +175,12 @@ mod tests {
             text.lines().skip(4).collect::<Vec<_>>(),
             [
                 "paths     5 direct, 1 relayed, 3 unreachable",
-                "break     cloud - edge: no path, so no link is placed across",
+                "break     cloud - edge: no network path, so linked services are not split between these clusters",
                 "          edge/n1 -> cloud/n1: no relay",
-                "          way out: run one",
+                "          remedy: run one",
                 "break     and more: see weft get nodes",
                 "relayed   such as fog/n1 -> cloud/n1: no UDP",
-                "          way out: open it",
+                "          remedy: open it",
             ]
         );
     }

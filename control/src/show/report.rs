@@ -57,7 +57,7 @@ pub(crate) fn report(report: &Report) -> String {
         let [cost, energy, carbon] =
             [0, 1, 2].map(|n| signed(i128::from(actual[n]) - i128::from(staying_put[n]), PLACES));
         lines.push(format!(
-            "Against staying put: {cost} EUR, {energy} kWh, {carbon} kgCO2e."
+            "Compared with never moving: {cost} EUR, {energy} kWh, {carbon} kgCO2e."
         ));
     }
     lines.extend(report_gaps(report));
@@ -68,7 +68,8 @@ pub(crate) fn report(report: &Report) -> String {
 pub(crate) fn report_gaps(report: &Report) -> Option<String> {
     let gaps: Vec<_> = report.gaps.iter().map(period).collect();
     let text = listed(gaps.iter().map(String::as_str));
-    (!gaps.is_empty()).then(|| format!("the leads have no data, and the sums lack it, for {text}"))
+    (!gaps.is_empty())
+        .then(|| format!("the totals are incomplete: the leads have no data for {text}"))
 }
 
 /// One line for each application and none for the total, so that a column can be summed.
@@ -144,7 +145,7 @@ mod tests {
         );
         assert_eq!(
             lines[4],
-            "Against staying put: +0.235 EUR, 0 kWh, -0.0021 kgCO2e."
+            "Compared with never moving: +0.235 EUR, 0 kWh, -0.0021 kgCO2e."
         );
         assert!(
             lines[5].ends_with("for 1970-01-01 00:00:00 to 1970-01-01 01:00:00"),

@@ -82,7 +82,7 @@ fn entry(application: &str, link: &Link) -> String {
     let remark = if link.used {
         ""
     } else {
-        "  # written, but not seen in use"
+        "  # declared, but not seen in use"
     };
     format!("  - {{ {} }}{remark}", fields.join(", "))
 }
@@ -103,7 +103,7 @@ mod tests {
         .unwrap();
         let text = document("n/a", &Vec::from_iter(&links));
         assert!(text.contains("# job was measured for only"), "{text}");
-        let want = "links:\n  - { from: web, to: db }\n  - { from: web, to: n/b/pay, maxLatency: 500us }  # written, but not seen in use";
+        let want = "links:\n  - { from: web, to: db }\n  - { from: web, to: n/b/pay, maxLatency: 500us }  # declared, but not seen in use";
         assert!(text.ends_with(want), "{text}");
     }
 }

@@ -90,7 +90,12 @@ fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
 
     leads.kill_last();
     let dead = format!("lead c at {} does not answer", leads.addresses[2]);
-    let parts = [&dead, "connection refused", "leads a majority", "1 fault,"];
+    let parts = [
+        &dead,
+        "connection refused",
+        "is the leader and has a quorum",
+        "1 fault,",
+    ];
     leads.diagnose(viewer, 1, &parts);
 
     leads.kill_last();

@@ -22,8 +22,8 @@ impl Workstation {
         };
         fs::write(desk.dir.path().join("hosts"), "127.0.0.1 localhost\n").unwrap();
         desk.done(
-            "weft init --dir ca --mesh demo && weft cert --ca ca --role user --name ann --out ann &&
-            for lead in a b c; do weft cert --ca ca --role lead --name $lead --out lead-$lead; done",
+            "weft init --dir ca --mesh demo && weft cert issue --ca ca --role user --name ann --out ann &&
+            for lead in a b c; do weft cert issue --ca ca --role lead --name $lead --out lead-$lead; done",
         );
         desk.write_goals("small", 1, 3);
         desk

@@ -55,11 +55,11 @@ pub(super) fn check(snapshot: &Snapshot, inventory: Option<&Inventory<'_>>, foun
     local(&snapshot.local, snapshot.now_ms, found);
     match &snapshot.mesh {
         Some(mesh) => leads(snapshot, mesh, found),
-        None => return found.not_checked("the leads' and the agents': no lead answers", ""),
+        None => return found.not_checked("certificates of leads and agents: no lead answers", ""),
     }
     match inventory {
         Some(mesh) => agents(mesh, snapshot.now_ms, found),
-        None => found.not_checked(format!("the agents': {}", missing(snapshot)), ""),
+        None => found.not_checked(format!("certificates of agents: {}", missing(snapshot)), ""),
     }
 }
 
@@ -110,7 +110,10 @@ fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
     let valid = MANUAL.check(&all, snapshot.now_ms, found);
     if !unknown.is_empty() {
         found.not_checked(
-            format!("these leads did not tell their expiry: {}", names(&unknown)),
+            format!(
+                "these leads did not report their certificate's expiry: {}",
+                names(&unknown)
+            ),
             NEEDS_ANSWER,
         );
     } else if let Some(valid) = valid {
@@ -149,7 +152,7 @@ fn agents(mesh: &Inventory<'_>, now_ms: u64, found: &mut Findings) {
     let valid = AGENT.check(&all, now_ms, found);
     if !unknown.is_empty() {
         let message = format!(
-            "the leads have no expiry for the agents of: {}",
+            "the certificate expiry is unknown for the agents of: {}",
             names(&unknown)
         );
         found.not_checked(message, "");

@@ -89,7 +89,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
         if found.len() == before && offset.most.max(-offset.least) > TOLERANCE_MS {
             let round_trip = seconds(offset.most - offset.least);
             let message = format!(
-                "the clock of lead {name} is known only to {round_trip}, the time that the answer took"
+                "the clock of lead {name} could only be checked to within {round_trip}, the request's round-trip time"
             );
             found.not_checked(message, "");
         }
@@ -102,7 +102,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
     }
     if !unknown.is_empty() || offsets.is_empty() {
         found.not_checked(
-            format!("these leads did not tell their time: {}", names(&unknown)),
+            format!("these leads did not report their time: {}", names(&unknown)),
             NEEDS_ANSWER,
         );
     } else if found.is_empty() {

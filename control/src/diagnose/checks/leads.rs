@@ -18,7 +18,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
     addresses(snapshot, found);
     let Some(mesh) = &snapshot.mesh else {
         if snapshot.probes.is_empty() {
-            found.not_checked("no lead can be asked without credentials", "");
+            found.not_checked("cannot query the leads without credentials", "");
         }
         return;
     };
@@ -30,7 +30,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
     ] {
         if let Some(failure) = failure {
             let lead = &mesh.status.lead;
-            let message = format!("lead {lead} does not list the {what}: {failure}");
+            let message = format!("lead {lead} failed to list the {what}: {failure}");
             found.fault(message, failure.remedy());
         }
     }
@@ -57,9 +57,9 @@ fn addresses(snapshot: &Snapshot, found: &mut Findings) {
                 };
                 let name = &lead.name;
                 let message = format!(
-                    "lead {name} answers the group, but not this machine at {address}: {failure}"
+                    "lead {name} is reachable from the other leads, but not from this machine at {address}: {failure}"
                 );
-                let remedy = "name an address of it that this machine reaches, with --lead";
+                let remedy = "pass --lead with an address of that lead that this machine can reach";
                 found.add(verdict, message, remedy);
             }
             None => {
@@ -101,7 +101,7 @@ fn quorum(snapshot: &Snapshot, best: &Status, found: &mut Findings) {
     }
     let leader = best.leader.as_ref().unwrap_or(&best.lead);
     found.ok(format!(
-        "lead {leader} leads a majority, in term {}",
+        "lead {leader} is the leader and has a quorum, in term {}",
         best.term
     ));
 }
@@ -150,7 +150,7 @@ fn members(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
     if !differing.is_empty() {
         found.fault(
             format!("the leads' states differ: {}", names(&differing)),
-            "take a backup, compare STATE in weft lead list, and replace the odd lead with weft lead replace",
+            "take a backup, compare STATE in weft lead list, and replace the lead that differs with weft lead replace",
         );
     }
     let voters = members.iter().filter(|it| it.role != "learner").count();
@@ -186,7 +186,13 @@ fn disks(members: &[Lead], found: &mut Findings) {
     }
     let least = members.iter().filter_map(|it| Some(it.disk?.free_bytes));
     if !unknown.is_empty() {
-        found.not_checked(format!("no disk is reported by: {}", names(&unknown)), "");
+        found.not_checked(
+            format!(
+                "these leads did not report their free disk space: {}",
+                names(&unknown)
+            ),
+            "",
+        );
     } else if let Some(least) = least.min().filter(|_| found.len() == before) {
         let least = Bytes::new(least).rounded();
         found.ok(format!("every lead has at least {least} of disk left"));

@@ -37,7 +37,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     match tunnels.keys().next() {
         _ if !found.is_empty() => {}
         Some(mtu) => mesh.ok(
-            format!("every tunnel has MTU {mtu}, and no measured path is narrower"),
+            format!("every tunnel has MTU {mtu}, and no measured path MTU is lower"),
             found,
         ),
         None => found.not_checked("no node is ready", ""),

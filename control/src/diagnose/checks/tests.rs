@@ -216,12 +216,12 @@ fn the_leads_are_checked() {
         (|_| {}, &[]),
         (|m| m.stop(2), &[
             "leads FAULT: lead c at 192.0.2.3:7000 does not answer lead a, nor this machine: connection refused",
-            "leads not checked: no disk is reported by: c",
-            "certificates not checked: these leads did not tell their expiry: c",
-            "clocks not checked: these leads did not tell their time: c",
-            "versions not checked: these leads did not tell their version: c",
+            "leads not checked: these leads did not report their free disk space: c",
+            "certificates not checked: these leads did not report their certificate's expiry: c",
+            "clocks not checked: these leads did not report their time: c",
+            "versions not checked: these leads did not report their version: c",
         ]),
-        (|m| m.last = |it| it.probes[1].outcome = Err(refused()), &["leads warning: lead b answers the group, but not this machine"]),
+        (|m| m.last = |it| it.probes[1].outcome = Err(refused()), &["leads warning: lead b is reachable from the other leads, but not from this machine"]),
         (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].origin) = (Err(refused()), Origin::Membership), &["leads not checked: lead b answers the group"]),
         (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].address) = (Err(refused()), "typo:1".to_owned()), &["leads warning: no lead answers at typo:1"]),
         (|m| m.last = |it| reply(it, 1).stale = true, &["leads FAULT: lead b does not reach the majority"]),
@@ -249,12 +249,12 @@ fn missing_or_stale_data_is_never_ok() {
             "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
         ]),
         (|m| m.last = |it| it.mesh.as_mut().unwrap().nodes = Err(refused()), &[
-            "leads FAULT: lead a does not list the nodes", "certificates not checked", "versions not checked",
+            "leads FAULT: lead a failed to list the nodes", "certificates not checked", "versions not checked",
             "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
         ]),
         (Mesh::downgrade, &[
-            "certificates not checked: these leads did not tell their expiry: a, b, c",
-            "clocks not checked: these leads did not tell their time: a, b, c",
+            "certificates not checked: these leads did not report their certificate's expiry: a, b, c",
+            "clocks not checked: these leads did not report their time: a, b, c",
             "versions warning: the leads run 0.1.0 at feature level 11, and this command is",
             "versions not checked: leads at feature level 11 do not record the nodes' versions",
             "paths not checked: leads at feature level 11", "mtu not checked: leads at feature level 11",
@@ -275,7 +275,7 @@ fn certificates_and_clocks_are_checked() {
         (|m| m.leads[1].issuer_ends_ms = Some(NOW - 1), &["certificates FAULT: the issuer of lead b expired"]),
         (|m| m.leads[2].authorities.push("next".to_owned()), &["certificates warning: these leads trust other CAs than your ca.crt: c"]),
         (|m| m.clusters[1].certificate_ends_ms = Some(NOW + 6 * DAY), &["certificates warning: the certificate of agent edge expires"]),
-        (|m| m.clusters[1].certificate_ends_ms = None, &["certificates not checked: the leads have no expiry for the agents of: edge"]),
+        (|m| m.clusters[1].certificate_ends_ms = None, &["certificates not checked: the certificate expiry is unknown for the agents of: edge"]),
         (|m| m.leads[1].time_ms = Some(NOW + 5_020), &[
             "clocks warning: the clock of lead b is at least 5.0 s ahead of this machine's",
             "clocks warning: the clock of lead b is at least 4.9 s ahead of lead a's",
@@ -284,7 +284,7 @@ fn certificates_and_clocks_are_checked() {
         // This machine's clock is the wrong one.
         (|m| m.leads.iter_mut().for_each(|it| it.time_ms = Some(NOW - 301_000)), &["clocks FAULT: the clock of lead a", "clocks FAULT: the clock of lead b", "clocks FAULT: the clock of lead c"]),
         // A slow answer explains the same difference.
-        (|m| (m.leads[1].time_ms, m.round_trip_ms) = (Some(NOW + 5_020), 6_000), &["clocks not checked: the clock of lead a is known only to 6.0 s", "clocks not checked", "clocks not checked"]),
+        (|m| (m.leads[1].time_ms, m.round_trip_ms) = (Some(NOW + 5_020), 6_000), &["clocks not checked: the clock of lead a could only be checked to within 6.0 s", "clocks not checked", "clocks not checked"]),
     ]);
 }
 

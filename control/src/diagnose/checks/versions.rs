@@ -35,7 +35,7 @@ pub(super) fn check(snapshot: &Snapshot, inventory: Option<&Inventory<'_>>, foun
     leads(snapshot, mesh, found);
     match inventory {
         Some(mesh) => nodes(mesh, found),
-        None => found.not_checked(format!("the nodes': {}", missing(snapshot)), ""),
+        None => found.not_checked(format!("versions of nodes: {}", missing(snapshot)), ""),
     }
 }
 
@@ -54,7 +54,7 @@ fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
     let (version, level) = (&mesh.status.version, mesh.status.level);
     if !unknown.is_empty() {
         let message = format!(
-            "these leads did not tell their version: {}",
+            "these leads did not report their version: {}",
             names(&unknown)
         );
         found.not_checked(message, "");
@@ -70,8 +70,8 @@ fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
         );
     } else if level < LEVEL {
         found.warning(
-            format!("the feature level is {level}, but {OWN} has {LEVEL}"),
-            "it rises once every lead answers and is upgraded",
+            format!("the mesh's feature level is {level}, but version {OWN} supports {LEVEL}"),
+            "the feature level rises once every lead is reachable and upgraded",
         );
     } else if unknown.is_empty() {
         found.ok(format!(

@@ -119,7 +119,7 @@ fn obstacle(wait: &Wait, now_ms: u64) -> String {
         (None, WaitCause::Moving | WaitCause::Turn) => {
             "It is considered again as soon as that ends: weft get migrations".to_owned()
         }
-        (None, _) => "Time alone does not end that".to_owned(),
+        (None, _) => "Waiting alone will not change that".to_owned(),
     };
     format!("{text}. {end}.")
 }

@@ -28,7 +28,7 @@ pub(super) fn lines(slot: &Explanation, known: &BTreeMap<String, Option<Grounds>
             .and_then(|hash| known.get(&**hash))
         {
             Some(Some(then)) => {
-                lines.push("by what was known then".to_owned());
+                lines.push("based on the inputs at that time".to_owned());
                 lines.extend(
                     grounds::lines(decision, then)
                         .iter()
@@ -36,7 +36,7 @@ pub(super) fn lines(slot: &Explanation, known: &BTreeMap<String, Option<Grounds>
                 );
             }
             Some(None) => lines.push(
-                "what was known then is gone: leads keep it for 24 hours, the last 64 MiB of it"
+                "the inputs of this decision have expired: leads keep them for 24 hours, up to 64 MiB"
                     .to_owned(),
             ),
             None => {}
@@ -60,7 +60,7 @@ pub(super) fn lines(slot: &Explanation, known: &BTreeMap<String, Option<Grounds>
     let wait = slot.rationale.as_ref().and_then(|it| it.wait);
     if let Some(wait) = wait.filter(|it| it.needed > 0) {
         lines.push(format!(
-            "a move would lower the score by {}, and pays from {}",
+            "a move would lower the score by {}; the threshold for moving is {}",
             wait.gain, wait.needed
         ));
     }

@@ -63,7 +63,7 @@ fn a_slot_outside_its_best_cluster_has_a_reason_and_a_time() {
         (
             "small_gain",
             None,
-            "(25% of it). Time alone does not end that.",
+            "(25% of it). Waiting alone will not change that.",
         ),
         ("due", None, ". The move is due now."),
     ] {

@@ -31,10 +31,10 @@ lead_agent_and_netmanager_serve_a_page_by_vip() {
     ip address add 192.0.2.1/24 dev eth0
     ip route add default via 192.0.2.254
     weft init --dir ca --mesh demo
-    weft cert --ca ca --role user --name admin --out admin
-    weft cert --ca ca --role lead --name a --out /etc/weft/lead
-    weft cert --ca ca --role agent --name cloud --out /etc/weft/agent
-    weft cert --ca ca --role node --cluster cloud --name node-1 --out /etc/weft/node
+    weft cert issue --ca ca --role user --name admin --out admin
+    weft cert issue --ca ca --role lead --name a --out /etc/weft/lead
+    weft cert issue --ca ca --role agent --name cloud --out /etc/weft/agent
+    weft cert issue --ca ca --role node --cluster cloud --name node-1 --out /etc/weft/node
     cp ca/mesh.json /etc/weft/lead
     echo LISTEN=192.0.2.1:7000 >> /etc/weft/lead.env
     echo FIRST_START=--mesh /etc/weft/lead/mesh.json --peer a=192.0.2.1:7000 >> /etc/weft/lead.env

@@ -53,7 +53,7 @@ fn relay(hosts: &mut Hosts) -> Result<()> {
     hosts.report.step("A relay alone");
     on(
         A,
-        "weft cert --ca ca --role relay --name one --out /etc/weft/relay
+        "weft cert issue --ca ca --role relay --name one --out /etc/weft/relay
         sed -i -e 's|^LISTEN=.*|LISTEN=[::]:443|' -e 's|^ADVERTISE=.*|ADVERTISE=192.0.2.1:443|' \\
             -e 's|^LEADS=.*|LEADS=192.0.2.1:7000|' /etc/weft/relay.env
         systemctl enable --now weft-relay

@@ -140,7 +140,7 @@ fn renewal(hosts: &mut Hosts) -> Result<()> {
     }
     on(
         A,
-        "for host in a b; do weft certificate revoke --file host-$host.crt; done",
+        "for host in a b; do weft cert revoke --file host-$host.crt; done",
     )?;
     // Only a NetManager that has the new certificate gets the tables with new instances.
     on(A, "weft restart default/hello-image/web --wait")?;
