@@ -87,7 +87,7 @@ pub(crate) struct Cert {
     command: Option<CertCommand>,
     // The earlier spelling of `weft cert issue` has no subcommand.
     #[command(flatten)]
-    issue: Option<Issue>,
+    issue: Option<IssueArgs>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -95,7 +95,7 @@ enum CertCommand {
     /// Issues a certificate for a lead, agent, node, relay or user.
     Issue {
         #[command(flatten)]
-        issue: Issue,
+        issue: IssueArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -137,7 +137,7 @@ enum RoleKind {
 }
 
 #[derive(Debug, Args)]
-struct Issue {
+struct IssueArgs {
     /// The CA directory that `weft init` created.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
@@ -162,7 +162,7 @@ struct Issue {
     out: PathBuf,
 }
 
-impl Issue {
+impl IssueArgs {
     fn run(self, format: Format) -> anyhow::Result<()> {
         let (dir, issuer) = (self.out.display().to_string(), self.issuer);
         let identity = self.sign()?.to_string();

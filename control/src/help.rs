@@ -73,6 +73,11 @@ mod tests {
     }
 
     #[test]
+    fn clap_accepts_every_definition() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
     fn every_visible_command_is_in_exactly_one_group() {
         let weft = Cli::command();
         let mut commands: Vec<_> = visible(&weft).map(Command::get_name).collect();
@@ -116,7 +121,7 @@ mod tests {
                 let is_named_time = arg.get_value_names().is_some_and(|it| it[0] == "TIME");
                 assert_eq!(is_duration, is_named_time, "{path} --{flag}");
                 for default in arg.get_default_values().iter().filter(|_| is_duration) {
-                    let parsed = crate::daemon::duration(&default.to_string_lossy());
+                    let parsed = control_core::goal::time::duration(&default.to_string_lossy());
                     assert!(parsed.is_ok(), "{path} --{flag}");
                 }
             }

@@ -29,15 +29,8 @@ fn signing_leads() -> Leads {
 }
 
 fn join_string(leads: &Leads, arguments: &[&str]) -> String {
-    eventually(|| {
-        let output = leads.ask(arguments);
-        let string = text(&output.stdout).trim().to_owned();
-        output
-            .status
-            .success()
-            .then_some(string)
-            .ok_or(text(&output.stderr))
-    })
+    let answer = leads.answer(arguments);
+    answer["join_string"].as_str().unwrap().to_owned()
 }
 
 #[test]
