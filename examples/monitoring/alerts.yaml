@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "The leads have no Raft leader"
           description: Writes and failover are blocked; running instances continue. Bring a majority of the leads back.
+      - alert: WeftAllLeasesExpired
+        expr: max(weft_agent_lease_left_seconds) == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "No agent can renew its lease"
+          description: The leads have lost their quorum or are unreachable, even if one still reports itself as the leader. Run weft diagnose.
       - alert: WeftLeadMetricsAbsent
         expr: absent(weft_lead_is_leader)
         for: 5m
@@ -107,12 +114,12 @@ groups:
           summary: "Node {{ $labels.node }} cannot apply its service table to the kernel"
           description: Its routing may be out of date. Read the NetManager's log.
       - alert: WeftMapNearlyFull
-        expr: (weft_map_entries or weft_flows) / weft_map_entries_limit > 0.9
+        expr: (weft_map_entries or weft_flows{map!="FLOWS_DIRECT"}) / weft_map_entries_limit > 0.9
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The eBPF map {{ $labels.map }} on node {{ $labels.node }} is over 90% full"
-          description: A full map takes no new services or connections. Enlarge it, or move load off the node.
+          description: A full map refuses new entries or evicts live flows. Enlarge it, or move load off the node.
       - alert: WeftServiceWithoutBackend
         expr: sum by (service) (rate(weft_vip_refused_packets_total{reason="no_backend"}[2m])) > 0
         for: 5m
