@@ -11,16 +11,16 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use control_core::goal::{Bytes, time};
-use netmanager_api::dial::HostPort;
+use netmanager_api::{dial::HostPort, identity::is_node_name};
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::{SignalKind, signal},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
-use weft_lead::{DATABASE, Options, REQUESTS, Timers};
+use weft_lead::{CertificateFiles, ConsoleOptions, DATABASE, Options, REQUESTS, Timers};
 
-use crate::{heap, relay};
+use crate::{heap, relay, ui};
 
 /// Retry interval for host names that do not resolve.
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(crate) struct Daemon {
     /// wildcard.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<HostPort>,
-    /// The address to listen on for control API requests with tokens (weft token); off by default.
+    /// The address to listen on for control API requests with tokens (weft token) and for the web console; off by default.
     #[arg(long, value_name = "IP:PORT")]
     listen_tokens: Option<SocketAddr>,
     /// Serve Prometheus metrics on this address, without authentication; off by default.
@@ -61,6 +61,16 @@ pub(crate) struct Daemon {
     /// (docs/security.md); none by default.
     #[arg(long, value_name = "FILE", requires = "listen_tokens")]
     oidc: Option<PathBuf>,
+    /// A host name at which browsers reach the console on --listen-tokens, besides IP addresses, localhost and the lead's
+    /// own names.
+    #[arg(long = "console-host", value_name = "NAME", value_delimiter = ',', value_parser = host_name, requires = "listen_tokens")]
+    console_hosts: Vec<String>,
+    /// The certificate chain (PEM) that --listen-tokens shows to browsers, reloaded on change; the lead's own by default.
+    #[arg(long, value_name = "FILE", requires_all = ["listen_tokens", "console_key"])]
+    console_cert: Option<PathBuf>,
+    /// The private key (PEM) of --console-cert.
+    #[arg(long, value_name = "FILE", requires = "console_cert")]
+    console_key: Option<PathBuf>,
     /// The mesh file; needed on the first start.
     #[arg(long, value_name = "FILE")]
     mesh: Option<PathBuf>,
@@ -146,6 +156,14 @@ impl Daemon {
             metrics: self.metrics,
             health: self.health,
             oidc: self.oidc,
+            console: ConsoleOptions {
+                assets: ui::ASSETS,
+                hosts: self.console_hosts,
+                certificate: self
+                    .console_cert
+                    .zip(self.console_key)
+                    .map(|(chain, key)| CertificateFiles { chain, key }),
+            },
             mesh: self.mesh,
             peers,
             join,
@@ -195,6 +213,15 @@ pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
         shutdown.cancel();
     });
     Ok(())
+}
+
+fn host_name(text: &str) -> anyhow::Result<String> {
+    let name = text.to_ascii_lowercase();
+    ensure!(
+        is_node_name(&name),
+        "expected a DNS name without scheme, port or wildcard, as in weft.example.com"
+    );
+    Ok(name)
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &str); 7] = [
     (
         "Daily use",
-        "apply get explain logs exec port-forward delete",
+        "apply get ui explain logs exec port-forward delete",
     ),
     (
         "Manage applications",

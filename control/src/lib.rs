@@ -46,6 +46,7 @@ mod show;
 mod subject;
 mod teardown;
 mod trace;
+mod ui;
 mod user;
 mod volume;
 mod watch;
@@ -139,6 +140,8 @@ enum Command {
     Plan(plan::Plan),
     /// Lists applications, services, clusters, nodes or other resources.
     Get(get::Get),
+    /// Opens the web console in a browser, with this client's identity.
+    Ui(ui::Ui),
     /// Explains the placement of a service or of an application.
     Explain(explain::Explain),
     /// Reports each application's cost, energy and carbon, and the savings from migrations.
@@ -277,6 +280,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Convert(convert) => convert.run(),
         Command::Plan(plan) => plan.run(),
         Command::Get(get) => get.run(),
+        Command::Ui(ui) => ui.run(),
         Command::Explain(explain) => explain.run(),
         Command::Report(report) => report.run(),
         Command::Delete(delete) => delete.run(),

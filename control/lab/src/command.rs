@@ -18,7 +18,9 @@ use crate::{
     scenario::Run,
     spec::Spec,
     status::{self, Format},
-    topology, up, wan,
+    topology,
+    ui::UiFlags,
+    up, wan,
 };
 
 /// A whole mesh on this machine, in network namespaces.
@@ -49,6 +51,14 @@ pub enum LabCommand {
         /// The command and its arguments; a shell when it is left out.
         #[arg(last = true)]
         command: Vec<String>,
+    },
+    /// Opens a lab's web console in this host's browser, as the lab's admin.
+    Ui {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+        #[command(flatten)]
+        flags: UiFlags,
     },
     /// Attaches a standalone pod to a node through the CNI plugin.
     Attach {
@@ -224,6 +234,7 @@ impl LabCommand {
             Self::List(output) => list(output.format()),
             Self::Status { lab, output } => status::show(&lab.find()?, output.format()),
             Self::Exec { lab, name, command } => enter::exec(&lab.find()?, &name, &command),
+            Self::Ui { lab, flags } => flags.exec(&lab.find()?),
             Self::Attach { lab, node, name } => attach::attach(&lab.find()?, &node, &name),
             Self::Kill {
                 lab,

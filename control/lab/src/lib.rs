@@ -34,9 +34,11 @@ mod spec;
 mod status;
 mod tool;
 mod topology;
+mod ui;
 mod up;
 mod wan;
 
 pub use command::LabCommand;
 pub use error::LabError;
+pub use ui::inside_wan;
 pub use wan::{DEVICE as WAN, forward_between};

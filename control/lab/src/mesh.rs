@@ -18,6 +18,8 @@ use crate::{
 
 /// The name of the certificate that the CLI uses.
 pub(crate) const USER: &str = "admin";
+/// The port of each lead's token listener.
+const TOKEN_PORT: u16 = 7445;
 /// The product's binaries that the lab starts, `weft` itself among them.
 const BINARIES: [&str; 3] = ["weft", "weft-netmanager", "weft-cni"];
 
@@ -183,6 +185,7 @@ fn lead(
         [_] => machine.address(),
         _ => Ipv6Addr::UNSPECIFIED.into(),
     };
+    let tokens = SocketAddr::new(listen, TOKEN_PORT).to_string();
     let listen = SocketAddr::new(listen, port).to_string();
     let mesh = lab.path("ca/mesh.json");
     let data = lab.folder(format!("lead/{name}"))?;
@@ -202,6 +205,7 @@ fn lead(
         "--advertise",
         &advertised(machine),
     ]));
+    command.extend(words(&["--listen-tokens", &tokens]));
     for peer in spec.leads() {
         let peer = format!("{}={}", lead_name(&peer), advertised(&peer));
         command.extend(words(&["--peer", &peer]));

@@ -13,6 +13,7 @@
 //! control-core defines the effect of a change; these crates get it into the log and its consequences out.
 #![forbid(unsafe_code)]
 
+mod console;
 mod descriptors;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
@@ -41,13 +42,20 @@ use weft_lead_access::{dial::Connections, limits::Limits, oidc::Provider};
 use weft_lead_authority::{AuthorityError, MeshFile};
 use weft_relay::{Relay, RelayThread};
 
-use crate::listener::{Listener, joins::JoinListener};
+use crate::{
+    console::CertificateResolver,
+    listener::{Listener, joins::JoinListener},
+};
 
 pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
 pub use weft_lead_authority as authority;
 pub use weft_lead_leader::{join::Join, lifecycle::Settings};
 
-pub use crate::{replacement::Replacement, running::Running};
+pub use crate::{
+    console::{CertificateFiles, ConsoleOptions},
+    replacement::Replacement,
+    running::Running,
+};
 
 /// A lead's database, in its folder.
 pub const DATABASE: &str = control_raft::FILE;
@@ -70,6 +78,7 @@ pub struct Options {
     pub health: Option<SocketAddr>,
     /// The OIDC configuration file for the token listener.
     pub oidc: Option<PathBuf>,
+    pub console: ConsoleOptions,
     /// The mesh file; only used by the first command of the log.
     pub mesh: Option<PathBuf>,
     /// Every lead of the group, this one among them; only used on the first start of a new group.
@@ -107,6 +116,15 @@ pub enum LeadError {
     Mesh(#[from] AuthorityError),
     #[error(transparent)]
     Oidc(#[from] OidcError),
+    #[error(
+        "--console-cert {} and --console-key {} must be a certificate and its private key in PEM: {reason}",
+        files.chain.display(),
+        files.key.display()
+    )]
+    ConsoleCertificate {
+        files: CertificateFiles,
+        reason: String,
+    },
     #[error("the mesh file is of mesh {file:?}, the certificate of {certificate:?}")]
     OtherMesh { file: String, certificate: String },
     #[error(
@@ -230,7 +248,10 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     let mesh = check(&options, &credentials)?;
     let oidc = options.oidc.as_deref().map(Provider::load).transpose()?;
     let tls = listener::tls(&credentials).map_err(bad_credentials)?;
-    let tls_for_tokens = listener::tls_for_tokens(&credentials).map_err(bad_credentials)?;
+    let mut tls_for_tokens = listener::tls_for_tokens(&credentials).map_err(bad_credentials)?;
+    let site = console::site(&options);
+    let install = |files| CertificateResolver::install(files, Arc::make_mut(&mut tls_for_tokens));
+    let resolver = options.console.certificate.map(install).transpose()?;
     let tls_for_joins = listener::joins::tls(&credentials).map_err(bad_credentials)?;
     let mut relay = None;
     if let Some(mut limits) = options.relay {
@@ -281,6 +302,11 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     let end = shutdown.clone();
     let following = async move { end.run_until_cancelled(following).await };
     running.tasks.spawn(following);
+    if let Some(resolver) = resolver {
+        let end = shutdown.clone();
+        let reloading = async move { end.run_until_cancelled(resolver.follow()).await };
+        running.tasks.spawn(reloading);
+    }
     if let Some(listener) = listeners.metrics {
         running.export(listener, credentials, database, relay.clone());
     }
@@ -305,7 +331,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
             listener,
             tls: tls_for_tokens,
             revoked: None,
-            routes: running.token_routes(oidc),
+            routes: running.token_routes(oidc, site, options.console.assets),
             joins: None,
             relay: None,
             connections: listener::CONNECTIONS_BY_TOKEN,

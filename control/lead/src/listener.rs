@@ -15,8 +15,10 @@ pub(crate) mod joins;
 
 use std::{
     convert::Infallible,
+    future::pending,
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -241,7 +243,7 @@ impl ListenerState {
             let routes = Extension(welcome.clone()).layer(routes);
             let routes = Extension(self.limits.clone()).layer(routes);
             return tokio::select! {
-                () = speak(stream, peer, routes) => {}
+                () = speak_until(stream, peer, routes, welcome.drain()) => {}
                 () = welcome.fails_to_come() => {
                     tracing::warn!(%peer, "refused: it showed no token that counts for too long");
                 }
@@ -294,6 +296,17 @@ where
     R: Clone + Send + 'static,
     R::Future: Send,
 {
+    speak_until(stream, peer, routes, pending()).await;
+}
+
+/// Like [`speak`], but takes no new request after `drain`.
+async fn speak_until<S, R>(stream: S, peer: SocketAddr, routes: R, drain: impl Future<Output = ()>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    R: Service<hyper::Request<Incoming>, Response = Response, Error = Infallible>,
+    R: Clone + Send + 'static,
+    R::Future: Send,
+{
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http2()
@@ -302,12 +315,17 @@ where
         .keep_alive_interval(PROBE)
         .keep_alive_timeout(line::BUSY_PING);
     builder.http1().timer(TokioTimer::new());
-    let served = builder
-        .serve_connection(
-            TokioIo::new(PrefaceTimeout::new(stream)),
-            TowerToHyperService::new(routes),
-        )
-        .await;
+    let stream = TokioIo::new(PrefaceTimeout::new(stream));
+    let mut connection = pin!(builder.serve_connection(stream, TowerToHyperService::new(routes)));
+    let served = tokio::select! {
+        // A random order would disturb the seeded simulation.
+        biased;
+        served = &mut connection => served,
+        () = drain => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
     if let Err(error) = served {
         tracing::debug!(%peer, error, "a connection broke");
     }
@@ -315,8 +333,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use super::*;
 
     #[tokio::test]

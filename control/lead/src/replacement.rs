@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf};
 
-use crate::Options;
+use crate::{ConsoleOptions, Options};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
@@ -15,6 +15,7 @@ pub struct Replacement {
     metrics: Option<SocketAddr>,
     health: Option<SocketAddr>,
     oidc: Option<PathBuf>,
+    console: ConsoleOptions,
     shares: Vec<crate::Share>,
     /// The other leads, as far as they are known.
     others: BTreeMap<String, SocketAddr>,
@@ -42,6 +43,7 @@ impl Replacement {
             metrics: options.metrics,
             health: options.health,
             oidc: options.oidc.clone(),
+            console: options.console.clone(),
             shares: options.shares.clone(),
             others,
         }
@@ -81,6 +83,13 @@ impl fmt::Display for Replacement {
         if let Some(oidc) = &self.oidc {
             write!(f, " --oidc {}", oidc.display())?;
         }
+        for host in &self.console.hosts {
+            write!(f, " --console-host {host}")?;
+        }
+        if let Some(files) = &self.console.certificate {
+            let (chain, key) = (files.chain.display(), files.key.display());
+            write!(f, " --console-cert {chain} --console-key {key}")?;
+        }
         if let Some(metrics) = self.metrics {
             write!(f, " --metrics {metrics}")?;
         }
@@ -116,6 +125,7 @@ mod tests {
             metrics: None,
             health: None,
             oidc: None,
+            console: ConsoleOptions::default(),
             mesh: None,
             peers: BTreeMap::new(),
             join: BTreeMap::new(),

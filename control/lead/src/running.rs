@@ -15,6 +15,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Layer;
+use weft_console::{Assets, Site};
 use weft_lead_access::{oidc::Provider, tokens};
 use weft_lead_authority::issuer::Issuer;
 use weft_lead_clusters::{Clusters, revoked};
@@ -90,13 +91,18 @@ impl Running {
         listener::speak(stream, peer, Extension(identity).layer(self.routes()))
     }
 
-    pub(crate) fn token_routes(&self, issuer: Option<Provider>) -> Router {
+    pub(crate) fn token_routes(
+        &self,
+        issuer: Option<Provider>,
+        site: Site,
+        assets: Assets,
+    ) -> Router {
         let issuer = issuer.map(Arc::new);
         if let Some(issuer) = issuer.clone() {
             let following = async move { issuer.follow().await };
             self.tasks.spawn(until(self.shutdown.clone(), following));
         }
-        tokens::guard(self.lead.clone(), issuer, self.users.routes())
+        tokens::guard(self.lead.clone(), issuer, self.users.routes(), site, assets)
     }
 
     /// Signs certificates with the intermediate CA in `dir`.

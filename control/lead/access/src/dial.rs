@@ -19,7 +19,7 @@ use control_api::line;
 pub use control_raft::DialError;
 use control_raft::{Boxed, Wire};
 use futures::StreamExt;
-use http::{Request, StatusCode};
+use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     dial::{HostPort, TIMEOUT, connect_with},
@@ -149,12 +149,24 @@ pub async fn talk(
 }
 
 async fn send(
-    mut channel: Channel,
+    channel: Channel,
     request: Request<impl Into<Body>>,
 ) -> Result<(StatusCode, Body), DialError> {
+    let response = stream(channel, request).await?;
+    Ok((response.status(), response.into_body()))
+}
+
+/// Sends `request` and returns the response as soon as its headers arrive.
+///
+/// # Errors
+/// When the connection cannot be made.
+pub async fn stream(
+    mut channel: Channel,
+    request: Request<impl Into<Body>>,
+) -> Result<Response<Body>, DialError> {
     let request = request.map(|body| tonic::body::Body::new(body.into()));
     let answer = channel.ready().await?.call(request).await?;
-    Ok((answer.status(), Body::new(answer.into_body())))
+    Ok(answer.map(Body::new))
 }
 
 /// An answer that comes line by line.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Only a token with an unknown key waits for the issuer. During an outage the cached keys stay valid for up to
-//! [`KEEP`]. This module verifies tokens; it does not obtain them.
+//! [`KEEP`]. [`login`] obtains tokens for the console.
 
 mod claims;
 mod config;
@@ -16,6 +16,7 @@ mod fetch;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
 mod keys;
+pub(crate) mod login;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,8 @@ const AGAIN: Duration = Duration::from_secs(30);
 const KEEP: Duration = Duration::from_secs(86_400);
 /// Maximum requests waiting for a fetch; further ones are refused.
 const WAITING: usize = 64;
+/// Maximum concurrent requests to the issuer for console logins.
+const MAX_LOGINS: usize = 16;
 
 /// The reason that a token was rejected, for the lead's log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,6 +82,7 @@ pub struct Provider {
     /// Notified when a token names an unknown key.
     wanted: Notify,
     waiting: Semaphore,
+    logins: Semaphore,
 }
 
 impl Provider {
@@ -90,6 +94,13 @@ impl Provider {
             field: "ca",
             problem,
         })?;
+        if let Some(file) = &config.client_secret_file {
+            login::read_secret(file).map_err(|error| OidcError::Field {
+                path: path.to_owned(),
+                field: "client_secret_file",
+                problem: format!("failed to read {}: {error}", file.display()),
+            })?;
+        }
         Ok(Self::new(config, tls))
     }
 
@@ -101,6 +112,7 @@ impl Provider {
             keys: watch::Sender::default(),
             wanted: Notify::new(),
             waiting: Semaphore::new(WAITING),
+            logins: Semaphore::new(MAX_LOGINS),
         }
     }
 

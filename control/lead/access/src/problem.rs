@@ -282,6 +282,13 @@ impl IntoResponse for Refusal {
     }
 }
 
+/// Drops the hint, which addresses clients of the API.
+impl From<Refusal> for weft_console::Denied {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(refusal.status, refusal.problem.error)
+    }
+}
+
 impl From<AskError> for Refusal {
     fn from(error: AskError) -> Self {
         if let AskError::Member(error) = error {

@@ -8,6 +8,8 @@
 //!
 //! Tokens are accepted only on an optional port of their own.
 
+mod console;
+
 use std::{
     sync::{
         Arc,
@@ -17,14 +19,15 @@ use std::{
 };
 
 use axum::{
-    Extension, Router,
+    Router,
     extract::{Request, State},
-    http::{HeaderMap, header::AUTHORIZATION},
+    http::{HeaderMap, header::AUTHORIZATION, request::Parts},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
 use control_core::{name::Name, security};
 use netmanager_api::identity::fingerprint;
+use weft_console::{Assets, Site};
 use weft_lead_leader::{Lead, metrics::Area};
 
 use crate::{
@@ -37,19 +40,37 @@ use crate::{
 /// Lifetime of a connection without a valid token. Pings alone would keep it open.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Set once a connection has presented a valid token.
+/// Ends a connection that presents no valid token.
 #[derive(Clone, Default)]
-pub struct AuthDeadline(Arc<AtomicBool>);
+pub struct AuthDeadline {
+    has_token: Arc<AtomicBool>,
+    is_browser: Arc<AtomicBool>,
+}
 
 impl AuthDeadline {
     fn give(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.has_token.store(true, Ordering::Relaxed);
     }
 
-    /// Completes only if no valid token arrived within [`PATIENCE`].
+    fn note_browser(&self) {
+        self.is_browser.store(true, Ordering::Relaxed);
+    }
+
+    /// Completes when a browser's connection should close gracefully: a login may be in flight at the deadline.
+    pub async fn drain(&self) {
+        tokio::time::sleep(PATIENCE).await;
+        if self.has_token.load(Ordering::Relaxed) || !self.is_browser.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    }
+
+    /// Completes only if no valid token arrived within [`PATIENCE`]. A browser has as long again to drain.
     pub async fn fails_to_come(&self) {
         tokio::time::sleep(PATIENCE).await;
-        if self.0.load(Ordering::Relaxed) {
+        if self.is_browser.load(Ordering::Relaxed) {
+            tokio::time::sleep(PATIENCE).await;
+        }
+        if self.has_token.load(Ordering::Relaxed) {
             std::future::pending().await
         }
     }
@@ -68,53 +89,32 @@ struct Rejection {
     answer: Refusal,
 }
 
-/// Guards `api` with the leads' own tokens and the identity tokens of `issuer`.
-pub fn guard(lead: Arc<Lead>, issuer: Option<Arc<Provider>>, api: Router) -> Router {
-    api.layer(from_fn_with_state(Authenticator { lead, issuer }, count))
+/// Guards `api` with the leads' own tokens and the identity tokens of `issuer`, and adds the console.
+pub fn guard(
+    lead: Arc<Lead>,
+    issuer: Option<Arc<Provider>>,
+    api: Router,
+    site: Site,
+    assets: Assets,
+) -> Router {
+    let tokens = Authenticator { lead, issuer };
+    let api = api.layer(from_fn_with_state(tokens.clone(), admit));
+    console::add(api, tokens, site, assets)
 }
 
-async fn count(
-    State(known): State<Authenticator>,
-    Extension(peer): Extension<Peer>,
-    Extension(welcome): Extension<AuthDeadline>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let answer = admit(&known, (peer, &welcome), request, next).await;
-    let counters = &known.lead.counters;
-    counters.answered(Area::Users, answer.status());
-    answer
-}
-
-async fn admit(
-    known: &Authenticator,
-    (Peer(peer), welcome): (Peer, &AuthDeadline),
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let shown = bearer(request.headers());
-    let limits = request.extensions().get::<Arc<Limits>>().cloned();
-    match known.caller(shown).await {
-        Ok((caller, standing)) => {
-            welcome.give();
-            if let Some(Err(refusal)) = limits.map(|limits| limits.ask(&caller.name)) {
-                tracing::debug!(%caller, "refused: too many requests");
-                return refusal.into_response();
-            }
-            request.extensions_mut().insert(caller);
-            request.extensions_mut().insert(standing);
-            next.run(request).await
+async fn admit(State(tokens): State<Authenticator>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let response = match tokens.authenticate(bearer(&head.headers), &head).await {
+        Ok((caller, check)) => {
+            head.extensions.insert(caller);
+            head.extensions.insert(check);
+            next.run(Request::from_parts(head, body)).await
         }
-        Err(Rejection { why, answer }) => {
-            if let Some(Err(refusal)) = limits.map(|limits| limits.mistake(peer.ip())) {
-                return refusal.into_response();
-            }
-            let path = request.uri().path();
-            let token = shown.map_or("", Token::name);
-            tracing::warn!(%peer, token, path, why, "refused");
-            answer.into_response()
-        }
-    }
+        Err(refusal) => refusal.into_response(),
+    };
+    let counters = &tokens.lead.counters;
+    counters.answered(Area::Users, response.status());
+    response
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +126,16 @@ enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
+    fn parse(token: &'a str) -> Option<Self> {
+        let (name, secret) = token.split_once('.')?;
+        // The head of an identity token is JSON in base64, which has capital letters: it is nobody's name.
+        let is_identity = secret.matches('.').count() == 1 && name.parse::<Name>().is_err();
+        Some(match is_identity {
+            true => Self::Identity(token),
+            false => Self::Own { name, secret },
+        })
+    }
+
     /// The name for the log.
     fn name(self) -> &'a str {
         match self {
@@ -141,17 +151,41 @@ fn bearer(headers: &HeaderMap) -> Option<Token<'_>> {
     if !scheme.eq_ignore_ascii_case("bearer") {
         return None;
     }
-    let token = token.trim();
-    let (name, secret) = token.split_once('.')?;
-    // The head of an identity token is JSON in base64, which has capital letters: it is nobody's name.
-    let is_identity = secret.matches('.').count() == 1 && name.parse::<Name>().is_err();
-    Some(match is_identity {
-        true => Token::Identity(token),
-        false => Token::Own { name, secret },
-    })
+    Token::parse(token.trim())
 }
 
 impl Authenticator {
+    /// Checks a token, and counts the request against the limit of its caller or else of its address.
+    async fn authenticate(
+        &self,
+        shown: Option<Token<'_>>,
+        request: &Parts,
+    ) -> Result<(Caller, TokenCheck), Refusal> {
+        let extensions = &request.extensions;
+        let connection = extensions
+            .get::<Peer>()
+            .zip(extensions.get::<AuthDeadline>());
+        let (Peer(peer), deadline) = connection.expect("the token listener sets both");
+        let limits = extensions.get::<Arc<Limits>>();
+        match self.caller(shown).await {
+            Ok((caller, check)) => {
+                deadline.give();
+                if let Some(Err(refusal)) = limits.map(|limits| limits.ask(&caller.name)) {
+                    tracing::debug!(%caller, "refused: too many requests");
+                    return Err(refusal);
+                }
+                Ok((caller, check))
+            }
+            Err(Rejection { why, answer }) => {
+                limits.map_or(Ok(()), |limits| limits.mistake(peer.ip()))?;
+                let path = request.uri.path();
+                let token = shown.map_or("", Token::name);
+                tracing::warn!(%peer, token, path, why, "refused");
+                Err(answer)
+            }
+        }
+    }
+
     async fn caller(&self, shown: Option<Token<'_>>) -> Result<(Caller, TokenCheck), Rejection> {
         match (shown, &self.issuer) {
             (Some(Token::Own { name, secret }), _) => Ok(own(&self.lead, name, secret)?),
@@ -261,6 +295,18 @@ mod tests {
             let has_ended = timeout(PATIENCE * 10, ended).await.is_ok();
             assert_eq!(has_ended, !is_given);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_browser_without_a_token_is_drained_before_it_is_cut_off() {
+        let deadline = AuthDeadline::default();
+        deadline.note_browser();
+        let between = PATIENCE * 3 / 2;
+        assert!(timeout(between, deadline.drain()).await.is_ok());
+        assert!(timeout(between, deadline.fails_to_come()).await.is_err());
+        assert!(timeout(between * 2, deadline.fails_to_come()).await.is_ok());
+        deadline.give();
+        assert!(timeout(between, deadline.drain()).await.is_err());
     }
 
     #[test]

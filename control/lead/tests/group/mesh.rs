@@ -21,7 +21,7 @@ use tokio::{
 };
 use tonic::transport::Channel;
 use weft_lead::{
-    LeadError, Listeners, Options, REQUESTS, Recovery, Survivor, Timers,
+    ConsoleOptions, LeadError, Listeners, Options, REQUESTS, Recovery, Survivor, Timers,
     authority::{self, MeshOptions},
     dial::{DialError, dial, exchange},
 };
@@ -66,10 +66,11 @@ pub(crate) struct TestMesh {
     /// Those that joined later.
     joining: BTreeSet<String>,
     running: BTreeMap<String, Running>,
-    /// The disk reserve in bytes. This and the next three apply to leads started afterwards.
+    /// The disk reserve in bytes. This and the next four apply to leads started afterwards.
     pub(crate) reserve: Option<u64>,
     pub(crate) requests_per_second: NonZeroU32,
     pub(crate) oidc: Option<PathBuf>,
+    pub(crate) console: ConsoleOptions,
     pub(crate) relay: Option<weft_relay::Limits>,
 }
 
@@ -143,6 +144,7 @@ impl TestMesh {
             reserve: None,
             requests_per_second: REQUESTS,
             oidc: None,
+            console: ConsoleOptions::default(),
             relay: Some(weft_relay::Limits::default()),
         };
         for (name, listener) in listeners {
@@ -215,6 +217,7 @@ impl TestMesh {
             metrics: None,
             health: None,
             oidc: self.oidc.clone(),
+            console: self.console.clone(),
             relay: self.relay,
             mesh: Some(self.dir.path().join("ca/mesh.json")),
             peers: match self.joining.contains(name) {

@@ -7,6 +7,8 @@
 //!  username_claim: email                  # sub
 //!  groups_claim: roles                    # groups
 //!  required_claims: { hd: example.com }   # none
+//!  client_secret_file: /etc/weft/secret   # none: the console is a public client
+//!  scopes: [email, groups]                # profile, email
 //!  access:
 //!    - { group: platform, access: admin }
 //!    - { group: shop-developers, access: deployer/shop/bank }
@@ -42,6 +44,12 @@ pub(crate) struct Config {
     /// Claims that a token must have, with these texts.
     #[serde(default)]
     pub(crate) required_claims: BTreeMap<String, String>,
+    /// The console's client secret, read for each login.
+    #[serde(default)]
+    pub(crate) client_secret_file: Option<PathBuf>,
+    /// The scopes that the console requests besides `openid`.
+    #[serde(default = "scopes")]
+    pub(crate) scopes: Vec<String>,
     /// Users without a matching rule have no access.
     pub(crate) access: Vec<Rule>,
 }
@@ -95,6 +103,10 @@ fn access<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Access, D::Error
 
 fn subject() -> String {
     "sub".to_owned()
+}
+
+fn scopes() -> Vec<String> {
+    vec!["profile".to_owned(), "email".to_owned()]
 }
 
 fn groups() -> String {

@@ -10,8 +10,8 @@ use std::{io, str::FromStr, sync::Arc, time::Duration};
 
 use axum::body::{Body, Bytes, to_bytes};
 use http::{
-    Request, StatusCode, Uri,
-    header::{ACCEPT, HOST, USER_AGENT},
+    Method, Request, StatusCode, Uri,
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
 };
 use hyper::client::conn::http1::handshake;
 use hyper_util::{
@@ -76,23 +76,39 @@ impl FromStr for HttpsUrl {
 }
 
 #[derive(Deserialize)]
-struct Discovery {
+pub(super) struct Discovery {
     issuer: String,
     jwks_uri: String,
+    pub(super) authorization_endpoint: Option<String>,
+    pub(super) token_endpoint: Option<String>,
+    pub(super) token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
-/// The keys that `issuer` signs with now.
-pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, FetchError> {
+/// A POST to the token endpoint.
+pub(super) struct Form {
+    pub(super) body: String,
+    pub(super) authorization: Option<String>,
+}
+
+pub(super) async fn discover(
+    tls: &Arc<ClientConfig>,
+    issuer: &str,
+) -> Result<Discovery, FetchError> {
     let place: HttpsUrl = format!("{}{DISCOVERY}", issuer.trim_end_matches('/')).parse()?;
-    let body = get(tls, &place).await?;
+    let body = request(tls, &place, None).await?;
     let found: Discovery = serde_json::from_slice(&body)
         .map_err(|error| FetchError::Form(place.uri.clone(), error))?;
     if found.issuer != issuer {
         let (place, found) = (place.uri, found.issuer);
         return Err(FetchError::OtherIssuer { place, found });
     }
-    let place: HttpsUrl = found.jwks_uri.parse()?;
-    let body = get(tls, &place).await?;
+    Ok(found)
+}
+
+/// The keys that `issuer` signs with now.
+pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, FetchError> {
+    let place: HttpsUrl = discover(tls, issuer).await?.jwks_uri.parse()?;
+    let body = request(tls, &place, None).await?;
     Keys::parse(&body).map_err(|error| FetchError::Form(place.uri, error))
 }
 
@@ -103,9 +119,11 @@ fn connector<R>(resolver: R) -> HttpConnector<R> {
     connector
 }
 
-async fn get(
+/// Sends a GET, or a POST of `form`. For a POST the body of a 400 or 401 is returned too (RFC 6749, 5.2).
+pub(super) async fn request(
     tls: &Arc<ClientConfig>,
     HttpsUrl { uri, name }: &HttpsUrl,
+    form: Option<Form>,
 ) -> Result<Bytes, FetchError> {
     let host = name.to_str();
     let connected = async {
@@ -123,15 +141,28 @@ async fn get(
     let broke = |error| FetchError::Http(uri.clone(), error);
     let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broke)?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let request = Request::get(path)
+    let mut request = Request::get(path)
         .header(HOST, uri.authority().map_or(&*host, |it| it.as_str()))
         .header(ACCEPT, "application/json")
-        .header(USER_AGENT, "weft")
-        .body(Body::empty())
+        .header(USER_AGENT, "weft");
+    let mut body = Body::empty();
+    let mut expected = vec![StatusCode::OK];
+    if let Some(form) = form {
+        request = request
+            .method(Method::POST)
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        if let Some(credentials) = form.authorization {
+            request = request.header(AUTHORIZATION, credentials);
+        }
+        body = form.body.into();
+        expected.extend([StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED]);
+    }
+    let request = request
+        .body(body)
         .expect("the parts of an address are good for a request");
     let answered = async {
         let answer = sender.send_request(request).await.map_err(broke)?;
-        if answer.status() != StatusCode::OK {
+        if !expected.contains(&answer.status()) {
             return Err(FetchError::Status(uri.clone(), answer.status()));
         }
         let body = to_bytes(Body::new(answer.into_body()), ANSWER_LIMIT).await;

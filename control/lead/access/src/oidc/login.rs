@@ -1,0 +1,169 @@
+//! The authorization code flow (OpenID Connect Core 3.1) with PKCE (RFC 7636), for the console.
+//!
+//! The browser keeps the [`Attempt`], so one lead may begin a login and another finish it.
+
+use std::{fs, path::Path};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use form_urlencoded::{Serializer, byte_serialize};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use weft_console::{digest, random_secret};
+
+use super::{
+    ANSWER, Provider,
+    fetch::{self, FetchError, Form, HttpsUrl},
+};
+
+/// The secrets of one login.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) state: String,
+    nonce: String,
+    verifier: String,
+    redirect_uri: String,
+    /// The console's path at which the login ends.
+    pub(crate) next: String,
+}
+
+impl Attempt {
+    pub(crate) fn new(redirect_uri: String, next: String) -> Self {
+        let [state, nonce, verifier] = [(); 3].map(|()| random_secret());
+        Self {
+            state,
+            nonce,
+            verifier,
+            redirect_uri,
+            next,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoginError {
+    #[error("the request to the identity provider failed: see the lead's log")]
+    Fetch(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the identity provider sent no {0}")]
+    Missing(&'static str),
+    #[error("the identity provider refused the login: {0:?}")]
+    Refused(String),
+    #[error("the lead failed to read its client_secret_file")]
+    Secret(#[source] std::io::Error),
+    #[error("too many logins are in progress: try again")]
+    Busy,
+}
+
+impl From<FetchError> for LoginError {
+    fn from(error: FetchError) -> Self {
+        Self::Fetch(error.into())
+    }
+}
+
+#[derive(Default, Deserialize)]
+struct TokenResponse {
+    id_token: Option<String>,
+    error: Option<String>,
+}
+
+impl Provider {
+    /// The address of the issuer's login page.
+    pub(crate) async fn login_url(&self, attempt: &Attempt) -> Result<String, LoginError> {
+        let found = self
+            .bounded(fetch::discover(&self.tls, &self.config.issuer))
+            .await?;
+        let endpoint = found.authorization_endpoint;
+        let endpoint = endpoint.ok_or(LoginError::Missing("authorization_endpoint"))?;
+        endpoint.parse::<HttpsUrl>()?;
+        let mut scopes = vec!["openid"];
+        scopes.extend(
+            self.config
+                .scopes
+                .iter()
+                .map(String::as_str)
+                .filter(|it| *it != "openid"),
+        );
+        let query = encode(&[
+            ("response_type", "code"),
+            ("client_id", &self.config.audience),
+            ("redirect_uri", &attempt.redirect_uri),
+            ("scope", &scopes.join(" ")),
+            ("state", &attempt.state),
+            ("nonce", &attempt.nonce),
+            ("code_challenge", &digest(&attempt.verifier)),
+            ("code_challenge_method", "S256"),
+        ]);
+        let separator = if endpoint.contains('?') { '&' } else { '?' };
+        Ok(format!("{endpoint}{separator}{query}"))
+    }
+
+    /// Exchanges `code` for an identity token, which the caller must verify.
+    pub(crate) async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<String, LoginError> {
+        let found = self
+            .bounded(fetch::discover(&self.tls, &self.config.issuer))
+            .await?;
+        let endpoint = found
+            .token_endpoint
+            .ok_or(LoginError::Missing("token_endpoint"))?;
+        let endpoint: HttpsUrl = endpoint.parse()?;
+        let secret = self.config.client_secret_file.as_deref().map(read_secret);
+        let secret = secret.transpose().map_err(LoginError::Secret)?;
+        let client = self.config.audience.as_str();
+        let mut fields = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", attempt.redirect_uri.as_str()),
+            ("code_verifier", attempt.verifier.as_str()),
+        ];
+        let methods = found.token_endpoint_auth_methods_supported;
+        let takes_basic =
+            methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
+        let mut authorization = None;
+        match secret.as_deref() {
+            Some(secret) if takes_basic => authorization = Some(basic(client, secret)),
+            Some(secret) => fields.extend([("client_id", client), ("client_secret", secret)]),
+            None => fields.push(("client_id", client)),
+        }
+        let form = Form {
+            body: encode(&fields),
+            authorization,
+        };
+        let body = self
+            .bounded(fetch::request(&self.tls, &endpoint, Some(form)))
+            .await?;
+        let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
+        match response.error {
+            Some(error) => Err(LoginError::Refused(error)),
+            None => response.id_token.ok_or(LoginError::Missing("id_token")),
+        }
+    }
+
+    /// Whether the issuer signed `token` with the nonce of `attempt`.
+    pub(crate) fn has_nonce(&self, token: &str, attempt: &Attempt) -> bool {
+        let claims = self.keys.borrow().open(token);
+        claims.is_ok_and(|claims| claims.get("nonce").is_some_and(|it| *it == attempt.nonce))
+    }
+
+    /// Limits the time and number of requests to the issuer, which anybody can cause.
+    async fn bounded<T>(
+        &self,
+        request: impl Future<Output = Result<T, FetchError>>,
+    ) -> Result<T, LoginError> {
+        let _permit = self.logins.try_acquire().map_err(|_| LoginError::Busy)?;
+        let response = timeout(ANSWER, request).await;
+        Ok(response.unwrap_or(Err(FetchError::Late(ANSWER)))?)
+    }
+}
+
+pub(super) fn read_secret(path: &Path) -> std::io::Result<String> {
+    Ok(fs::read_to_string(path)?.trim().to_owned())
+}
+
+fn encode(fields: &[(&str, &str)]) -> String {
+    Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+/// RFC 6749, 2.3.1.
+fn basic(client: &str, secret: &str) -> String {
+    let parts = [client, secret].map(|it| byte_serialize(it.as_bytes()).collect::<String>());
+    format!("Basic {}", STANDARD.encode(parts.join(":")))
+}
