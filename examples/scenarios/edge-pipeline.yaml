@@ -53,7 +53,7 @@ events:
     hold: 12s
     claims:
       - that: its traffic goes to the cloud's instance
-        requests: { containing: detect on cloud, in_a_row: 15 }
+        requests: { containing: detect on cloud, in_a_row: 20 }
       - that: detect returns on the free edge node
         instances: { of: [detect], cluster: edge }
       - that: the edge serves frames again

@@ -23,6 +23,7 @@ events:
 
   - name: The goal is performance
     apply: { file: nine-clusters/bookinfo.yaml, patch: { weights: { performance: 1 } } }
+    hold: 10s
     claims:
       - that: productpage runs in cloud-performance
         instances: { of: [productpage], cluster: cloud-performance, only: true }
@@ -34,6 +35,7 @@ events:
 
   - name: The goal is cost
     apply: { file: nine-clusters/bookinfo.yaml, patch: { weights: { cost: 1 } } }
+    hold: 10s
     claims:
       - that: productpage runs in cloud-cost
         instances: { of: [productpage], cluster: cloud-cost, only: true }
@@ -63,6 +65,7 @@ events:
 
   - name: The goal is performance, under the new leader
     apply: { file: nine-clusters/bookinfo.yaml, patch: { weights: { performance: 1 } } }
+    hold: 10s
     claims:
       - that: productpage runs in cloud-performance
         instances: { of: [productpage], cluster: cloud-performance, only: true }

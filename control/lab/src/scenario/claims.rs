@@ -49,7 +49,7 @@ impl FootprintLimits {
 impl Requests {
     pub(super) fn judge(&self, recording: &Recording, phase: &Range<f64>) -> Verdict {
         let start = self.last.map_or(0.0, |it| phase.end - it.0.as_secs_f64());
-        let sent = recording.sent(&(start.max(phase.start)..phase.end), self.load.as_deref());
+        let sent = recording.counted(&(start.max(phase.start)..phase.end), self.load.as_deref());
         let Statistics {
             requests,
             failed,

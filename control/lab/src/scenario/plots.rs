@@ -68,18 +68,26 @@ pub(super) fn all(recording: &Recording) -> Drawn<Vec<Plot>> {
     if recording.end_s <= 0.0 {
         return Ok(Vec::new());
     }
-    let count = recording.end_s.floor().clamp(1.0, MAX_BUCKETS);
-    let width_s = recording.end_s / count;
-    let requests = |name: String, colour, load, value: &dyn Fn(Statistics) -> Option<f64>| {
+    let width_s = (recording.end_s / MAX_BUCKETS).ceil();
+    let count = (recording.end_s / width_s).round().max(1.0) as u32;
+    let requests = |name: String, colour, load, value: &dyn Fn(Statistics, f64) -> Option<f64>| {
         let point = |index: u32| {
             let start = f64::from(index) * width_s;
-            let sent = recording.sent(&(start..start + width_s), load);
-            (start + width_s / 2.0, value(Statistics::of(&sent)))
+            let end = if index + 1 == count {
+                recording.end_s
+            } else {
+                start + width_s
+            };
+            let sent = recording.sent(&(start..end), load);
+            (
+                start.midpoint(end),
+                value(Statistics::of(&sent), end - start),
+            )
         };
         Line {
             name,
             colour,
-            points: (0..count as u32).map(point).collect(),
+            points: (0..count).map(point).collect(),
         }
     };
     let footprint = |colour, value: fn(&Footprint) -> f64| {
@@ -110,48 +118,77 @@ pub(super) fn all(recording: &Recording) -> Drawn<Vec<Plot>> {
             format!("{load}, p99"),
             own.mix(0.3),
             only,
-            &|it| it.p99_ms,
+            &|it, _| it.p99_ms,
         ));
-        latency.push(requests(format!("{load}, median"), own, only, &|it| {
+        latency.push(requests(format!("{load}, median"), own, only, &|it, _| {
             it.p50_ms
         }));
         rates.push(requests(
             format!("{load}, sent"),
             own.mix(0.5),
             only,
-            &|it| Some(it.requests as f64 / width_s),
+            &|it, seconds| Some(it.requests as f64 / seconds),
         ));
     }
     rates.push(requests(
         "failed".to_owned(),
         ALARM.to_rgba(),
         None,
-        &|it| Some(it.failed as f64 / width_s),
+        &|it, seconds| Some(it.failed as f64 / seconds),
     ));
     Ok(vec![
         placement(recording)?,
-        lines(recording, "Latency", "ms", latency)?,
-        lines(recording, "Requests and errors", "/s", rates)?,
+        lines(recording, "Latency", Scale::Logarithmic("ms"), latency)?,
+        lines(recording, "Requests and errors", Scale::Linear("/s"), rates)?,
         lines(
             recording,
             "Cost",
-            "EUR/h",
+            Scale::Linear("EUR/h"),
             footprint(colour(2), |it| it.eur_h),
         )?,
         lines(
             recording,
             "Carbon",
-            "gCO2e/h",
+            Scale::Linear("gCO2e/h"),
             footprint(colour(1), |it| it.carbon_g_h),
         )?,
     ])
 }
 
-/// The vertical axis, from 0 to `max`. Without a unit it has no labels.
+/// The vertical axis, in the coordinates of its scale.
 struct Axis {
     pixels: u32,
+    min: f64,
     max: f64,
-    unit: Option<&'static str>,
+    scale: Scale,
+}
+
+/// A scale with its unit.
+#[derive(Clone, Copy)]
+enum Scale {
+    Rows,
+    Linear(&'static str),
+    Logarithmic(&'static str),
+}
+
+impl Scale {
+    fn coordinate(self, value: f64) -> f64 {
+        match self {
+            Self::Logarithmic(_) => value.max(1e-3).log10(),
+            _ => value,
+        }
+    }
+
+    fn tick(self, coordinate: f64) -> String {
+        let rounded = (coordinate * 1e6).round() / 1e6;
+        match self {
+            Self::Linear(unit) => format!("{rounded} {unit}"),
+            Self::Logarithmic(unit) if rounded.fract() == 0.0 => {
+                Self::Linear(unit).tick(10_f64.powf(rounded))
+            }
+            _ => String::new(),
+        }
+    }
 }
 
 fn draw(
@@ -167,8 +204,7 @@ fn draw(
             .margin_right(20)
             .x_label_area_size(28)
             .y_label_area_size(LABEL_WIDTH)
-            .build_cartesian_2d(0.0..recording.end_s, 0.0..axis.max)?;
-        let tick = |value: f64, unit: &str| format!("{} {unit}", (value * 1e6).round() / 1e6);
+            .build_cartesian_2d(0.0..recording.end_s, axis.min..axis.max)?;
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -176,13 +212,20 @@ fn draw(
             .bold_line_style(GRID)
             .axis_style(GRID)
             .label_style(("sans-serif", 15).into_font().color(&INK))
-            .y_labels(axis.unit.map_or(0, |_| 6))
-            .x_label_formatter(&|x| tick(*x, "s"))
-            .y_label_formatter(&|y| tick(*y, axis.unit.unwrap_or_default()))
+            .y_labels(if matches!(axis.scale, Scale::Rows) {
+                0
+            } else {
+                6
+            })
+            .x_label_formatter(&|x| Scale::Linear("s").tick(*x))
+            .y_label_formatter(&|y| axis.scale.tick(*y))
             .draw()?;
         for (index, phase) in recording.phases.iter().enumerate() {
             let x = phase.span.start;
-            chart.draw_series([PathElement::new([(x, 0.0), (x, axis.max)], INK.mix(0.45))])?;
+            chart.draw_series([PathElement::new(
+                [(x, axis.min), (x, axis.max)],
+                INK.mix(0.45),
+            )])?;
             let number = Text::new(
                 (index + 1).to_string(),
                 (0, -12),
@@ -201,23 +244,29 @@ fn draw(
 fn lines(
     recording: &Recording,
     title: &'static str,
-    unit: &'static str,
+    scale: Scale,
     lines: Vec<Line>,
 ) -> Drawn<Plot> {
     let values = lines.iter().flat_map(|it| &it.points).filter_map(|it| it.1);
-    let max = values
-        .filter(|it| *it > 0.0)
-        .reduce(f64::max)
-        .unwrap_or(1.0);
+    let values = values.filter(|it| *it > 0.0).map(|it| scale.coordinate(it));
+    let [low, high] = [f64::min, f64::max].map(|pick| values.clone().reduce(pick).unwrap_or(1.0));
+    let (min, max) = match scale {
+        Scale::Logarithmic(_) => (low.floor(), high.floor() + 1.0),
+        _ => (0.0, high * 1.1),
+    };
     let axis = Axis {
         pixels: 140,
-        max: max * 1.1,
-        unit: Some(unit),
+        min,
+        max,
+        scale,
     };
     let svg = draw(recording, &axis, |chart| {
         for line in &lines {
             for run in line.points.split(|it| it.1.is_none()) {
-                let points: Vec<_> = run.iter().filter_map(|(x, y)| Some((*x, (*y)?))).collect();
+                let points: Vec<_> = run
+                    .iter()
+                    .filter_map(|(x, y)| Some((*x, scale.coordinate((*y)?))))
+                    .collect();
                 match points[..] {
                     [] => continue,
                     [point] => chart.draw_series([Circle::new(point, 2, line.colour.filled())])?,
@@ -263,8 +312,9 @@ fn placement(recording: &Recording) -> Drawn<Plot> {
     let count = rows.len().max(1) as u32;
     let axis = Axis {
         pixels: ROW_HEIGHT * count,
+        min: 0.0,
         max: count.into(),
-        unit: None,
+        scale: Scale::Rows,
     };
     let pixels_per_s = f64::from(WIDTH - LABEL_WIDTH) / recording.end_s;
     let svg = draw(recording, &axis, |chart| {

@@ -4,6 +4,9 @@ use std::ops::Range;
 
 use serde::Serialize;
 
+/// An event is blamed for a request that fails under it, unless that had already waited this long.
+const IN_FLIGHT_S: f64 = 1.0;
+
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     /// In the order in which they were sent.
@@ -93,6 +96,18 @@ impl Verdict {
 }
 
 impl Recording {
+    /// The requests that count for a span: those sent in it, except that one which an event breaks in flight counts for that event.
+    pub(super) fn counted(&self, span: &Range<f64>, load: Option<&str>) -> Vec<&Request> {
+        let mut sent = self.sent(&(span.start - IN_FLIGHT_S..span.end), load);
+        sent.retain(|it| {
+            let in_flight = it.time_s..it.time_s + IN_FLIGHT_S.min(it.latency_ms / 1e3);
+            let mut events = self.phases.iter().map(|phase| phase.span.start);
+            let cause = events.find(|start| !it.ok && in_flight.contains(start));
+            span.contains(&cause.unwrap_or(it.time_s))
+        });
+        sent
+    }
+
     /// The requests that were sent in a span, by one load or by all.
     pub(super) fn sent(&self, span: &Range<f64>, load: Option<&str>) -> Vec<&Request> {
         let first = self.requests.partition_point(|it| it.time_s < span.start);

@@ -78,7 +78,7 @@ impl Summary {
                 name: event.name.clone(),
                 start_s: it.span.start,
                 end_s: it.span.end,
-                statistics: Statistics::of(&recording.sent(&it.span, None)),
+                statistics: Statistics::of(&recording.counted(&it.span, None)),
             }));
             for (position, claim) in event.claims.iter().enumerate() {
                 let verdict = phase.and_then(|phase| match &claim.requests {

@@ -163,6 +163,24 @@ fn requests_count_in_the_event_in_which_they_were_sent() {
 }
 
 #[test]
+fn an_event_is_blamed_for_a_request_in_flight_unless_that_already_hung() {
+    for (event_s, latency_ms, want) in [
+        (0.5, 600.0, [0, 1]),
+        (0.5, 400.0, [1, 0]),
+        (1.5, 5e3, [1, 0]),
+    ] {
+        let mut recording = recording(&[""]);
+        recording.requests[0].latency_ms = latency_ms;
+        recording.phases.push(Phase {
+            span: event_s..9.0,
+            verdicts: Vec::new(),
+        });
+        let counts = [0.0..event_s, event_s..9.0].map(|it| recording.counted(&it, None).len());
+        assert_eq!(counts, want, "{event_s} {latency_ms}");
+    }
+}
+
+#[test]
 fn a_footprint_must_meet_both_limits() {
     let limits: FootprintLimits = yaml::document("{ max_eur_h: 1, max_carbon_g_h: 2 }").unwrap();
     for (eur_h, carbon_g_h, holds) in [(1.0, 2.0, true), (1.1, 0.0, false), (0.0, 2.1, false)] {
