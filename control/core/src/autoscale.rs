@@ -73,7 +73,7 @@ pub enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OnTarget => "the replicas fit the load",
+            Self::OnTarget => "the number of replicas matches the load",
             Self::AboveTarget => "the load is above the target",
             Self::BelowTarget => "the load has been below the target for 5 minutes",
             Self::Forecast => "the daily pattern expects more load",
@@ -81,7 +81,7 @@ impl fmt::Display for Reason {
             Self::RateLimited => "scaling up adds at most 4 replicas or 100 % in 15 s",
             Self::AtMinimum => "the load needs fewer replicas than autoscale.min",
             Self::AtMaximum => "the load needs more replicas than autoscale.max",
-            Self::MissingData => "readings are missing, so it does not scale down",
+            Self::MissingData => "load measurements are missing, so the service is not scaled down",
         })
     }
 }

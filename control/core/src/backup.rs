@@ -42,14 +42,14 @@ pub struct Header {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    #[error("it is not a backup of weft backup: {0}")]
+    #[error("the file was not written by weft backup: {0}")]
     Other(String),
     /// It was written by a later version.
     #[error(
-        "it has version {version} and feature level {level}, this weft reads {VERSION} and {LEVEL}: upgrade the leads first"
+        "the backup has version {version} and feature level {level}, but this weft supports {VERSION} and {LEVEL}: upgrade the leads first"
     )]
     Newer { version: u32, level: u32 },
-    #[error("it is damaged: its checksum is {found}, not {said}")]
+    #[error("the backup is damaged: its checksum is {found}, not {said}")]
     Damaged {
         /// The computed checksum.
         found: String,
@@ -98,10 +98,7 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
         return Err(other(&format!("its format is {:?}", header.format)));
     }
     if header.version < VERSION {
-        return Err(other(&format!(
-            "no release wrote version {}",
-            header.version
-        )));
+        return Err(other(&format!("unknown backup version {}", header.version)));
     }
     if header.version > VERSION || header.level > LEVEL {
         return Err(BackupError::Newer {

@@ -623,7 +623,7 @@ pub enum Refusal {
     /// A token does not let a host in, or not under that name.
     #[error("this host cannot join cluster {cluster}: {why}")]
     NodeRefused { cluster: Name, why: String },
-    #[error("what {holder} was issued is revoked")]
+    #[error("certificate for {holder} is revoked")]
     Revoked { holder: String },
     #[error("no application {0}: see weft get applications")]
     UnknownApplication(AppName),
@@ -648,12 +648,12 @@ pub enum Refusal {
         named: Option<u64>,
     },
     /// The live binding works; only a migration may take its place.
-    #[error("{0} runs where it is: move it with a migration")]
+    #[error("{0} is still running in its cluster: move it with a migration")]
     StillServing(Slot),
     #[error("{0} is already moving")]
     Migrating(Slot),
     /// The slot is not moving, or not to that epoch.
-    #[error("{0} is not moving to that epoch")]
+    #[error("{0} has no migration to that epoch")]
     NotMigrating(Slot),
     /// The event does not fit the migration's state, or has not happened.
     #[error("{slot}: {problem}")]
@@ -667,7 +667,7 @@ pub enum Refusal {
         reasons: Box<[String]>,
     },
     /// A service with one writer waits until the old copy is certainly fenced.
-    #[error("{slot} has one writer: its old copy is fenced only in {wait_ms} ms")]
+    #[error("{slot} has writers: one, and must wait {wait_ms} ms until its old instance is fenced")]
     NotFenced {
         slot: Slot,
         /// The remaining wait.
@@ -677,7 +677,7 @@ pub enum Refusal {
     #[error("the backup is not this mesh's: {0}")]
     OtherBackup(String),
     /// The idempotency key was used for a different request.
-    #[error("the idempotency key {key} was used for another request: take a new one")]
+    #[error("the idempotency key {key} was used for another request: use a new key")]
     KeyReused {
         /// The caller and the key that it chose.
         key: String,
@@ -690,7 +690,7 @@ pub enum Refusal {
         address: String,
         problem: String,
     },
-    #[error("no {what} left: all {size} are in use or resting")]
+    #[error("no {what} left: all {size} are in use or quarantined after release")]
     Exhausted { what: String, size: u64 },
     /// An application asks for more than its namespace may.
     #[error(

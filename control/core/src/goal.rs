@@ -139,7 +139,7 @@ impl Application {
             let unsaid = volumes.filter(|it| it.host_path.is_some() && it.shared.is_none() && !it.read_only);
             unsaid.map(move |volume| {
                 format!(
-                    "spec.services.{name}.volumes.{}: its hostPath is taken for storage that every host sees, so the service may start elsewhere without its data: add shared: false to keep it with the data, or shared: true",
+                    "spec.services.{name}.volumes.{}: its hostPath is assumed to be storage that all hosts share, so the service may start elsewhere without its data: add shared: false to keep it with the data, or shared: true",
                     volume.name
                 )
             })
@@ -150,7 +150,7 @@ impl Application {
         });
         let starts = starts.map(|(name, _)| {
             format!(
-                "spec.services.{name}.replicas counts only when the service starts, then autoscale decides: use autoscale.min to keep that many"
+                "spec.services.{name}.replicas sets only the initial number, then autoscale decides: use autoscale.min to keep that many"
             )
         });
         let bandwidths = self.excessive_bandwidths();
@@ -486,7 +486,7 @@ pub fn parse(text: &str) -> Result<Vec<Application>, GoalErrors> {
         };
         let name = &application.name;
         if !names.insert(name.clone()) {
-            let message = format!("{name} is in this file twice: keep one document of it");
+            let message = format!("{name} is in this file twice: remove one of the documents");
             let line = document.metadata.name.referenced.line();
             check.errors.push("metadata.name", line, &message);
         }

@@ -140,7 +140,7 @@ pub enum Stay {
     Pinned,
     /// Its data is there.
     #[error(
-        "its volumes are there: it stays, even if its cluster is drained or lost, unless a user says --abandon-data"
+        "its volumes are there: it stays, even if its cluster is drained or lost, unless a user passes --abandon-data"
     )]
     Volume,
     /// A user moved it there.
@@ -230,7 +230,8 @@ fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
         Some(it) => Some(format!("it has completed in {}: it {it}", it.cluster)),
         None => {
             let claim = crate::plan::claim(kb, slot);
-            let claim = claim.map(|it| format!("it starts in {it} once others have made room"));
+            let claim = claim
+                .map(|it| format!("it starts in {it} once other instances have freed capacity"));
             let preemption = || kb.preemption(slot).map(ToString::to_string);
             kb.data_wait(slot).or(claim).or_else(preemption)
         }
@@ -316,7 +317,7 @@ fn with_end(
             && let Some(Verdict::Refused(reasons)) = verdicts.get_mut(cluster)
         {
             let seconds = left_ms.div_ceil(1_000);
-            reasons.push(format!("it is tried there again in {seconds} s"));
+            reasons.push(format!("it is retried in that cluster in {seconds} s"));
         }
     }
     verdicts

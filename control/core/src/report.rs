@@ -37,11 +37,11 @@ pub mod changes;
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Tier {
-    /// Large, far.
+    /// A large data centre, far from users.
     Cloud,
-    /// In between.
+    /// A regional site between cloud and edge.
     Fog,
-    /// Small, near.
+    /// A small site close to users.
     Edge,
 }
 

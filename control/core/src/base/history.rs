@@ -60,7 +60,7 @@ pub enum MoveCause {
 impl fmt::Display for MoveCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Goal => "a better place",
+            Self::Goal => "a better placement",
             Self::Constraint => "a constraint no longer held",
             Self::Drain => "its cluster was drained",
             Self::NotReady => "it was not ready",

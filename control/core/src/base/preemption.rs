@@ -30,7 +30,7 @@ impl fmt::Display for Preemption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "it gave its room in {} to an application of priority {}, and starts again when there is room",
+            "preempted in {} by an application of priority {}; starts again when capacity is free",
             self.cluster, self.priority
         )
     }

@@ -296,7 +296,7 @@ impl Check {
             if let Some(follow) = follow
                 && protocol == Protocol::Tcp
             {
-                let message = "only a UDP port can follow: a TCP connection is drained; leave it out or say protocol: UDP".to_owned();
+                let message = "follow is only for UDP ports, since TCP connections are drained: remove it or set protocol: UDP".to_owned();
                 self.error(&format!("{path}.follow"), follow.referenced.line(), message);
             }
             if !names.insert(name.clone()) {
@@ -364,7 +364,7 @@ impl Check {
         ] {
             if amount > most {
                 let message = format!(
-                    "has {amount} {unit}, and the limit is {most}: give the clusters that fit one label in common, and demand that"
+                    "has {amount} {unit}, and the limit is {most}: give the clusters that fit one label in common, and require that label"
                 );
                 self.error(&format!("{path}.{field}"), line, message);
             }

@@ -49,7 +49,7 @@ impl JsonSchema for Numeral {
     }
 }
 
-/// A goal file's document: an application and what its owner wants of it.
+/// One document of a goal file, with an application and its desired state.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(title = "MeshApplication")]
@@ -106,7 +106,7 @@ pub(super) struct SpecDoc {
     /// Permissions to call without a link.
     #[serde(default)]
     pub(super) grants: Vec<GrantDoc>,
-    /// The application with the higher one runs when not all fit; 0 when it is left out.
+    /// A higher priority preempts lower ones when capacity is short; 0 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<i32>", extend("minimum" = MIN_PRIORITY, "maximum" = MAX_PRIORITY))]
     pub(super) priority: Option<Whole>,
@@ -123,7 +123,7 @@ pub(super) struct SpecDoc {
     pub(super) budget: Option<BudgetDoc>,
 }
 
-/// Limits on the draw of the CPU that an application requests.
+/// Limits on the power and carbon of the CPU that an application requests.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BudgetDoc {
@@ -217,7 +217,7 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<Vec<String>>")]
     pub(super) policies: Option<Vec<Text>>,
-    /// Particular addresses asked for.
+    /// Fixed VIPs that the service requests.
     #[serde(default)]
     pub(super) vips: Vec<VipDoc>,
     /// The clusters that its users call from.
@@ -226,10 +226,10 @@ pub(super) struct ServiceDoc {
     /// Does nothing and is accepted with a warning. All connections use TCP.
     #[serde(default)]
     pub(super) splice: bool,
-    /// No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it.
+    /// Disables optimising moves: it leaves its cluster only when that is lost or drained, or a user moves it.
     #[serde(default)]
     pub(super) pinned: bool,
-    /// Whether an instance takes traffic; without it, one does that listens on every declared TCP port.
+    /// The readiness probe; without it, an instance is ready once it listens on every declared TCP port.
     #[serde(default, alias = "readinessProbe")]
     pub(super) readiness: Option<ProbeDoc>,
     /// Restarts the process on failure; checked once the instance has been ready.
@@ -239,7 +239,7 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<Numeral>", extend("minimum" = 1, "maximum" = 86400))]
     pub(super) startup_seconds: Option<Time>,
-    /// From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease.
+    /// Seconds from the stop signal to SIGKILL. When it is left out: 30, and 5 for a single writer that lost its lease.
     #[serde(default)]
     #[schemars(with = "Option<Numeral>", extend("minimum" = 0, "maximum" = 3600))]
     pub(super) termination_grace_period_seconds: Option<Time>,
@@ -264,7 +264,7 @@ pub(super) struct ServiceDoc {
     /// Secrets of the namespace (`weft secret set`) that an instance is given.
     #[serde(default)]
     pub(super) secrets: Vec<SecretDoc>,
-    /// The most that one instance gets.
+    /// Resource limits of one instance.
     #[serde(default)]
     pub(super) limits: LimitsDoc,
     /// `onFailure` or `never` makes it a job that completes; `always` when it is left out.
@@ -317,7 +317,7 @@ pub(super) struct PortDoc {
     /// An RFC 1123 label, unique in the service.
     #[schemars(with = "String", extend("pattern" = LABEL))]
     pub(super) name: Text,
-    /// The port of its addresses.
+    /// The port on the service's VIPs.
     #[schemars(with = "u16")]
     pub(super) port: Whole,
     /// The port on which instances listen; `port` when it is left out.
@@ -345,7 +345,7 @@ pub(super) struct PortDoc {
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RequestsDoc {
-    /// Processing power: `250m`, `2`.
+    /// CPU: `250m`, `2`.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) cpu: Option<Text>,
@@ -386,7 +386,7 @@ pub(super) struct ConstraintsDoc {
     pub(super) gpu: Option<Whole>,
 }
 
-/// A particular address asked for.
+/// A fixed VIP that a service requests.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct VipDoc {
@@ -421,7 +421,7 @@ pub(super) struct LinkDoc {
     /// The caller, a service of this application.
     #[schemars(with = "String")]
     pub(super) from: Text,
-    /// The called one: a service of this application, or `namespace/application/service`.
+    /// The callee: a service of this application, or `namespace/application/service`.
     #[schemars(with = "String")]
     pub(super) to: Text,
     /// Round-trip time that must not be exceeded: `20ms`.

@@ -85,7 +85,7 @@ impl ErrorList {
 
     pub fn finish(mut self) -> Result<(), GoalErrors> {
         if self.more > 0 {
-            let message = format!("and {} more: mend these to see them", self.more);
+            let message = format!("and {} more: fix these to see them", self.more);
             self.first.push(GoalError::new("", 0, &message));
         }
         match self.first.is_empty() {

@@ -89,7 +89,7 @@ pub struct Runtime {
 #[serde(transparent)]
 pub struct PodTemplate(pub String);
 
-/// An instance's way out of the mesh.
+/// An instance's access to networks outside the mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Egress {
@@ -268,16 +268,16 @@ pub enum StopSignal {
     /// nginx's and PHP-FPM's graceful end.
     #[serde(rename = "SIGQUIT")]
     Quit,
-    /// At once.
+    /// Kills the process immediately.
     #[serde(rename = "SIGKILL")]
     Kill,
-    /// The program's own meaning.
+    /// A signal whose meaning the program defines.
     #[serde(rename = "SIGUSR1")]
     Usr1,
-    /// The program's own meaning.
+    /// A signal whose meaning the program defines.
     #[serde(rename = "SIGUSR2")]
     Usr2,
-    /// Most programs' polite end.
+    /// Graceful shutdown of most programs.
     #[serde(rename = "SIGTERM")]
     Term,
     /// Apache's graceful end.

@@ -152,7 +152,7 @@ fn what_comes_along_with_a_copied_file_is_named() {
     for (from, to, line, way_out) in [
         ("kind: ", "kind:\u{a0}", 2, "no-break space"),
         ("apiVersion", "```yaml\napiVersion", 1, "remove it"),
-        ("  services:", "\tservices:", 6, "write spaces"),
+        ("  services:", "\tservices:", 6, "use spaces"),
     ] {
         let file = GOOD.trim_start().replacen(from, to, 1);
         let error = parse(&file).unwrap_err().to_string();
@@ -243,5 +243,5 @@ fn services_may_share_anchors_as_long_as_all_together_is_of_a_size() {
     assert_eq!(parse(&file(200, 1)).unwrap()[0].services.len(), 201);
     // A file of 60 KB that stands for a million words.
     let error = parse(&file(1_001, 1_000)).unwrap_err().to_string();
-    assert!(error.contains("too much for one file"), "{error}");
+    assert!(error.contains("the file is too large"), "{error}");
 }

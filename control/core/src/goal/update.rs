@@ -62,7 +62,7 @@ impl Portion {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no number of replicas: use 0 to {MAX_REPLICAS}, or 0% to 100%")]
+#[error("{0:?} is not a valid number of replicas: use 0 to {MAX_REPLICAS}, or 0% to 100%")]
 pub struct PortionError(String);
 
 impl FromStr for Portion {

@@ -53,7 +53,7 @@ pub struct Wait {
 pub enum WaitCause {
     #[error("it is pinned, and stays until its cluster is drained or lost")]
     Pinned,
-    #[error("its volumes are there, and it stays unless a user says --abandon-data")]
+    #[error("its volumes are there, and it stays unless a user passes --abandon-data")]
     Volume,
     #[error("a user moved it there, and it stays until its own goals change")]
     ByHand,
@@ -61,23 +61,25 @@ pub enum WaitCause {
         "it has one writer and would have to stop first, so it stays until weft migrate moves it"
     )]
     SingleWriter,
-    #[error("a job runs to its end where it is")]
+    #[error("a running job is never moved")]
     Job,
     #[error("its cluster is lost, and it stays bound there until failover replaces it")]
     ClusterLost,
-    #[error("no other cluster takes it")]
+    #[error("no other cluster is eligible")]
     NoOtherCluster,
     #[error("the better cluster is outside its application's partition")]
     Partition,
-    #[error("the gain is below the price of a move")]
+    #[error("the gain is smaller than the cost of a move")]
     SmallGain,
     #[error("it moves only once it is ready")]
     NotReady,
-    #[error("its last move was rolled back, and it backs off")]
+    #[error("its last move was rolled back, and the next attempt is delayed")]
     BackingOff,
-    #[error("a path of its application has just changed, and its round trips have not settled")]
+    #[error(
+        "a network path of its application has just changed, and round-trip times are not stable yet"
+    )]
     UnsteadyPath,
-    #[error("it rests after its last placement")]
+    #[error("it is in the cooldown period after its last placement")]
     Resting,
     #[error("its service moved less than a day ago, and the gain may be noise in its traffic")]
     MovedToday,

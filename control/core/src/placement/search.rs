@@ -469,9 +469,9 @@ fn answer(
             if let Some(left) = task.avoid.get(&slot) {
                 let is_preempted = now.kb.preemption(&slot).is_some();
                 let why = match task.pending.contains(&slot) {
-                    true if is_preempted => "it gave its room there to a higher priority",
-                    true => "it is lost, or did not become ready, there",
-                    false => "its node there is drained, and no other takes it",
+                    true if is_preempted => "the instance was preempted there by a higher priority",
+                    true => "the instance was lost there, or did not become ready",
+                    false => "its node there is drained, and no other node is eligible",
                 };
                 others.insert(left.clone(), Lost::Refused(vec![why.to_owned()]));
             }

@@ -102,7 +102,7 @@ fn step(
         && kb.fence_wait(slot, now_ms) == 0;
     let state = kb.applications.get(&slot.service.app());
     let Some((state, cluster)) = state.zip(kb.clusters.get(to)).filter(|_| is_wanted) else {
-        return Err(format!("it does not need room in {to} any more"));
+        return Err(format!("the instance no longer needs capacity in {to}"));
     };
     let mut view = View::around(kb, now_ms, slot, to);
     view.leave(slot, to);
@@ -118,11 +118,11 @@ fn step(
         }))));
     }
     if let Some(reason) = reasons.iter().find(|it| !is_lack_of_room(it)) {
-        return Err(format!("{to} does not take it any more: {reason}"));
+        return Err(format!("cluster {to} is no longer eligible: {reason}"));
     }
     let is_emptying = occupants(kb, to).into_iter().any(|it| is_leaving(kb, it));
     match is_emptying && now_ms.saturating_sub(planned.since_ms) < CLAIM_MS {
         true => Ok(None),
-        false => Err(format!("no room became free in {to}")),
+        false => Err(format!("no capacity became free in {to}")),
     }
 }

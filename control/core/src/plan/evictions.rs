@@ -46,7 +46,7 @@ pub fn drain_obstacle(kb: &KnowledgeBase, view: &View<'_>, slot: &Slot) -> Optio
     ) {
         let failure = &kb.migrations.get(slot)?.failure;
         return Some(format!(
-            "its replacement was given up, and is tried again within 10 minutes: {failure}"
+            "its replacement failed, and is retried within 10 minutes: {failure}"
         ));
     }
     let here = view.refusals(slot, &binding.cluster, Reservation::New);

@@ -116,13 +116,13 @@ fn failed(kb: &KnowledgeBase, app: &AppName, wants: &PlacementNeeds) -> Option<(
         .take_while(|(slot, _)| slot.service.is_of(app))
         .find(|(_, it)| it.state == State::RolledBack && it.state_since_ms >= since_ms);
     if let Some((other, _)) = came_back {
-        return Some((slot.clone(), format!("{other} came back from its move")));
+        return Some((slot.clone(), format!("the move of {other} was rolled back")));
     }
     let mut planned = kb.planned(app).map(|(slot, _)| slot);
     let gone = planned.find(|slot| !wants.planned.contains(slot))?;
     Some((
         gone.clone(),
-        "it does not run any more where it was".to_owned(),
+        "the instance no longer runs in its original cluster".to_owned(),
     ))
 }
 

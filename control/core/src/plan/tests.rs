@@ -224,7 +224,7 @@ fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_l
     };
     assert_eq!(explained[0].bound, None);
     assert_eq!(reasons[0], "refused here: no such program");
-    assert!(reasons[1].starts_with("it is tried there again in "));
+    assert!(reasons[1].starts_with("it is retried in that cluster in "));
     world.agent("edge").refuses.clear();
     world.run(50);
     assert_eq!(world.backends(&client), ["edge"]);

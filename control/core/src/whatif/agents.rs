@@ -177,7 +177,12 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
             let nodes = nodes.get_or_insert_with(|| Nodes::of(kb, cluster));
             match nodes.take(slot, binding) {
                 Some(node) => report(id, Phase::Ready, node, ""),
-                None => report(id, Phase::Refused, "", "none of its nodes has room for it"),
+                None => report(
+                    id,
+                    Phase::Refused,
+                    "",
+                    "no node of the cluster has enough free capacity",
+                ),
             }
         });
     }

@@ -166,7 +166,8 @@ impl Comparison<'_> {
             }
             for it in instances.iter_mut().filter(|it| is_pending(it)) {
                 if !is_at_rest {
-                    "it was not planned in time, and may well be placed".clone_into(&mut it.reason);
+                    "planning timed out before this instance, which may still be placed"
+                        .clone_into(&mut it.reason);
                 } else if let Some(reason) = self.wait(&it.slot, outcome.failover) {
                     it.reason = reason;
                 } else if explained.len() < EXPLAINED
@@ -246,9 +247,12 @@ impl Comparison<'_> {
             .goal(&slot.service)
             .is_some_and(|it| slot.instance < it.replicas);
         let (action, reason) = match (old, new) {
-            _ if !is_wanted => (Action::Stop, "its goal no longer has it".to_owned()),
+            _ if !is_wanted => (
+                Action::Stop,
+                "the goal file no longer includes it".to_owned(),
+            ),
             _ if after.completion(slot).is_some() => return None,
-            (_, None) => (Action::Pending, "no cluster takes it".to_owned()),
+            (_, None) => (Action::Pending, "no cluster is eligible".to_owned()),
             (None, Some(_)) => (Action::Start, "it has no instance".to_owned()),
             (Some((source, _)), Some((target, _))) if source == target => return None,
             (Some((_, old)), Some((_, new))) if old.cluster == new.cluster => {
@@ -287,7 +291,7 @@ impl Comparison<'_> {
             (_, Some(Reason::User)) => MoveCause::User,
             (_, Some(Reason::MakeRoom)) => MoveCause::MakeRoom,
             (_, Some(Reason::NotReady)) => MoveCause::NotReady,
-            (_, None) => return "its instance fails or gives way".to_owned(),
+            (_, None) => return "its instance fails or is preempted".to_owned(),
         };
         cause.to_string()
     }

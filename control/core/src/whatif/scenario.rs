@@ -49,9 +49,11 @@ pub struct Scenario {
 pub enum ScenarioError {
     #[error("{0:?} is not CLUSTER.FIGURE: write for example edge.carbon=450")]
     Key(String),
-    #[error("{0:?} is no figure: use carbon, power, cpu_price, memory_price or egress_price")]
+    #[error(
+        "{0:?} is not a known figure: use carbon, power, cpu_price, memory_price or egress_price"
+    )]
     Figure(String),
-    #[error("{0:?} is no weight: use energy, cost, latency or performance")]
+    #[error("{0:?} is not a known weight: use energy, cost, latency or performance")]
     Term(String),
     #[error(
         "{text:?} is not {unit}: use a number from 0 to {most} with at most {decimals} decimals"
@@ -160,7 +162,9 @@ impl Scenario {
             if [all.energy, all.cost, all.latency, all.performance] == [0; 4] {
                 return Err(Refusal::Invalid {
                     path: "weights".to_owned(),
-                    problem: format!("all of {name} would be zero: give one a positive weight"),
+                    problem: format!(
+                        "all weights of {name} would be zero: make at least one positive"
+                    ),
                 });
             }
             goals.insert(name.clone(), goal);

@@ -300,7 +300,7 @@ fn an_interrupted_plan_says_so_and_calls_nothing_unplaceable() {
         });
         let outcome = outcome.unwrap();
         assert_eq!((outcome.is_complete, outcome.pending), (false, 4));
-        assert!(changes(&outcome).all(|it| it.reason.contains("not planned in time")));
+        assert!(changes(&outcome).all(|it| it.reason.contains("planning timed out")));
     }
 }
 

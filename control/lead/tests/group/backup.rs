@@ -67,7 +67,10 @@ async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
 
     let (code, problem): (_, Problem) = mesh.post(&asked, "/v1/restore", "{}").await;
     assert_eq!(code, StatusCode::BAD_REQUEST, "{problem:?}");
-    assert!(problem.error.contains("not a backup"), "{problem:?}");
+    assert!(
+        problem.error.contains("not written by weft backup"),
+        "{problem:?}"
+    );
     mesh.end().await;
 }
 

@@ -89,7 +89,7 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
             ));
         };
         assert_eq!(reasons[0], format!("refused here: {REASON}"));
-        assert!(reasons[1].starts_with("it is tried there again in "));
+        assert!(reasons[1].starts_with("it is retried in that cluster in "));
         let fog_then = &known.clusters[&"fog".parse().unwrap()];
         assert_eq!(
             (fog_then.carbon_g_kwh, fog_then.capacity.cpu_milli),

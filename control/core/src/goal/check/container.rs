@@ -148,7 +148,7 @@ impl Check {
         ] {
             if amount > most {
                 let message = format!(
-                    "has {amount} {unit}, and the limit is {most}: give the nodes that fit one label in common, and demand that"
+                    "has {amount} {unit}, and the limit is {most}: give the nodes that fit one label in common, and require that label"
                 );
                 self.error(
                     &format!("{path}.nodeSelector"),

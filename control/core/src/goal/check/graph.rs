@@ -68,7 +68,7 @@ impl Check {
             None => app.link_all(),
             Some(beyond) => {
                 let message = format!(
-                    "all links at most {MAX_ALL_LINKED} services: list the links, or split the application"
+                    "links: all supports at most {MAX_ALL_LINKED} services: list the links, or split the application"
                 );
                 self.error("spec.links", beyond.name.referenced.line(), message);
             }
@@ -83,7 +83,7 @@ impl Check {
         let is_name = text.value.len() <= 253 && text.value.split('.').all(is_label);
         if !is_name {
             let message = format!(
-                "{:?} is no host name: use letters, digits, - and _, at most 63 between dots",
+                "{:?} is not a valid host name: use letters, digits, - and _, at most 63 between dots",
                 text.value
             );
             self.error(path, text.referenced.line(), message);
@@ -145,7 +145,10 @@ impl Check {
         let (path, mut backends) = (format!("{path}.backends"), BTreeSet::new());
         for text in self.at_most(&path, &document.backends, MAX_BACKENDS) {
             if groups.contains(text.value.as_str()) {
-                let message = format!("{} has backends itself: name those", text.value);
+                let message = format!(
+                    "{} has backends itself: list those services instead",
+                    text.value
+                );
                 self.error(&path, text.referenced.line(), message);
             }
             backends.extend(self.declared(&path, text, declared));
@@ -174,7 +177,7 @@ impl Check {
             .unprobed_ports
             .clone_from(&service.runtime.unprobed_ports);
         if allowed != *service {
-            let message = "with backends it has no instances: keep only ports, anyPort, aliases, vips, and policies other than instance";
+            let message = "a service with backends has no instances: keep only ports, anyPort, aliases, vips, and policies other than instance";
             self.error(path, document.name.referenced.line(), message);
         }
     }
@@ -228,8 +231,9 @@ impl Check {
         let mut documents = spec.services.iter().enumerate();
         if let Some((i, first)) = documents.find(|(_, it)| stuck.contains(&*it.name.value)) {
             let names = listed(stuck.iter().copied());
-            let message =
-                format!("leads into a cycle, so {names} would never start: remove one dependency");
+            let message = format!(
+                "forms a dependency cycle, so {names} would never start: remove one dependency"
+            );
             self.error(
                 &format!("spec.services[{i}].dependsOn"),
                 first.name.referenced.line(),

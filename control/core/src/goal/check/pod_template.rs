@@ -123,7 +123,7 @@ impl Faults {
     }
 
     fn reserved(&mut self, field: String, way_out: &str) {
-        self.add(field, format!("is Weft's to set: {way_out}"));
+        self.add(field, format!("is set by Weft: {way_out}"));
     }
 
     /// Refuses the means by which a patch removes things, and reads file modes as kubectl does.
@@ -131,7 +131,7 @@ impl Faults {
         match value {
             Value::Null => self.add(
                 field.to_owned(),
-                "has no value, and nothing of Weft's can be removed: give one, or leave it out",
+                "has no value, and fields that Weft sets cannot be removed: give a value, or leave it out",
             ),
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
@@ -198,7 +198,8 @@ impl Faults {
         for (i, volume) in items(&spec["volumes"]).enumerate() {
             let name = volume["name"].as_str().unwrap_or_default();
             if is_generated(name) || service.volumes.iter().any(|it| it.name.value == name) {
-                let message = format!("{name:?} names a volume of Weft's: choose another name");
+                let message =
+                    format!("{name:?} names a volume that Weft creates: choose another name");
                 self.add(format!(".spec.volumes[{i}].name"), message);
             }
         }

@@ -112,7 +112,7 @@ impl Check {
         if number.is_none() {
             let names = ports.iter().map(|port| port.name.as_str());
             let message = format!(
-                "{:?} is no port: use 1 to 65535 or the name of a declared one ({})",
+                "{:?} is not a valid port: use 1 to 65535 or the name of a declared one ({})",
                 text.value,
                 listed(names)
             );
@@ -127,7 +127,7 @@ impl Check {
             text.value.starts_with('/') && text.value.bytes().all(|byte| byte.is_ascii_graphic());
         if !is_path {
             let message = format!(
-                "{:?} is not the path of a request: begin with '/' and escape blanks as %20",
+                "{:?} is not a valid HTTP path: begin with '/' and escape spaces as %20",
                 text.value
             );
             self.error(path, text.referenced.line(), message);
@@ -141,7 +141,7 @@ impl Check {
         for (i, HeaderDoc { name, value }) in documents.iter().enumerate() {
             if name.value.is_empty() || !name.value.bytes().all(is_token) {
                 let message = format!(
-                    "{:?} is no header's name: use letters, digits and -",
+                    "{:?} is not a valid header name: use letters, digits and -",
                     name.value
                 );
                 self.error(

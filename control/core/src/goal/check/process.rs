@@ -116,7 +116,7 @@ impl Check {
             && (1..MAX_ARGUMENT_BYTES).contains(&name.len());
         if !well_formed {
             let message = format!(
-                "{name:?} is not a name of a variable: use a letter or '_', then also digits, '.' and '-'"
+                "{name:?} is not a valid variable name: use a letter or '_', then also digits, '.' and '-'"
             );
             self.error(path, line, message);
         } else if name.starts_with("WEFT_") {

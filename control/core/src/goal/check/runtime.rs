@@ -122,7 +122,8 @@ impl Check {
         let place = self.absolute(path, text)?;
         let line = text.referenced.line();
         if RESERVED.contains(&place.as_str()) {
-            let message = format!("{place:?} is the system's own: choose a path below another");
+            let message =
+                format!("{place:?} is reserved for the system: choose a path in another directory");
             self.error(path, line, message);
             return None;
         }
@@ -146,7 +147,7 @@ impl Check {
         let is_user = parts.all(is_name);
         if !is_user {
             let message = format!(
-                "{:?} is no user: write a name or a number, or user:group",
+                "{:?} is not a valid user: write a name or a number, or user:group",
                 text.value
             );
             self.error(path, text.referenced.line(), message);
@@ -178,7 +179,7 @@ impl Check {
             if let (None, Some(shared)) = (&host_path, &document.shared)
                 && shared.value
             {
-                let message = "a volume without hostPath is its slot's own: name the shared directory in hostPath, or leave shared out";
+                let message = "a volume without hostPath belongs to one replica: name the shared directory in hostPath, or leave shared out";
                 self.error(&format!("{path}.shared"), shared.referenced.line(), message);
             }
             let shared = document.shared.as_ref().filter(|_| host_path.is_some());
@@ -209,8 +210,9 @@ impl Check {
     ) -> Vec<ConfigFile> {
         let size: usize = documents.iter().map(|file| file.content.len()).sum();
         if size > MAX_FILES {
-            let message =
-                format!("hold {size} bytes: {MAX_FILES} are allowed; put large data on a volume");
+            let message = format!(
+                "the files total {size} bytes, and the limit is {MAX_FILES}: put large data on a volume"
+            );
             self.error(&format!("{path}.files"), 0, message);
         }
         let mut files = Vec::new();
@@ -238,7 +240,7 @@ impl Check {
         let mode = mode.filter(|mode| *mode <= 0o777);
         if mode.is_none() {
             let message = format!(
-                "{:?} are no permissions: write them octal, as in \"0640\"",
+                "{:?} is not a valid file mode: write it in octal, as in \"0640\"",
                 text.value
             );
             self.error(path, text.referenced.line(), message);
@@ -263,7 +265,8 @@ impl Check {
             } = document;
             let line = name.referenced.line();
             if env.is_none() && file.is_none() {
-                let message = "says not where the instance finds it: give env, path or both";
+                let message =
+                    "the secret has no destination in the instance: give env, path or both";
                 self.error(&path, line, message);
             }
             if let Some(text) = env {

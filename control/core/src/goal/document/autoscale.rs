@@ -10,11 +10,11 @@ use crate::goal::MAX_REPLICAS;
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(in crate::goal) struct AutoscaleDoc {
-    /// The fewest instances; 1 when it is left out.
+    /// The minimum number of instances; 1 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1, "maximum" = MAX_REPLICAS))]
     pub(in crate::goal) min: Option<Whole>,
-    /// The most instances.
+    /// The maximum number of instances.
     #[schemars(with = "u32", extend("minimum" = 1, "maximum" = MAX_REPLICAS))]
     pub(in crate::goal) max: Whole,
     /// Target of the mean CPU use, as a share of `requests.cpu`: `70%`.

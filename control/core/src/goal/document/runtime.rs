@@ -25,7 +25,7 @@ pub(in crate::goal) struct ProbeDoc {
     #[serde(default)]
     #[schemars(with = "Option<Numeral>")]
     pub(in crate::goal) initial_delay_seconds: Option<Time>,
-    /// From one check to the next, more often while it is not ready yet; 10 when it is left out.
+    /// Seconds between checks, fewer until the instance is ready; 10 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<Numeral>", extend("minimum" = 1))]
     pub(in crate::goal) period_seconds: Option<Time>,
@@ -33,11 +33,11 @@ pub(in crate::goal) struct ProbeDoc {
     #[serde(default)]
     #[schemars(with = "Option<Numeral>", extend("minimum" = 1))]
     pub(in crate::goal) timeout_seconds: Option<Time>,
-    /// Failures in a row that count; 3 when it is left out.
+    /// Consecutive failures after which the probe fails; 3 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]
     pub(in crate::goal) failure_threshold: Option<Whole>,
-    /// Successes in a row that count after a failure; 1 when it is left out.
+    /// Consecutive successes after which a failed probe passes; 1 when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]
     pub(in crate::goal) success_threshold: Option<Whole>,
@@ -172,11 +172,11 @@ pub(in crate::goal) struct SecretDoc {
     pub(in crate::goal) path: Option<Text>,
 }
 
-/// The most that one instance gets.
+/// Resource limits of one instance.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(in crate::goal) struct LimitsDoc {
-    /// Processing power: `500m`, `2`; as much as is free when it is left out.
+    /// CPU: `500m`, `2`; unlimited when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(in crate::goal) cpu: Option<Text>,

@@ -58,7 +58,7 @@ fn a_file_at_a_limit_is_taken_and_one_past_it_is_refused() {
         (
             aliased(125),
             aliased(126),
-            "spec.services[125].files: this is too much for one file, whose limit is 12 MiB",
+            "spec.services[125].files: the file is too large, and the limit is 12 MiB",
         ),
     ] {
         assert_eq!(parse(&at).err(), None);
@@ -94,7 +94,7 @@ fn errors_are_few_and_short_whatever_the_file_holds() {
         ),
         (
             application("a", 1, &format!("replicas: {long}")),
-            "write one",
+            "such as 2",
         ),
         (
             application("a", 1, &format!("user: {long} b")),
@@ -108,10 +108,7 @@ fn errors_are_few_and_short_whatever_the_file_holds() {
             application("a", 1, &format!("env: {{ A: {long},b }}")),
             "with quotes",
         ),
-        (
-            application("a", 1_000, "replicas: -1"),
-            "and 950 more: mend",
-        ),
+        (application("a", 1_000, "replicas: -1"), "and 950 more: fix"),
         (
             application("a", 1_000, "") + "  links:\n" + &unknown,
             "and 990 more",

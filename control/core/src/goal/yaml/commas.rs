@@ -123,7 +123,7 @@ pub fn split_arguments(text: &str) -> Vec<GoalError> {
                 if is_tight && was_plain && is_plain && split.is_none() {
                     let both = shortened(&text[before.start..bytes.end], QUOTED_BYTES);
                     let message = format!(
-                        "{both} is two arguments: put it in quotes if it is one, or a blank after the comma"
+                        "{both} is two arguments: put it in quotes if it is one, or a space after the comma"
                     );
                     split = Some(GoalError::new(&step.parent_path(), step.line(), &message));
                 }

@@ -83,7 +83,7 @@ impl Expansion {
         if self.links > MAX_LINKS {
             return Some(too_many("links", MAX_LINKS));
         }
-        let anchors = "with all that its anchors stand for";
+        let anchors = "with its YAML anchors expanded";
         let limit = if self.documents > MAX_DOCUMENTS {
             format!("{MAX_DOCUMENTS} documents")
         } else if self.total.values > MAX_VALUES {
@@ -94,7 +94,7 @@ impl Expansion {
             return None;
         };
         Some(format!(
-            "this is too much for one file, whose limit is {limit}: write several"
+            "the file is too large, and the limit is {limit}: split it into several files"
         ))
     }
 }

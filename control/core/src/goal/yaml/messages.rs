@@ -43,21 +43,21 @@ fn advice(problem: &str, written: &str) -> String {
             "there is a no-break space in this line, as web pages and word processors write them: type a plain one"
         }
         _ if written.starts_with("```") => {
-            "this line is of the page that the file was copied from: remove it"
+            "this line is a Markdown code fence, not YAML: remove it"
         }
         _ if problem.starts_with("budget breached") || problem.contains("alias replay limit") => {
-            "this is too much for one file, with all that its anchors stand for: write several"
+            "the file is too large with its YAML anchors expanded: split it into several files"
         }
         _ if problem.starts_with("tabs disallowed") => {
-            "a tab is no indentation in YAML: write spaces"
+            "YAML does not allow tabs as indentation: use spaces"
         }
-        "invalid i64" | "invalid u32" => "this is no whole number: write one, as in 2",
+        "invalid i64" | "invalid u32" => "a whole number is expected here, such as 2",
         "invalid boolean" => "this is neither true nor false: write one of them",
         _ if problem.starts_with("cannot deserialize null into string") => {
-            "a text is expected here: write one, or \"\" for an empty one"
+            "a string is expected here: write one, or \"\" for an empty one"
         }
         "expected string scalar" => {
-            "a text is expected here: put it in quotes if it has brackets, braces or a colon"
+            "a string is expected here: put it in quotes if it has brackets, braces or a colon"
         }
         _ if problem.starts_with("recursion limit") => {
             "lists and mappings nest too deep: close the brackets, or quote what is meant as text"

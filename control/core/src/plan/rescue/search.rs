@@ -168,7 +168,7 @@ impl<'k> Search<'k> {
             placement::place(view, &app, &task)
         };
         let (_, _, mut decision) = answer.moves.into_iter().next()?;
-        let why = "an instance that fits nowhere else needs its room there".to_owned();
+        let why = "an instance that fits nowhere else needs the capacity there".to_owned();
         decision
             .others
             .insert(from.clone(), Lost::Refused(vec![why]));
