@@ -92,7 +92,7 @@ fn channel(draft: &mut Draft<'_>, application: &str, from: &Name, channel: Field
     let delay = settings.get("maxDelay");
     match seconds(delay).map(|one_way| 2.0 * one_way) {
         Some(round_trip) if round_trip > MAX_LATENCY_S => {
-            delay.info("left out; as seconds, it limits nothing")
+            delay.info("left out; read as seconds, the delay is too long to limit placement")
         }
         round_trip => {
             let limit = round_trip.map(|it| Latency::us(number::ceil(it * 1e6) as u32));
@@ -112,7 +112,7 @@ fn channel(draft: &mut Draft<'_>, application: &str, from: &Name, channel: Field
         );
         link.bandwidth = Some(total);
         settings.changed(format!(
-            "placement books {total} for the link, but the network reserves nothing"
+            "placement accounts for {total} on the link, but the network reserves no bandwidth"
         ));
     }
 }
@@ -127,7 +127,7 @@ fn classes(draft: &mut Draft<'_>, spec: Field<'_>, options: &Options) {
         Some(Some(&(_, priority))) => {
             goal.priority = priority;
             class.changed(format!(
-                "is priority {priority}: when not all fit, applications with a lower one make room"
+                "becomes priority {priority}: when capacity is short, applications with a lower priority are preempted"
             ));
         }
         Some(None) => class.dropped("only Gold, Silver, Bronze and BestEffort have a priority"),

@@ -47,7 +47,7 @@ const UNREAD: Unread = Unread {
         ),
         (
             "external external_links",
-            "nothing outside the application is joined: a volume starts empty, and a call to another application needs a link in the goal file",
+            "external resources are not attached: a volume starts empty, and a call to another application needs a link in the goal file",
         ),
         ("logging", "the node keeps the output for weft logs"),
         ("devices runtime", "containers get no devices but GPUs"),
@@ -67,7 +67,7 @@ const UNREAD: Unread = Unread {
         ),
         (
             "update_config rollback_config",
-            "updates go at Weft's pace: use maxSurge and maxUnavailable in the goal file",
+            "Weft uses its own rolling update: use maxSurge and maxUnavailable in the goal file",
         ),
         ("uid gid", "the file belongs to the container's user"),
     ],
@@ -163,9 +163,9 @@ impl<'a> Project<'a> {
                 .extend(field.word().map(|it| (field, it.to_owned())));
         }
         if source.get("hostname").is_set() {
-            source
-                .get("hostname")
-                .changed("callers can use this name, but an instance's own is SERVICE-NUMBER");
+            source.get("hostname").changed(
+                "callers can use this name, but an instance's host name is SERVICE-NUMBER",
+            );
         }
         container::read(&mut service);
         ports::read(&mut service);
@@ -243,13 +243,13 @@ impl<'a> Project<'a> {
                 (Some("always" | "unless-stopped" | "any"), true) | (None | Some("no" | "none" | "false"), false) => {}
                 (Some("no" | "none" | "false"), true) if !is_server => {
                     *restart = Restart::Never;
-                    field.info("the service is a job: it is not moved, and --wait waits for its end");
+                    field.info("the service is a job: it is not moved, and --wait waits for it to complete");
                 }
-                (Some(_), true) => field.changed("the service is taken for a server, and is restarted after every exit"),
+                (Some(_), true) => field.changed("the service is treated as a server, and is restarted after every exit"),
                 (Some(policy), false) => {
                     *restart = Restart::OnFailure;
                     if policy != "on-failure" {
-                        field.changed("another service waits for its end, so it is restarted until it succeeds");
+                        field.changed("another service waits for it to complete, so it is restarted until it succeeds");
                     }
                 }
             }

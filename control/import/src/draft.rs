@@ -182,7 +182,7 @@ impl<'a> Draft<'a> {
                     ));
                 } else if *owner != service.name {
                     source.changed(format!(
-                        "the name {alias} leads only to {owner}: give each service its own"
+                        "the name {alias} resolves only to {owner}: give each service its own name"
                     ));
                 } else if is_new {
                     service.goal.aliases.push(alias);
@@ -242,7 +242,7 @@ impl NodePorts {
             .chain(NODE_PORTS)
             .filter(|it| !self.wanted.contains(it));
         let Some(port) = node_port.filter(is_free).or_else(|| choices.find(is_free)) else {
-            return source.refuse("no port of the nodes is left for it: publish fewer");
+            return source.refuse("no free node port is left: publish fewer ports");
         };
         // A declared port is published once, so a second number needs a declared port of its own.
         if earlier.is_some() {
@@ -258,7 +258,7 @@ impl NodePorts {
         match node_port {
             None => source.info(format!("is published at port {port} of the nodes")),
             Some(wanted) if wanted != port => source.changed(format!(
-                "is published at port {port} of the nodes, because {wanted} leads to another"
+                "is published at port {port} of the nodes, because {wanted} is already in use"
             )),
             Some(_) => {}
         }
@@ -301,7 +301,7 @@ impl Converted {
             report.add(
                 Severity::Refused,
                 origin,
-                &format!("as a goal's {field}: {}", error.message),
+                &format!("in the converted goal file, {field}: {}", error.message),
             );
         }
         text
@@ -322,6 +322,9 @@ pub(crate) fn check_size(text: &str, inputs: &[Input], report: &Report) {
         && text.contains("\n---\n")
         && let Err(errors) = goal::parse(text)
     {
-        report.refuse_all(inputs, &format!("as a goal file: {errors}"));
+        report.refuse_all(
+            inputs,
+            &format!("the converted goal file is invalid: {errors}"),
+        );
     }
 }

@@ -55,7 +55,7 @@ const UNREAD: Unread = Unread {
         ),
         (
             "priorityClassName",
-            "a priority is the whole application's: set spec.priority in the goal file",
+            "priority applies to the whole application: set spec.priority in the goal file",
         ),
         (
             "imagePullPolicy",
@@ -90,7 +90,7 @@ const UNREAD: Unread = Unread {
             "defaultMode mode",
             "only the container's user can read a secret's file",
         ),
-        ("behavior", "Weft's autoscaler has its own pace"),
+        ("behavior", "Weft's autoscaler has fixed scaling rates"),
         (
             "nwlatency nwbandwidth",
             "Weft has such limits per link: use maxDelay and minBandwidth of a channel",
@@ -101,7 +101,7 @@ const UNREAD: Unread = Unread {
         ),
         (
             "serviceClass",
-            "Weft books bandwidth, but gives no traffic priority",
+            "Weft accounts for bandwidth in placement, but does not prioritise traffic",
         ),
         (
             "appFailureTolerance",

@@ -31,12 +31,12 @@ const UNREAD: Unread = Unread {
         ),
         (
             "bandwidth_in bandwidth_out",
-            "Weft books bandwidth per link: set links[].bandwidth in the goal file",
+            "Weft accounts for bandwidth per link: set links[].bandwidth in the goal file",
         ),
         ("storage", "Weft does not place by disk space"),
         (
             "rigidness convergence_time",
-            "Weft holds a limit against the measured round-trip time, with no tolerance of its own",
+            "Weft checks a limit against the measured round-trip time, with no tolerance of its own",
         ),
         (
             "state added_files",
@@ -184,7 +184,7 @@ fn program(service: &mut ServiceDraft<'_>) {
             service.mount_host(volume, id, path, None);
         } else {
             volume.changed(
-                "Weft has no CSI drivers, so the service gets a new lasting volume on its node",
+                "Weft has no CSI drivers, so the service gets a new persistent volume on its node",
             );
             service.mount(id, path);
         }

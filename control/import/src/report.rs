@@ -166,7 +166,8 @@ impl Report {
         let before = self.work.replace(self.work.get().saturating_add(bytes));
         let is_within = self.work.get() <= MAX_WORK;
         if !is_within && before <= MAX_WORK {
-            let reason = "this is too much for one conversion, with all that its references stand for: split the application";
+            let reason =
+                "the input is too large with its references expanded: split the application";
             self.insert(Severity::Refused, origin, reason);
         }
         is_within

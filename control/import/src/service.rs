@@ -90,7 +90,7 @@ impl<'a> ServiceDraft<'a> {
     /// A later value replaces an earlier one.
     pub(crate) fn set_variable(&mut self, source: Field<'a>, name: &str, value: Content) {
         if !is_variable(name) {
-            source.dropped(format!("a goal file takes no variable called {name:?}: pass the setting as an argument or in a file"));
+            source.dropped(format!("a goal file does not allow a variable called {name:?}: pass the setting as an argument or in a file"));
         } else if source.spend(NODE_BYTES + name.len()) {
             self.env.insert(name.to_owned(), (source, value));
         }
@@ -244,7 +244,7 @@ impl<'a> ServiceDraft<'a> {
             .map(|it| it.1);
         if self.goal.runtime.stop_signal.is_none() {
             source.dropped(format!(
-                "Weft stops with one of {}",
+                "the stop signal must be one of {}",
                 StopSignal::ALL.map(|it| it.0).join(", ")
             ));
         }

@@ -229,11 +229,11 @@ fn the_limits_of_goal_files_hold_also_for_what_references_multiply() {
         &format!(
             "kind: Pod\nmetadata: {{ name: a }}\nspec: {{ containers: [{{ image: a, env: [{env}] }}] }}"
         ),
-        "too much",
+        "too large",
     );
     let dotenv = format!("A=a\n{}", "A=$A$A\n".repeat(40));
     let error = attempt(&[input(SAMPLES[0])], &options(), &[(".env", &dotenv)]).unwrap_err();
-    assert!(error.to_string().contains("too much"), "{error}");
+    assert!(error.to_string().contains("too large"), "{error}");
 }
 
 #[test]

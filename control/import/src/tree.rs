@@ -213,7 +213,7 @@ fn documents(text: &str, file: &Origin, report: &Report) -> Result<Vec<Node>, Fa
             let hint = if text.contains("{{") {
                 TEMPLATE_HINT
             } else {
-                "mend the YAML or JSON there"
+                "fix the YAML or JSON there"
             };
             (
                 error.marker().line() as u64,
@@ -298,7 +298,7 @@ fn mapping(children: Vec<Node>) -> Result<Value, Fault> {
             // Charts often repeat a label.
             let first = entries.iter().rev().take(MAX_DEPTH).find(|it| it.0 == text);
             if value.text().is_none() || first.and_then(|it| it.1.text()) != value.text() {
-                return Err((line, format!("the key {text:?} is there twice: keep one")));
+                return Err((line, format!("the key {text:?} appears twice: keep one")));
             }
         }
     }

@@ -59,7 +59,7 @@ fn program(service: &mut ServiceDraft<'_>) {
     if goal.command.is_empty() && goal.runtime.args.is_empty() && entrypoint.or(command).is_set() {
         entrypoint
             .or(command)
-            .dropped("the image's own cannot be cleared: name the program in entrypoint");
+            .dropped("the image's entrypoint cannot be cleared: name the program in entrypoint");
     }
 }
 

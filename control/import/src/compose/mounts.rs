@@ -183,7 +183,7 @@ impl<'a> Project<'a> {
             ));
         }
         field.changed(format!(
-            "{source} {obstacle}, so the service gets a new lasting volume there"
+            "{source} {obstacle}, so the service gets a new persistent volume there"
         ));
         self.lasting(service, mount);
     }
@@ -238,7 +238,7 @@ impl<'a> Project<'a> {
         }
         match mount.read_only {
             true => mount.field.info("is copied into the goal: apply again after you edit it"),
-            false => mount.field.changed("is copied into the goal, so what the container writes there does not last: add :ro, or use a named volume for data"),
+            false => mount.field.changed("is copied into the goal, so what the container writes there is not persisted: add :ro, or use a named volume for data"),
         }
         let mut binary = Vec::new();
         for file in files {

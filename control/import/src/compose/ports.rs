@@ -94,9 +94,10 @@ fn publish<'a>(service: &mut ServiceDraft<'a>, field: Field<'a>) -> Option<()> {
         return None;
     }
     match published.as_ref().filter(|it| it.len() != targets.len()) {
-        Some(ports) if targets.len() == 1 => {
-            field.changed(format!("port {} leads to all replicas", ports.start()))
-        }
+        Some(ports) if targets.len() == 1 => field.changed(format!(
+            "only port {} is published, and it balances over all replicas",
+            ports.start()
+        )),
         Some(_) => field.refuse("the two ranges differ in length: make them equal"),
         None => {}
     }

@@ -67,8 +67,7 @@ impl Variables<'_> {
         earlier: &Values,
         depth: usize,
     ) -> Result<String, String> {
-        const MALFORMED: &str =
-            "a ${ begins no variable: write ${NAME} or ${NAME:-default}, or $$ for a dollar sign";
+        const MALFORMED: &str = "invalid variable reference after ${: write ${NAME} or ${NAME:-default}, or $$ for a dollar sign";
         let mut out = String::new();
         while let Some((before, after)) = rest.split_once('$') {
             out += before;
@@ -140,7 +139,7 @@ impl Variables<'_> {
                 return self.report.add(
                     Severity::Refused,
                     &origin,
-                    "this is no variable: write NAME=value in UTF-8, and close its quotes",
+                    "invalid variable definition: write NAME=value in UTF-8, and close its quotes",
                 );
             };
             let after = after.split_once('\n').map_or("", |it| it.1);

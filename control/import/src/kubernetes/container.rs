@@ -102,7 +102,7 @@ pub(super) fn ports<'a>(service: &mut ServiceDraft<'a>, container: Field<'a>) {
             service.declare(name, protocol, target, target);
         }
         match (leading(service), field.get("hostPort").port()) {
-            (None, _) => field.dropped("a Service leads this number to another port"),
+            (None, _) => field.dropped("a Service maps this port number to another target port"),
             (_, None) => {}
             _ if field.get("hostIP").word().is_some_and(|it| it != "0.0.0.0") => field.changed("is not published, because Weft would open it on all addresses of the nodes: leave hostIP out"),
             (Some(port), host_port) => service.publish(field, protocol, port, host_port),
@@ -130,7 +130,7 @@ fn probe(field: Field<'_>, container: Field<'_>) -> Option<Probe> {
         return None;
     }
     let Some(check) = check(field, container) else {
-        field.dropped("it has no check, or names a port that the container lacks");
+        field.dropped("the probe has no check, or names a port that the container lacks");
         return None;
     };
     let count = |key, default| {
@@ -168,7 +168,9 @@ fn check(probe: Field<'_>, container: Field<'_>) -> Option<ProbeCheck> {
     }
     if http.get("scheme").word() == Some("HTTPS") {
         http.accept();
-        http.changed("probes speak no TLS, so it only checks that the port accepts a connection");
+        http.changed(
+            "probes do not support TLS, so it only checks that the port accepts a connection",
+        );
     } else if http.is_set() {
         let path = format!("/{}", text(http.get("path")).trim_start_matches('/'));
         let headers = http.get("httpHeaders").items().into_iter();

@@ -197,7 +197,7 @@ fn expose<'a>(service: &mut ServiceDraft<'a>, spec: Field<'a>, ports: &[ServiceP
         service.declare(field.get("name").word(), protocol, port, target);
         match spec.get("type").peek() {
             Some("NodePort") => service.publish(field, protocol, port, field.get("nodePort").port()),
-            Some("LoadBalancer") if !ranges.is_empty() => ranges.dropped("Weft filters no sources, so the ports are not published: use a firewall, and leave this out"),
+            Some("LoadBalancer") if !ranges.is_empty() => ranges.dropped("Weft does not filter by source address, so the ports are not published: use a firewall, and leave this out"),
             Some("LoadBalancer") => {
                 for node_port in [port].into_iter().chain(field.get("nodePort").port()) {
                     service.publish(field, protocol, port, Some(node_port));

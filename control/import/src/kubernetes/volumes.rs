@@ -104,7 +104,7 @@ impl<'a> Manifests<'a> {
                 volume.read_only |= source.get("readOnly").is_true();
                 match self.objects.find("PersistentVolumeClaim", name, workload.object) {
                     Some(object) => claim(volume, object.take()),
-                    None => source.changed(format!("the files have no claim {name}, so the service gets a new lasting volume")),
+                    None => source.changed(format!("the files have no claim {name}, so the service gets a new persistent volume")),
                 }
             }
             (kind, source) => source.dropped(format!("Weft has no {kind} volumes, so nothing is mounted at {}: mount the storage on the nodes, and use hostPath", mount.path)),

@@ -76,7 +76,7 @@ impl<'a> Workload<'a> {
         }) {
             object
                 .root
-                .dropped("another workload made it, and is converted in its place");
+                .dropped("is owned by another workload, which is converted instead");
             return None;
         }
         // Kubernetes ignores a template's own name.
@@ -156,7 +156,7 @@ fn job(service: &mut ServiceDraft<'_>, spec: Field<'_>) {
     let parallelism = spec.get("parallelism").count().unwrap_or(1);
     service.goal.replicas = completions.count().unwrap_or(parallelism);
     if service.goal.replicas > parallelism {
-        completions.changed("all of them run at once");
+        completions.changed("all completions run in parallel");
     }
     // Kubernetes replaces a failed pod also with restartPolicy: Never.
     service.goal.runtime.restart = match limit.count() {
@@ -194,7 +194,7 @@ fn updates(service: &mut ServiceDraft<'_>, spec: Field<'_>) {
     {
         rolling
             .get("maxUnavailable")
-            .dropped("an instance with a lasting volume stops before the next starts");
+            .dropped("an instance with a persistent volume stops before the next starts");
     }
 }
 

@@ -211,7 +211,10 @@ fn a_refusal_names_the_field_and_the_way_out() {
             "TAG is required (pick one): set it",
         ),
         ("image: '${'", "$$ for a dollar"),
-        ("image: A B", "f:2: services.a: as a goal's image"),
+        (
+            "image: A B",
+            "f:2: services.a: in the converted goal file, image",
+        ),
         ("image: a, image: b", "twice"),
         ("image: a, env_file: no.env", "failed to read no.env"),
         ("image: a, depends_on: [b]", "no service \"b\""),
