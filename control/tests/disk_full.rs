@@ -280,7 +280,7 @@ fn a_lead_whose_disk_is_full_ends_and_goes_on_where_it_stopped_once_there_is_roo
     println!("{} acknowledged\n{log}", acknowledged.len());
     assert_eq!(status.code(), Some(1), "{log}");
     let data = lead.data().display().to_string();
-    for part in ["the disk is full", &data, "--data", "start the lead again"] {
+    for part in ["the disk is full", &data, "--data", "restart the lead"] {
         assert!(log.contains(part), "{part} is not in {log}");
     }
     assert!(!log.contains("panicked"), "{log}");
@@ -289,7 +289,7 @@ fn a_lead_whose_disk_is_full_ends_and_goes_on_where_it_stopped_once_there_is_roo
     lead.start("8Mi");
     wait_for("it to say so", || {
         lead.log()
-            .contains("too little room to start")
+            .contains("not enough disk space to start")
             .then_some(())
     });
     assert_eq!(lead.ended(), None);

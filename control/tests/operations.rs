@@ -26,9 +26,9 @@ const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations");
 const LIMIT: Duration = Duration::from_secs(60);
 /// Errors from a lead that is too busy for a membership change.
 const EARLY: [&str; 3] = [
-    "the leads are being changed",
+    "membership is being changed",
     "the membership was not changed",
-    "goes on leading",
+    "remains the leader",
 ];
 const GOAL: &str = "
 apiVersion: weft.dev/v1alpha1

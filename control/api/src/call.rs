@@ -73,7 +73,7 @@ pub struct ExecQuery {
     pub epoch: Option<u64>,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// The size of the terminal that it gets, rows and columns; none without.
+    /// The terminal's size in rows and columns; null to run without a terminal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terminal: Option<(u16, u16)>,
 }
@@ -115,7 +115,7 @@ pub enum Frame {
 
 /// A malformed frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no frame of a call: is it another version?")]
+#[error("invalid frame in a logs, exec or port-forward stream: the peer may run another version")]
 pub struct NoFrame;
 
 impl Frame {

@@ -77,8 +77,8 @@ pub struct Problem {
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct ReadQuery {
-    /// Whether the answer shows every change acknowledged before; without a majority of leads only `false` is
-    /// answered, and the answer says that it is stale.
+    /// If true, the response includes every acknowledged change. Without a majority of leads only `false` succeeds, and the
+    /// response is marked stale.
     pub consistent: bool,
 }
 
@@ -113,7 +113,7 @@ pub struct List<T> {
     pub items: Vec<T>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
-    /// The revision that the answer shows, from which a watch can go on; the leads themselves have none.
+    /// The revision of this list, from which a watch can resume; the list of leads has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub revision: Option<Revision>,
@@ -149,7 +149,7 @@ pub struct AppliedApplication {
     pub generation: Option<u64>,
     /// The placement of each slot; in a dry run, the predicted one.
     pub slots: Vec<PlacedSlot>,
-    /// Settings that were accepted but have no effect, and what this response leaves out.
+    /// Warnings about settings that have no effect, and about omissions from this response.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -334,7 +334,7 @@ pub struct Cluster {
     pub tier: Tier,
     /// Its jurisdiction.
     pub region: String,
-    /// Free labels.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
     /// The session of its agent.
     pub session: u64,
@@ -395,7 +395,7 @@ pub struct Migration {
 pub struct MigrationRequest {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// The cluster that it shall go to.
+    /// The target cluster.
     pub to: String,
     /// Move it although its volumes stay behind. It takes the copies that are in `to`, or starts empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -419,8 +419,8 @@ pub struct Explained {
     /// One per slot. Past the limits of a response, `is_skipped` is true, `now` is empty and `decision` may be null.
     #[schema(value_type = Vec<schema::Explanation>)]
     pub slots: Vec<Explanation>,
-    /// The grounds that the decisions name, by their hash; null where no lead has them any more. Of many, the first ones.
-    /// A deployer gets them without the measurements and partitions of other namespaces.
+    /// The inputs of the decisions, by hash; null if no lead still stores them. A long list is truncated. A deployer gets
+    /// them without the measurements and partitions of other namespaces.
     #[serde(default)]
     #[schema(value_type = Object)]
     pub grounds: BTreeMap<String, Option<Grounds>>,
@@ -467,7 +467,7 @@ pub struct Status {
     pub age_ms: Option<u64>,
     /// Version of the lead.
     pub version: String,
-    /// The feature level that every lead has: what needs a higher one waits.
+    /// The feature level that all leads support; features of higher levels are unavailable.
     #[serde(default)]
     pub level: u32,
     /// The paths between the nodes; left out below feature level 12.
@@ -490,17 +490,17 @@ pub struct Member {
 pub struct Lead {
     /// Its name.
     pub name: String,
-    /// Its number in the group; a lead that lost its disk comes back under another.
+    /// Its Raft member ID; a lead that lost its disk rejoins with a new one.
     pub id: u64,
     /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
-    /// Its `--advertise`, `HOST:PORT`, if that is a name or another address; nothing from a lead that does not answer, or is older.
+    /// Its `--advertise`, `HOST:PORT`, if that is a name or another address; absent if the lead is unreachable or too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertised: Option<String>,
     /// `leader`, `voter`, or `learner`: it catches up, and becomes a voter then.
     pub role: String,
-    /// Whether it answers the lead that was asked.
+    /// True if the lead that serves this request can reach it.
     pub answers: bool,
     /// The end of its log, as far as the leader knows.
     pub log_index: Option<u64>,
@@ -508,40 +508,40 @@ pub struct Lead {
     pub applied_index: Option<u64>,
     /// Its version.
     pub version: Option<String>,
-    /// Its disk; nothing from a lead that does not answer, or is older.
+    /// Its disk space; absent if the lead is unreachable or too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<LeadDisk>,
-    /// Its state at the last entry at which the leads compare theirs; nothing before the first, or from an older lead.
+    /// Its state hash at the last checkpoint; absent before the first checkpoint, or if the lead is too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<LeadState>,
-    /// Its timers; nothing from a lead that does not answer, or is older.
+    /// Its Raft timers; absent if the lead is unreachable or too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timers: Option<LeadTimers>,
-    /// The authorities whose certificates it accepts, the one that signs first: SHA-256, hexadecimal digits.
+    /// The SHA-256 fingerprints of the CAs that it trusts, in hexadecimal, with the signing CA first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub authorities: Vec<String>,
     /// The expiry of its issuer of agent certificates; `None` if it signs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ends_ms: Option<u64>,
-    /// The expiry of its own certificate; nothing from a lead that does not answer, or is older.
+    /// The expiry of its own certificate; absent if the lead is unreachable or too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_ends_ms: Option<u64>,
-    /// Its wall clock, not log time; nothing from a lead that does not answer, or is older. All leads are asked at once.
+    /// Its wall clock, not log time; absent if the lead is unreachable or too old. All leads are queried at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
-    /// The number of the lead that leaves once this one is a voter.
+    /// The member ID of the lead that is removed once this one is a voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
 }
 
-/// The state of a lead at one entry.
+/// The hash of a lead's replicated state at one log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeadState {
-    /// The entry, the last that is in it.
+    /// The index of the last log entry that the state includes.
     pub index: u64,
     /// Its SHA-256, hexadecimal digits: the same on every lead.
     pub hash: String,
-    /// Whether another lead's is not the same.
+    /// True if another lead has a different hash.
     pub differs: bool,
 }
 
@@ -552,7 +552,7 @@ pub struct LeadDisk {
     pub free_bytes: u64,
     /// Bytes held in reserve, which changes may not use.
     pub reserve_bytes: u64,
-    /// Whether there is too little: with too few leads that have room, changes are refused.
+    /// True if disk space is low. Writes are refused while too few leads have enough.
     pub is_short: bool,
 }
 
@@ -581,12 +581,12 @@ pub struct LeadRequest {
     pub replaces: Option<String>,
 }
 
-/// The group waits for a lead.
+/// A lead was added to the Raft group, and can now join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeadAdded {
     /// Its name.
     pub name: String,
-    /// Its number in the group.
+    /// Its Raft member ID.
     pub id: u64,
     /// The lead's address.
     #[schema(value_type = String)]
@@ -654,7 +654,7 @@ pub struct Amounts {
     /// Replicas of all services.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instances: Option<u64>,
-    /// Processing power that all replicas request: `2`, `500m`.
+    /// CPU that all replicas request: `2`, `500m`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<String>,
     /// Memory that all replicas request: `512Mi`.
@@ -665,7 +665,7 @@ pub struct Amounts {
     pub gpus: Option<u64>,
 }
 
-/// A value that goals name. It is not shown.
+/// A secret that goal files can reference. Its value is never returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Secret {
     /// The namespace whose goals may name it.
@@ -692,10 +692,10 @@ pub struct StoredGoal {
 pub struct Revocation {
     /// The holder: the URI in the certificate.
     pub holder: String,
-    /// All that were issued until then.
+    /// All of the holder's certificates issued up to this time are revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued_until_ms: Option<u64>,
-    /// The one with this SHA-256.
+    /// The SHA-256 of a single revoked certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
 }
@@ -744,7 +744,7 @@ pub struct AuditEntry {
     pub what: String,
 }
 
-/// A cluster that is to join by a token.
+/// A request to let a cluster join with a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InvitationRequest {
     /// SHA-256 of the token's secret, in hexadecimal digits.
@@ -753,7 +753,7 @@ pub struct InvitationRequest {
     pub minutes: u64,
 }
 
-/// A lead does not lead any more.
+/// The result of a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Drained {
     /// The current leader.
@@ -771,7 +771,7 @@ pub struct Mesh {
     pub prefix4: Option<String>,
     /// Raised by restore and recovery.
     pub incarnation: u64,
-    /// The silence after which a cluster is lost, milliseconds.
+    /// The time without contact after which a cluster counts as lost, milliseconds.
     pub lease_ms: u64,
 }
 

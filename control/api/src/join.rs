@@ -64,7 +64,7 @@ pub struct NodeStatus {
     pub runtime: String,
 }
 
-/// A cluster's agent, as a further host would reach it.
+/// The addresses at which a joining host reaches a cluster's agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentListener {
     /// False if the agent runs on Kubernetes, or is of a release that admits no further hosts.
@@ -134,13 +134,11 @@ impl fmt::Debug for JoinString {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoJoinString {
-    #[error(
-        "this is no join string ({0}): copy the whole line that weft cluster join-string prints"
-    )]
+    #[error("invalid join string ({0}): copy the whole line that weft cluster join-string prints")]
     Cluster(&'static str),
-    #[error("this is no join string ({0}): copy the whole line that weft node join-string prints")]
+    #[error("invalid join string ({0}): copy the whole line that weft node join-string prints")]
     Node(&'static str),
-    #[error("this string is for a further host of a cluster: use weft node join")]
+    #[error("this join string adds a host to an existing cluster: use weft node join")]
     ForNode,
     #[error("this string is for the first host of a new cluster: use weft join")]
     ForCluster,
@@ -199,17 +197,19 @@ impl JoinString {
             let digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
             text.len() == DIGITS && text.bytes().all(digit)
         };
-        let (token, leads) = token_and_leads.split_once('@').ok_or("no @")?;
-        let (cluster, secret) = token.split_once(':').ok_or("no token")?;
+        let (token, leads) = token_and_leads.split_once('@').ok_or("the @ is missing")?;
+        let (cluster, secret) = token.split_once(':').ok_or("the token is missing")?;
         let authorities: BTreeSet<_> = pins.split('+').map(str::to_owned).collect();
         if !is_hash(secret) {
-            return Err("its secret is not whole");
+            return Err("the secret is incomplete");
         }
         if !authorities.iter().all(|it| is_hash(it)) {
-            return Err("its authority is not whole");
+            return Err("the CA fingerprint is incomplete");
         }
         Ok(Self {
-            cluster: cluster.parse().map_err(|_| "no cluster's name")?,
+            cluster: cluster
+                .parse()
+                .map_err(|_| "the cluster name is missing or invalid")?,
             secret: secret.to_owned(),
             leads: parse_addresses(leads)?,
             authorities,
@@ -234,7 +234,9 @@ impl FromStr for JoinString {
         let parse = || {
             let rest = text.strip_prefix(SCHEME);
             let rest = rest.ok_or("it does not begin with weft-join://")?;
-            let (first, pins) = rest.split_once('/').ok_or("no authority")?;
+            let (first, pins) = rest
+                .split_once('/')
+                .ok_or("the CA fingerprint is missing")?;
             Self::from_parts(first, pins)
         };
         parse().map_err(NoJoinString::Cluster)
@@ -259,8 +261,12 @@ impl FromStr for NodeJoinString {
         let parse = || {
             let rest = text.strip_prefix(NODE_SCHEME);
             let rest = rest.ok_or("it does not begin with weft-node-join://")?;
-            let (first, rest) = rest.split_once('/').ok_or("no agent")?;
-            let (agents, pins) = rest.split_once('/').ok_or("no authority")?;
+            let (first, rest) = rest
+                .split_once('/')
+                .ok_or("the agent's address is missing")?;
+            let (agents, pins) = rest
+                .split_once('/')
+                .ok_or("the CA fingerprint is missing")?;
             Ok(Self {
                 join: JoinString::from_parts(first, pins)?,
                 agents: parse_addresses(agents)?,

@@ -46,7 +46,7 @@ pub struct BlockedLink {
     /// The services at its ends, as `namespace/application/service`. A path that is not measured yet names the caller
     /// and all its callees.
     pub services: Vec<String>,
-    /// The reason and the way out.
+    /// The reason and a suggested fix.
     pub reason: String,
 }
 
@@ -55,7 +55,7 @@ pub struct BlockedLink {
 pub struct CompletedSlot {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// Its exit code, or 128 plus the signal that ended it; null if it was given up with its cluster.
+    /// Its exit code, or 128 plus the signal that ended it; null if it was abandoned with its cluster.
     pub exit_code: Option<i32>,
 }
 
@@ -72,7 +72,7 @@ pub struct WaitingSlot {
     /// The reason for the wait, if known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// Whether it stays as it is unless somebody changes something.
+    /// True if it cannot progress without an operator's intervention.
     pub is_stuck: bool,
 }
 

@@ -19,7 +19,7 @@ pub struct Volume {
     pub bytes: Option<u64>,
     /// `in_use`, `unused`, `abandoned` or `deleting`.
     pub state: String,
-    /// Whether its slot starts nowhere else.
+    /// True if the volume pins its slot to this location.
     pub keeps_slot: bool,
     /// The host's directory, for a volume with `shared: false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

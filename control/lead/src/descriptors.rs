@@ -34,7 +34,7 @@ pub(crate) fn raise(relay: usize) -> Result<ConnectionLimits, LeadError> {
         };
         match setrlimit(Resource::Nofile, raised) {
             Ok(()) => limit = reachable,
-            Err(error) => tracing::warn!(%error, limit, "failed to raise the limit of descriptors"),
+            Err(error) => tracing::warn!(%error, limit, "failed to raise the open file limit"),
         }
     }
     let room = room(limit, relay).ok_or(LeadError::Descriptors {
@@ -48,7 +48,7 @@ pub(crate) fn raise(relay: usize) -> Result<ConnectionLimits, LeadError> {
             wanted,
             connections = room.main,
             relay_connections = room.relay,
-            "few descriptors: raise the hard limit (LimitNOFILE= of systemd)"
+            "the open file limit is low: raise the hard limit (LimitNOFILE= of systemd)"
         );
     }
     Ok(room)

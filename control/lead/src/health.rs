@@ -27,7 +27,7 @@ pub(crate) async fn serve(listener: TcpListener, lead: Arc<Lead>) {
     let routes = Router::new().route("/readyz", get(answer));
     tokio::join!(accept(listener, routes.with_state(is_ready)), async {
         contact::rejoined(&lead).await;
-        tracing::info!("caught up with the group");
+        tracing::info!("caught up with the Raft leader");
         readiness.send_replace(true);
     });
 }

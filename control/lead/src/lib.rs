@@ -102,7 +102,7 @@ pub struct Options {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LeadError {
-    #[error("the credentials in {} do not serve", dir.display())]
+    #[error("failed to load the credentials in {}", dir.display())]
     Credentials {
         dir: PathBuf,
         #[source]
@@ -125,10 +125,10 @@ pub enum LeadError {
         files: CertificateFiles,
         reason: String,
     },
-    #[error("the mesh file is of mesh {file:?}, the certificate of {certificate:?}")]
+    #[error("the mesh file is for mesh {file:?}, but the certificate is for {certificate:?}")]
     OtherMesh { file: String, certificate: String },
     #[error(
-        "--peer {name}={listed} is not --advertise {advertised}: the others would not find this lead"
+        "--peer {name}={listed} differs from --advertise {advertised}: the other leads would not find this lead"
     )]
     OtherAddress {
         name: String,
@@ -164,7 +164,7 @@ pub enum LeadError {
         replacement: Box<Replacement>,
     },
     #[error(
-        "lead {name} (member {id}) was removed from the group: its data may be deleted; to bring it back, delete them and run weft lead add"
+        "lead {name} (member {id}) was removed from the group: its data may be deleted; to bring it back, delete its data and run weft lead add"
     )]
     Removed { name: String, id: u64 },
 }

@@ -138,7 +138,7 @@ async fn admit(mut request: Request, next: Next) -> Response {
         return refusal.answer();
     }
     if let Err(expected) = roles::admit(&identity.role, request.uri().path()) {
-        tracing::warn!(%identity, path = request.uri().path(), takes = expected, "refused");
+        tracing::warn!(%identity, path = request.uri().path(), required = expected, "request refused: the certificate has the wrong role");
         return Refusal::role(identity, expected).answer();
     }
     if let Some(caller) = Caller::of(identity) {
@@ -177,7 +177,7 @@ impl Listener {
             // Checked before the spawn, so that the newest connections are the ones refused.
             let Some(stranger) = state.strangers.take(host(peer.ip())) else {
                 // At this level, so that a flood does not fill the log.
-                tracing::debug!(%peer, "refused: its address has too many connections that showed no certificate");
+                tracing::debug!(%peer, "connection refused: too many unauthenticated connections from this address");
                 continue;
             };
             let (state, shutdown) = (state.clone(), shutdown.clone());
@@ -200,7 +200,7 @@ async fn accept(
     room: &Arc<Semaphore>,
 ) -> io::Result<(OwnedSemaphorePermit, TcpStream, SocketAddr)> {
     if room.available_permits() == 0 {
-        tracing::warn!("the door is full: the next connection waits until one ends");
+        tracing::warn!("connection limit reached: new connections wait until one closes");
     }
     let place = room.clone().acquire_owned().await;
     let place = place.expect("nobody closes the semaphore");
@@ -229,7 +229,7 @@ impl ListenerState {
             Ok(Ok(None)) => return,
             // A port probe.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return tracing::debug!(%peer, "gone before the TLS handshake");
+                return tracing::debug!(%peer, "the client disconnected before the TLS handshake");
             }
             Ok(Err(error)) => return tracing::warn!(%peer, %error, "refused at the TLS handshake"),
             Err(_) => return tracing::warn!(%peer, "refused: the TLS handshake took too long"),
@@ -245,18 +245,20 @@ impl ListenerState {
             return tokio::select! {
                 () = speak_until(stream, peer, routes, welcome.drain()) => {}
                 () = welcome.fails_to_come() => {
-                    tracing::warn!(%peer, "refused: it showed no token that counts for too long");
+                    tracing::warn!(%peer, "closing a connection: no valid token was presented in time");
                 }
             };
         };
         let shown = match CertificateInfo::of_peer(stream.get_ref().1) {
             Ok(shown) => Arc::new(shown),
-            Err(error) => return tracing::warn!(%peer, %error, "refused"),
+            Err(error) => {
+                return tracing::warn!(%peer, %error, "connection refused: invalid client certificate");
+            }
         };
         drop(stranger);
         let identity = &shown.identity;
         let Some(_place) = self.limits.connect(identity) else {
-            return tracing::warn!(%peer, %identity, "refused: it has too many connections");
+            return tracing::warn!(%peer, %identity, "connection refused: this identity has too many connections");
         };
         let routes = Extension(self.limits.clone()).layer(self.routes.clone());
         let routes = Extension(shown.identity.clone()).layer(routes);
@@ -327,7 +329,7 @@ where
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%peer, error, "a connection broke");
+        tracing::debug!(%peer, error, "a client connection failed");
     }
 }
 

@@ -64,7 +64,7 @@ impl fmt::Display for Replacement {
         }
         writeln!(
             f,
-            "what the group acknowledged is with the other leads; put another member in this one's place (with one lead only: weft restore):"
+            "the other leads have all committed data; replace this lead with a new member (if it is the only lead, use weft restore):"
         )?;
         writeln!(f, "mv {data} {data}.damaged")?;
         write!(

@@ -230,10 +230,10 @@ impl From<Cause> for LeadError {
 async fn end(lead: &Lead, tasks: &TaskTracker) {
     tasks.close();
     if tokio::time::timeout(END, tasks.wait()).await.is_err() {
-        tracing::warn!("some tasks did not end in time");
+        tracing::warn!("some tasks did not stop in time during shutdown");
     }
     if let Err(error) = lead.group.end().await {
-        tracing::warn!(%error, "raft did not end well");
+        tracing::warn!(%error, "failed to shut down raft cleanly");
     }
     tracing::info!(name = lead.name, "lead stopped");
 }

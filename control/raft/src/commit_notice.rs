@@ -39,7 +39,7 @@ impl CommitNotice {
             leader_commit: Some(self.applied),
         };
         if let Err(error) = group.raft.append_entries(message).await {
-            tracing::debug!(%error, "the leader's word was not taken");
+            tracing::debug!(%error, "failed to apply the leader's commit index");
         }
     }
 }

@@ -52,26 +52,26 @@ const CACHE: usize = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    #[error("failed to make the folder")]
+    #[error("failed to create the data directory")]
     Folder(#[source] io::Error),
-    #[error("the database failed")]
+    #[error("a Raft database operation failed")]
     Database(#[source] Box<redb::Error>),
-    #[error("a value cannot be encoded")]
+    #[error("failed to encode a record for the Raft database")]
     Encode(#[from] rmp_serde::encode::Error),
-    #[error("a value cannot be decoded")]
+    #[error("failed to decode a record of the Raft database")]
     Decode(#[from] rmp_serde::decode::Error),
-    #[error("a snapshot cannot be packed")]
+    #[error("failed to compress a snapshot")]
     Pack(#[source] io::Error),
     /// The data read differ from the data written.
     #[error(transparent)]
     Damaged(#[from] Flaw),
     /// A newer program wrote it.
-    #[error("its layout is {found}, which a newer weft wrote: start that one")]
+    #[error("the data has storage format {found}, which a newer weft wrote: run that version")]
     Newer { found: u32 },
     #[error("an earlier write failed")]
     Earlier,
     /// The writing task died.
-    #[error("the writing task ended")]
+    #[error("the disk writer task exited")]
     Task,
 }
 

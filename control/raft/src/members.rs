@@ -302,17 +302,17 @@ pub enum MemberError {
     #[error("{address} is lead {name}'s address")]
     AddressTaken { name: String, address: String },
     /// Another change is in progress.
-    #[error("the leads are being changed: {0}")]
+    #[error("the leads' membership is being changed: {0}")]
     Busy(String),
     #[error("lead {0} is the only voter")]
     Last(String),
-    #[error("without lead {name} there are {left} voters, and no majority of them answers (silent: {})", silent.join(", "))]
+    #[error("without lead {name} there are {left} voters, and no majority of them is reachable (unreachable: {})", silent.join(", "))]
     NoMajorityLeft {
         name: String,
         left: usize,
         silent: Vec<String>,
     },
-    #[error("no other lead is caught up and answers: lead {0} goes on leading")]
+    #[error("no other lead is reachable and caught up: lead {0} remains the leader")]
     NoHeir(String),
     #[error("the membership was not changed: {0}")]
     Raft(String),

@@ -63,9 +63,9 @@ pub enum PostError {
     /// The peer's server returned a status other than 200.
     #[error("lead {name} answered {status}")]
     Refused { name: String, status: StatusCode },
-    #[error("a message cannot be encoded")]
+    #[error("failed to encode a message to another lead")]
     Encode(#[from] rmp_serde::encode::Error),
-    #[error("an answer cannot be decoded")]
+    #[error("failed to decode another lead's response")]
     Decode(#[from] rmp_serde::decode::Error),
 }
 
@@ -131,13 +131,13 @@ impl Network {
         match failure {
             Some(error @ PostError::Unreachable { .. }) => {
                 if away.insert(member.name.clone()) {
-                    tracing::warn!(lead = member.name, %error, "a lead is out of reach");
+                    tracing::warn!(lead = member.name, %error, "a lead is unreachable");
                 }
             }
             Some(_) => {}
             None => {
                 if away.remove(&member.name) {
-                    tracing::info!(lead = member.name, "a lead is back");
+                    tracing::info!(lead = member.name, "a lead is reachable again");
                 }
             }
         }

@@ -39,13 +39,13 @@ pub enum ProposeError {
     #[error("this lead is not the leader")]
     NotLeader,
     /// The leader does not hear from a majority; nothing was proposed.
-    #[error("the leader hears from no majority of the leads")]
+    #[error("the leader cannot reach a majority of the leads")]
     NoMajority,
     /// Too few leads have room on their disks; nothing was proposed.
-    #[error("changes are refused while too few leads have room on their disks: {0}")]
+    #[error("changes are refused while too few leads have enough disk space: {0}")]
     NoRoom(String),
     /// The entry may or may not be committed later.
-    #[error("no majority of the leads confirmed the change in time: it may still happen")]
+    #[error("no majority of the leads confirmed the change in time: it may still be applied")]
     Unknown,
     #[error("the lead is stopping")]
     Stopped,

@@ -49,7 +49,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Damaged(Damaged),
     /// There is nothing to recover.
-    #[error("{} holds no data of a lead that was in a group", dir.display())]
+    #[error("{} holds no data of a Raft group member", dir.display())]
     Nothing { dir: PathBuf },
 }
 

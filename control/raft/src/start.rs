@@ -79,7 +79,7 @@ pub enum StartError {
     },
     /// A first start, with no group to form or join.
     #[error(
-        "{dir} holds no data: a lead that joins needs --join NAME=HOST:PORT of a lead of the group, the first leads --mesh FILE and one --peer NAME=HOST:PORT per lead, this one ({name}) among them"
+        "{dir} holds no data: to join a group, pass --join NAME=HOST:PORT of one of its leads; to form a new one, pass --mesh FILE and one --peer NAME=HOST:PORT per lead, including this one ({name})"
     )]
     NoGroup {
         dir: String,
@@ -208,7 +208,7 @@ pub async fn start(
         .await
         .map_err(|error| failed(&error))?;
     if fresh && members.keys().next() == Some(&id) {
-        tracing::info!(members = members.len(), "forming the group");
+        tracing::info!(members = members.len(), "forming a new Raft group");
         raft.initialize(members)
             .await
             .map_err(|error| failed(&error))?;

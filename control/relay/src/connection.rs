@@ -83,7 +83,9 @@ impl Connection<'_> {
                     }
                     Frame::Peers(peers) if peers.names.len() > MAX_PEERS => {
                         let count = peers.names.len();
-                        let error = format!("a list has {count} peers, the limit is {MAX_PEERS}");
+                        let error = format!(
+                            "the node's peer list has {count} peers, the limit is {MAX_PEERS}"
+                        );
                         return Err(io::Error::new(io::ErrorKind::InvalidData, error));
                     }
                     Frame::Peers(peers) => {
@@ -132,7 +134,11 @@ impl Connection<'_> {
         loop {
             let frames = self.relay.router().batch(self.id, Instant::now());
             match frames {
-                None => return Err(io::Error::other("a newer connection replaced it")),
+                None => {
+                    return Err(io::Error::other(
+                        "replaced by a newer connection from the same node",
+                    ));
+                }
                 Some(frames) if frames.is_empty() => self.wake.notified().await,
                 Some(frames) => return Ok(frames),
             }
@@ -188,7 +194,10 @@ mod tests {
         };
         node.send(Frame::Peers(peers)).await.unwrap();
         let error = ended.await.unwrap().unwrap_err().to_string();
-        assert_eq!(error, "a list has 16385 peers, the limit is 16384");
+        assert_eq!(
+            error,
+            "the node's peer list has 16385 peers, the limit is 16384"
+        );
         assert_eq!(start.elapsed(), 50 * LIST_INTERVAL);
     }
 }

@@ -163,7 +163,7 @@ impl Relay {
         let (peer, _connection) = (admission.peer, admission.connection);
         let refuse = |reason: &dyn std::fmt::Display| {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(%peer, %reason, "refused at the relay");
+            tracing::warn!(%peer, %reason, "the relay refused a connection");
         };
         let stream = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => stream,

@@ -136,7 +136,7 @@ fn raise_descriptors(wanted: usize) -> usize {
     tracing::warn!(
         limit,
         connections,
-        "few descriptors: raise the hard limit (LimitNOFILE= of systemd)"
+        "the open file limit is low: raise the hard limit (LimitNOFILE= of systemd)"
     );
     connections
 }

@@ -79,7 +79,7 @@ impl RelayThread {
                     let handshake = start.into_stream(relay.0.tls.clone());
                     relay.attend(handshake, admission, group_size).await;
                 }
-                Err(error) => tracing::warn!(%peer, %error, "failed to take over a connection"),
+                Err(error) => tracing::warn!(%peer, %error, "failed to move a connection to the relay's thread"),
             }
         });
         Ok(())

@@ -12,7 +12,7 @@ pub struct Link {
     pub to: String,
     /// The figures of the goal file; null without a link there.
     pub declared: Option<DeclaredLink>,
-    /// The last 15 s or so; null if it is not known.
+    /// The traffic measured in about the last 15 s; null if unknown.
     pub measured: Option<Traffic>,
     /// The smoothed and quantised figures that placement uses; null while it uses the declared ones.
     pub planned: Option<Traffic>,
@@ -58,7 +58,7 @@ pub struct ServiceLoad {
     pub service: String,
     /// The mean use of one instance, thousandths of a vCPU.
     pub cpu_milli: Option<u64>,
-    /// The same in percent of its request.
+    /// The mean CPU use of one instance, percent of its request.
     pub cpu_percent: Option<u32>,
     /// Thousandths of a call per second, to all instances together.
     pub milli_calls_s: Option<u64>,
@@ -68,21 +68,21 @@ pub struct ServiceLoad {
     pub autoscaler: Option<Autoscaler>,
 }
 
-/// A cause for programs and for people. Later versions may add codes.
+/// A cause, as a machine-readable code and as text. Later versions may add codes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
     /// One word in snake case.
     pub code: String,
-    /// A phrase.
+    /// A human-readable description.
     pub text: String,
 }
 
 /// The settings and the last decision of a service's autoscaler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Autoscaler {
-    /// The least number of replicas.
+    /// The minimum number of replicas.
     pub min: u32,
-    /// The greatest.
+    /// The maximum number of replicas.
     pub max: u32,
     /// The target for CPU use, percent of the request.
     pub target_cpu_percent: Option<u32>,
@@ -90,7 +90,7 @@ pub struct Autoscaler {
     pub target_calls_per_instance: Option<u32>,
     /// The number of replicas now.
     pub current: u32,
-    /// The number that it asks for; null before its first decision.
+    /// The desired number of replicas; null before the first decision.
     pub desired: Option<u32>,
     /// The load in percent of the target: 100 is on target.
     pub load_percent: Option<u32>,
@@ -101,18 +101,18 @@ pub struct Autoscaler {
     pub forecast: Option<Forecast>,
 }
 
-/// The forecast of a service's load, and its score against plain reaction.
+/// The forecast of a service's load, and its accuracy compared with reactive scaling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Forecast {
-    /// The number of replicas that it asks for, in use or not.
+    /// The number of replicas that the forecast recommends, even if it is not used.
     pub replicas: Option<u32>,
     /// The number of forecasts scored so far; 0 on the first day.
     pub scored: u32,
-    /// Their mean absolute error, thousandths of the mean load.
+    /// The forecasts' mean absolute error, thousandths of the mean load.
     pub error_permille: u32,
-    /// The same for plain reaction.
+    /// The mean absolute error of reactive scaling, thousandths of the mean load.
     pub reaction_error_permille: u32,
-    /// True while it beats plain reaction.
+    /// True while the forecast is more accurate than reactive scaling.
     pub is_used: bool,
 }
 
@@ -131,7 +131,7 @@ pub struct ClusterFigure {
     /// The age of that reading, milliseconds; left out in watches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
-    /// The reason why the source is not followed.
+    /// The reason why the source's readings are not used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }

@@ -22,7 +22,7 @@ pub struct Node {
     pub number: u32,
     /// Whether its NetManager is connected and its tunnel is up.
     pub ready: bool,
-    /// Allocatable processing power, thousandths of a vCPU.
+    /// Allocatable CPU, thousandths of a vCPU.
     pub cpu_milli: u64,
     /// Allocatable memory, bytes.
     pub memory_bytes: u64,
@@ -51,7 +51,7 @@ pub struct Node {
     /// Its architecture, such as `amd64` or `arm64`. Left out if its agent is older than 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<String>,
-    /// Its container runtime and that one's version, if it has one.
+    /// Its container runtime and version, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
     /// Its labels, for `nodeSelector`.
@@ -78,7 +78,7 @@ pub struct NodeDrain {
     pub is_drained: bool,
     /// The number of instances that have not ended there, and of other slots that their volumes keep there.
     pub remaining: u32,
-    /// The first 16 of them, those that will leave before those that are stuck.
+    /// The first 16 remaining instances, with stuck ones last.
     pub instances: Vec<RemainingInstance>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
@@ -91,7 +91,7 @@ pub struct RemainingInstance {
     pub slot: String,
     /// The reason why it is still there.
     pub reason: String,
-    /// True if it stays unless somebody changes something.
+    /// True if it cannot leave without an operator's intervention.
     pub is_stuck: bool,
     /// True if its volumes keep it there.
     pub has_data: bool,

@@ -20,7 +20,7 @@ pub struct NodePath {
     /// The cause in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The way out.
+    /// A suggested fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     /// The relay in use: `lead/NAME` or `relay/NAME`.
@@ -61,7 +61,7 @@ pub struct RelayedPair {
     pub nodes: [String; 2],
     /// The cause in words.
     pub reason: String,
-    /// The way to a direct path.
+    /// A suggested fix that would allow a direct path.
     pub remedy: String,
 }
 
@@ -78,6 +78,6 @@ pub struct PathBreak {
     pub nodes: [String; 2],
     /// The cause in words.
     pub reason: String,
-    /// The way out.
+    /// A suggested fix.
     pub remedy: String,
 }

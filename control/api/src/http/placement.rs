@@ -27,7 +27,7 @@ pub struct Move {
     /// The gain that its decision expected; null unless it moved a running instance.
     #[schema(value_type = Option<schema::Gain>)]
     pub gain: Option<Gain>,
-    /// The reason why it did not arrive; null if it did.
+    /// The reason why the move failed; null if it succeeded.
     pub failure: Option<String>,
 }
 

@@ -30,7 +30,7 @@ impl Default for PlanQuery {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PlanRequest {
-    /// A goal file (YAML); several files as its documents. It takes a deployer of each of their namespaces.
+    /// A goal file (YAML), which may have several documents. Requires deployer access to each of their namespaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub goals: Option<String>,
     /// Clusters that are lost, all at once.
@@ -49,7 +49,7 @@ pub struct PlanRequest {
     pub applications: Vec<String>,
 }
 
-/// The state in which the mesh would come to rest, if every instance starts and becomes ready.
+/// The state to which the mesh would converge, if every instance starts and becomes ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Plan {
     /// The applications that the request names or whose clusters it names, and all others with a change. A deployer sees its
@@ -57,7 +57,7 @@ pub struct Plan {
     pub applications: Vec<PlannedApplication>,
     /// The sum over `applications` now.
     pub before: Totals,
-    /// The same afterwards.
+    /// The sum over `applications` after the changes.
     pub after: Totals,
     /// The number of instances in `applications` that would stay pending, listed or not.
     pub pending: u32,
@@ -143,12 +143,12 @@ pub enum InstanceAction {
     Pending,
 }
 
-/// Placed instances in money, carbon, power and time, without weights.
+/// The unweighted cost, carbon, power and latency of placed instances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Totals {
     /// The number of instances.
     pub instances: u32,
-    /// Rent and egress, micro-EUR per hour.
+    /// Resource and egress cost, micro-EUR per hour.
     pub cost_ueur_h: u64,
     /// Milligrams of CO2e per hour.
     pub carbon_mg_h: u64,

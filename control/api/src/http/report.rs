@@ -16,12 +16,12 @@ pub struct ReportQuery {
     pub last_ms: Option<u64>,
 }
 
-/// The accounts of a period.
+/// The cost, energy and carbon of a period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Report {
     /// The period, widened to whole hours and cut at the ledger's last entry.
     pub period: Period,
-    /// The parts of it without data, which the sums lack.
+    /// The intervals without data, which the sums exclude.
     pub gaps: Vec<Period>,
     /// By name, deleted applications too. A deployer sees its namespaces only.
     pub applications: Vec<Account>,
@@ -45,9 +45,9 @@ pub struct Period {
 pub struct Account {
     /// `namespace/application`.
     pub name: String,
-    /// Its instances where they ran.
+    /// Its consumption in the clusters where its instances ran.
     pub actual: Consumption,
-    /// The same instances, use and prices, had none been moved to improve its placement.
+    /// Its consumption if no instance had been moved to improve placement, at the same usage and prices.
     pub staying_put: Consumption,
 }
 

@@ -25,7 +25,7 @@ pub struct Explanation {
     now: (),
     /// True if the clusters were not evaluated, to keep the response small and quick.
     is_skipped: Option<bool>,
-    /// The instance in its own cluster and in each eligible one.
+    /// The instance's cost, carbon, power and latency in its own cluster and in each eligible one.
     footprints: Option<BTreeMap<String, Footprint>>,
     /// Left out for a pending, completed or skipped slot.
     rationale: Option<Rationale>,
@@ -44,7 +44,7 @@ pub struct Decision {
     others: (),
     /// The score of the whole application.
     objective: u64,
-    /// No placement of the application scores less.
+    /// A lower bound on the score of any placement of the application.
     lower_bound: u64,
     /// The hash of its inputs.
     grounds: Option<String>,
@@ -52,10 +52,10 @@ pub struct Decision {
     gain: Option<Gain>,
 }
 
-/// One instance in one cluster, by measured figures where there are any, and without weights.
+/// The unweighted cost, carbon, power and latency of one instance in one cluster, from measurements where available.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Footprint {
-    /// Rent, and egress of the calls that it makes, micro-EUR per hour.
+    /// Resource cost plus the egress cost of its calls, micro-EUR per hour.
     cost_ueur_h: u64,
     /// Milligrams of CO2e per hour.
     carbon_mg_h: u64,
@@ -66,7 +66,7 @@ pub struct Footprint {
     rtt_us: Option<u64>,
 }
 
-/// A moved instance in its old and its new cluster.
+/// The footprint of a moved instance in its old and its new cluster.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Gain {
     before: Footprint,
@@ -80,7 +80,7 @@ pub struct Rationale {
     runner_up: Option<String>,
     /// Present exactly if the runner-up scores better, or the slot's own cluster is refused.
     wait: Option<Wait>,
-    /// Each of these changes alone would make the move to the runner-up pay.
+    /// Changes that would each make a move to the runner-up worthwhile.
     tipping_points: Option<Vec<TippingPoint>>,
 }
 
@@ -94,7 +94,7 @@ pub struct Wait {
     until_ms: Option<u64>,
     /// The fall of the application's score if the slot moved to the runner-up.
     gain: u64,
-    /// The gain from which that move pays.
+    /// The minimum gain that justifies the move.
     needed: u64,
 }
 

@@ -195,13 +195,13 @@ impl Lines {
     /// When the connection breaks or falls silent, or the answer is larger than 64 MiB.
     pub async fn rest(mut self, silence: Duration) -> Result<Bytes, DialError> {
         let mut all = BytesMut::new();
-        let silent = |_| format!("the answer stopped for {silence:?}");
+        let silent = |_| format!("the response stalled for {silence:?}");
         while let Some(part) = tokio::time::timeout(silence, self.part())
             .await
             .map_err(silent)??
         {
             if all.len() + part.len() > ANSWER_LIMIT {
-                return Err("the answer is larger than 64 MiB".into());
+                return Err("the response is larger than 64 MiB".into());
             }
             all.extend_from_slice(&part);
         }
@@ -223,7 +223,7 @@ impl Lines {
             }
             looked_at = self.read.len();
             if looked_at > ANSWER_LIMIT {
-                return Err("a line of the answer is too long".into());
+                return Err("a line of the response is too long".into());
             }
             match self.body.next().await.transpose()? {
                 Some(more) => self.read.extend_from_slice(&more),

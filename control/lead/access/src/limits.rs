@@ -9,7 +9,7 @@
 //! | watches at once ([`WATCHES`]) | a user, a token | 429 |
 //! | calls to instances at once ([`CALLS`]) | a user, a token | 429 |
 //! | messages in a second ([`MESSAGES`]), and reports for the log ([`REPORTS`]), four times as many at once | an agent | the next one waits |
-//! | time of one request ([`LASTS`], and what its body takes on a slow line) | everybody, at the control API; a watch, once it is answered, goes on | 408 |
+//! | time of one request ([`REQUEST_TIMEOUT`], and what its body takes on a slow line) | everybody, at the control API; a watch, once it is answered, goes on | 408 |
 //!
 //! Each lead counts separately. Requests between leads are not limited, since the group depends on them.
 
@@ -49,7 +49,7 @@ const WATCHES: u32 = 64;
 /// Calls to instances per caller: enough for the logs of a large service.
 const CALLS: u32 = 64;
 /// Request timeout of the control API, excluding the body's transfer time.
-const LASTS: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The largest backup that is restored, bytes: as large as a message between leads.
 pub const BACKUP: usize = 48 << 20;
 const TWICE: NonZeroU32 = NonZeroU32::new(2).unwrap();
@@ -141,7 +141,7 @@ impl Limits {
 /// Applies the timeout for a request body of `size` bytes.
 pub(super) async fn in_time(size: u64, answer: impl Future<Output = Response>) -> Response {
     let size = usize::try_from(size).unwrap_or(usize::MAX).min(BACKUP);
-    let limit = LASTS + change_time(size);
+    let limit = REQUEST_TIMEOUT + change_time(size);
     let answer = tokio::time::timeout(limit, answer).await;
     answer.unwrap_or_else(|_| Refusal::late(limit).into_response())
 }

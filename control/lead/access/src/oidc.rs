@@ -53,23 +53,23 @@ const MAX_LOGINS: usize = 16;
 /// The reason that a token was rejected, for the lead's log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
-    #[error("it has {0} bytes, and {most} are read at most", most = keys::LONGEST)]
+    #[error("the identity token has {0} bytes, and the limit is {most}", most = keys::LONGEST)]
     Long(usize),
-    #[error("it cannot be read: {0}")]
+    #[error("the identity token is malformed: {0}")]
     Form(String),
-    #[error("{0:?} signs with a secret, and a lead shares none with an issuer")]
+    #[error("the symmetric signature algorithm {0:?} is not supported")]
     Secret(Algorithm),
-    #[error("no key of the issuer's is known")]
+    #[error("no signing keys of the OIDC issuer are known")]
     NoKeys,
-    #[error("the issuer has no key {0:?}")]
+    #[error("the OIDC issuer has no key {0:?}")]
     UnknownKey(String),
-    #[error("no key of the issuer's signed it")]
+    #[error("the token's signature matches no key of the OIDC issuer")]
     Signature,
-    #[error("its {0}")]
+    #[error("token claim {0}")]
     Claim(String),
-    #[error("it has expired")]
+    #[error("the identity token has expired")]
     Expired,
-    #[error("no rule gives {0} any access")]
+    #[error("no OIDC rule gives {0} any access")]
     NoAccess(String),
 }
 
@@ -135,7 +135,7 @@ impl Provider {
                     if keys.is_empty() {
                         // It may have withdrawn them all: none of before counts either.
                         let issuer = &*self.config.issuer;
-                        tracing::warn!(issuer, "the issuer has no key that this lead can use");
+                        tracing::warn!(issuer, "the OIDC issuer has no supported signing key");
                     }
                     self.keys.send_replace(keys);
                     LIFETIME
@@ -143,7 +143,11 @@ impl Provider {
                 Err(error) => {
                     let error: &(dyn Error + 'static) = &error;
                     let issuer = &*self.config.issuer;
-                    tracing::warn!(issuer, error, "failed to get the keys of identity tokens");
+                    tracing::warn!(
+                        issuer,
+                        error,
+                        "failed to fetch the OIDC issuer's signing keys"
+                    );
                     let are_old = heard.elapsed() >= KEEP;
                     // Wake the waiters in any case.
                     self.keys.send_modify(|keys| {
@@ -196,7 +200,7 @@ fn tls(ca: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
     if known == 0 {
         return Err(match ca {
             Some(file) => format!("{} holds no certificate (PEM)", file.display()),
-            None => "this machine knows no authority: name a file with the issuer's".to_owned(),
+            None => "this machine has no trusted CA certificates: name a file with the OIDC issuer's CA certificate".to_owned(),
         });
     }
     let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))

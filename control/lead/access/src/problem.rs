@@ -77,23 +77,23 @@ impl Refusal {
     }
 
     fn too_large(most: usize, hint: &str) -> Self {
-        let error = format!("this is larger than {} MiB", most >> 20);
+        let error = format!("the request body is larger than {} MiB", most >> 20);
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, error).hint(hint)
     }
 
     pub fn no_path(path: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("nothing is at {path}"))
-            .hint("GET /openapi.json lists what is")
+            .hint("GET /openapi.json lists all routes")
     }
 
     pub fn method(method: &str, path: &str) -> Self {
-        let error = format!("{path} does not take {method}");
+        let error = format!("{path} does not support the method {method}");
         Self::new(StatusCode::METHOD_NOT_ALLOWED, error)
-            .hint("GET /openapi.json lists what it does")
+            .hint("GET /openapi.json lists the methods of each route")
     }
 
     pub fn role(identity: &Identity, expected: &str) -> Self {
-        let error = format!("{identity} may not do this: it takes the role {expected}");
+        let error = format!("{identity} may not do this: it requires the role {expected}");
         Self::new(StatusCode::FORBIDDEN, error)
             .hint("weft cert issue --role ROLE issues a certificate for another role")
     }
@@ -101,34 +101,38 @@ impl Refusal {
     pub fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
         let place = namespace.map(|it| format!(" in namespace {it}"));
         let place = place.unwrap_or_default();
-        let error = format!("{caller} may not do this{place}: it takes access {takes}");
+        let error = format!("{caller} may not do this{place}: it requires access {takes}");
         Self::new(StatusCode::FORBIDDEN, error)
             .hint("ask an admin for a certificate (weft cert issue --role user --access ...) or a token (weft token create)")
     }
 
     pub fn nobody() -> Self {
-        Self::new(StatusCode::FORBIDDEN, "this opens for nobody")
+        Self::new(
+            StatusCode::FORBIDDEN,
+            "access denied: no caller is authorised for this request",
+        )
     }
 
     pub fn token(why: &str) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, why)
-            .hint("this door takes a header Authorization: Bearer with NAME.SECRET (weft token create), or with an identity token where leads know its issuer")
+            .hint("send the header Authorization: Bearer with NAME.SECRET (weft token create), or with an identity token if the leads have OIDC configured")
     }
 
     pub(crate) fn no_keys() -> Self {
-        let error = "this lead does not reach the issuer of identity tokens";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again, or ask another lead")
+        let error = "this lead cannot reach the OIDC issuer";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("retry, or use another lead")
     }
 
     pub(crate) fn no_access(name: &str) -> Self {
         Self::new(StatusCode::FORBIDDEN, format!("{name} has no access"))
-            .hint("ask an admin for a rule in the file of weft lead --oidc")
+            .hint("ask an admin to add a rule to the file given to weft lead --oidc")
     }
 
     pub fn level(what: &str, wanted: u32, level: u32) -> Self {
-        let error = format!("{what} wait for feature level {wanted}: the mesh is at {level}");
+        let error =
+            format!("feature level {wanted} is required for {what}: the mesh is at level {level}");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
-            .hint("every lead must answer and be upgraded: weft lead list")
+            .hint("every lead must be reachable and upgraded: see weft lead list")
     }
 
     /// Several refusals of one request, as the first with the others behind it.
@@ -141,8 +145,8 @@ impl Refusal {
     }
 
     pub(crate) fn too_many(caller: &str, wait: Duration) -> Self {
-        let error = format!("{caller} asks too often: not again before {wait:.1?} have passed");
-        let hint = "ask less often, or of several leads; the operator sets the rate with weft lead --requests-per-second";
+        let error = format!("{caller} exceeded the rate limit: retry in {wait:.1?}");
+        let hint = "send fewer requests, or spread them over several leads; the operator sets the rate with weft lead --requests-per-second";
         Self {
             wait: Some(wait),
             ..Self::new(StatusCode::TOO_MANY_REQUESTS, error).hint(hint)
@@ -152,39 +156,39 @@ impl Refusal {
     pub(crate) fn late(limit: Duration) -> Self {
         let error = format!("the request took longer than {limit:?}");
         Self::new(StatusCode::REQUEST_TIMEOUT, error)
-            .hint("send it at once; a change may have been made all the same: look before it is asked again")
+            .hint("send the request without pauses; the change may have been applied, so check before retrying")
     }
 
     pub fn old_agent(cluster: &str, version: &str) -> Self {
         let error = format!(
-            "the agent of cluster {cluster} has version {version}, which shows no output and runs no commands inside"
+            "the agent of cluster {cluster} has version {version}, which does not support weft logs and weft exec"
         );
-        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances go on meanwhile")
+        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances keep running meanwhile")
     }
 
     pub fn no_port_forwards(cluster: &str, version: &str) -> Self {
         let error = format!(
-            "the agent of cluster {cluster} has version {version}, which forwards no ports"
+            "the agent of cluster {cluster} has version {version}, which does not support port forwarding"
         );
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade that cluster's agent")
     }
 
     pub fn old_lead(lead: &str, cluster: &str) -> Self {
         let error = format!(
-            "the agent of cluster {cluster} is at another lead, and lead {lead} is of a version that passes no calls on"
+            "the agent of cluster {cluster} is connected to another lead, and lead {lead} is too old to forward this request"
         );
         Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade the leads: weft lead list")
     }
 
     pub fn no_agent(cluster: &str) -> Self {
-        let error = format!("the agent of cluster {cluster} is at no lead");
+        let error = format!("the agent of cluster {cluster} is not connected to any lead");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
-            .hint("ask again when it is back: weft get clusters")
+            .hint("retry when the agent has reconnected: see weft get clusters")
     }
 
     pub fn silent_agent(cluster: &str) -> Self {
         let error = format!("the agent of cluster {cluster} did not answer");
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again")
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("retry the request")
     }
 
     pub fn of_instance(problem: Problem) -> Self {
@@ -200,44 +204,47 @@ impl Refusal {
     }
 
     pub fn too_many_calls(who: &str, most: u32) -> Self {
-        let error = format!("{who} has {most} calls to instances at once, which is the most");
+        let error =
+            format!("{who} has reached the limit of {most} concurrent sessions with instances");
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
-            .hint("end one: each log that is followed, and each command that runs, is one")
+            .hint("close a session: each followed log and each running command counts as one")
     }
 
     pub(crate) fn too_many_watches(caller: &str, most: u32) -> Self {
-        let error = format!("{caller} has {most} watches here, which is the most");
+        let error = format!("{caller} has reached the limit of {most} watches on this lead");
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
-            .hint("end one, or watch at another lead; one watch can serve many readers")
+            .hint("close a watch, or use another lead; one watch can serve many readers")
     }
 
     pub fn compacted(from: Revision) -> Self {
-        let error = format!("what changed after revision {from} is not known here any more");
+        let error =
+            format!("revision {from} is too old: this lead no longer has the changes since then");
         Self::new(StatusCode::GONE, error).hint(ANEW)
     }
 
     pub fn other_incarnation(from: Revision, now: Revision) -> Self {
         let error = format!(
-            "revision {from} is of another incarnation: the mesh was restored or recovered, and is at {now}"
+            "revision {from} belongs to another incarnation: the mesh was restored or recovered, and is now at revision {now}"
         );
         Self::new(StatusCode::GONE, error).hint(ANEW)
     }
 
     pub fn behind(from: Revision, now: Revision) -> Self {
-        let error = format!("this lead is at revision {now}, before {from}");
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("ask again, or ask another lead")
+        let error = format!("this lead is at revision {now}, and has not reached {from} yet");
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("retry, or use another lead")
     }
 
     pub fn out_of_touch() -> Self {
-        let error = "this lead is out of touch with the others: what changes is not known here";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("go on at another lead")
+        let error = "this lead has lost contact with the other leads and cannot report changes";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error).hint("resume the watch on another lead")
     }
 
     pub fn too_slow(at: Revision, now: Revision) -> Self {
-        let error =
-            format!("read too slowly: at {now} what changed after {at} is not kept any more");
+        let error = format!(
+            "the watch was read too slowly: the lead is at revision {now} and no longer buffers the changes after {at}"
+        );
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
-            .hint("go on from there: each thing that changed is told once then, as it is")
+            .hint("resume the watch from its last revision: each changed object is then sent once, in its current state")
     }
 
     pub fn answer(self) -> Response {
@@ -268,7 +275,8 @@ pub async fn as_problem(response: Response) -> Response {
 const MAX_REJECTION_BYTES: usize = 1_024;
 
 /// The hint for a watch that cannot resume.
-const ANEW: &str = "begin anew, without from: the watch tells first what there is";
+const ANEW: &str =
+    "restart the watch without the from parameter: it first sends all current objects";
 
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
@@ -297,15 +305,15 @@ impl From<AskError> for Refusal {
         let refusal = Self::new(StatusCode::SERVICE_UNAVAILABLE, &error);
         match error {
             AskError::NoLeader(_) => refusal.hint(
-                "changes and consistent reads wait for a majority; ?consistent=false reads what this lead knows",
+                "writes and consistent reads need a majority of the leads; ?consistent=false reads this lead's local state",
             ),
             AskError::Propose(ProposeError::Unknown) => {
-                refusal.hint("ask again: a change that was made already changes nothing")
+                refusal.hint("retry the request: repeating a change that was already applied has no effect")
             }
             AskError::Propose(ProposeError::NoRoom(_)) => refusal.hint(
-                "make room on those file systems, or replace a lead by one that has it (weft lead list, weft lead replace); reads work, and what runs goes on",
+                "free disk space on those leads, or replace one (weft lead list, weft lead replace); reads still work, and instances keep running",
             ),
-            _ => refusal.hint("ask again, or ask another lead"),
+            _ => refusal.hint("retry, or use another lead"),
         }
     }
 }
@@ -319,18 +327,18 @@ impl From<MemberError> for Refusal {
         Self::new(status, &error).hint(match error {
             MemberError::Unknown(_) => "see weft lead list",
             MemberError::Taken { .. } => {
-                "a lead that lost its disk comes back as a new member: weft lead replace"
+                "a lead that lost its disk must rejoin as a new member: weft lead replace"
             }
             MemberError::AddressTaken { .. } => "give every lead its own address",
-            MemberError::Busy(_) => "wait until weft lead list shows voters only, and ask again",
-            MemberError::Last(_) => "add another lead before",
+            MemberError::Busy(_) => "wait until weft lead list shows voters only, then retry",
+            MemberError::Last(_) => "add another lead first",
             MemberError::NoMajorityLeft { .. } => {
-                "bring the silent leads back, or replace them before: weft lead replace"
+                "first restore the unreachable leads, or replace them: weft lead replace"
             }
             MemberError::NoHeir(_) => {
-                "see weft lead list: another voter must answer and be caught up"
+                "see weft lead list: another voter must be reachable and caught up"
             }
-            MemberError::Raft(_) => "ask again",
+            MemberError::Raft(_) => "retry the request",
         })
     }
 }
@@ -437,7 +445,7 @@ mod tests {
             Refusal::role(&identity, "user"),
             Refusal::access(&caller, Some("shop"), "deployer/shop or admin"),
             Refusal::nobody(),
-            Refusal::token("no token was shown"),
+            Refusal::token("the request has no bearer token"),
             Refusal::no_keys(),
             Refusal::no_access("oidc:ann"),
             Refusal::missing("service", "a/b/c", "see weft get services"),

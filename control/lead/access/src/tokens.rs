@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// Lifetime of a connection without a valid token. Pings alone would keep it open.
-const PATIENCE: Duration = Duration::from_secs(15);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Ends a connection that presents no valid token.
 #[derive(Clone, Default)]
@@ -58,17 +58,17 @@ impl AuthDeadline {
 
     /// Completes when a browser's connection should close gracefully: a login may be in flight at the deadline.
     pub async fn drain(&self) {
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(AUTH_TIMEOUT).await;
         if self.has_token.load(Ordering::Relaxed) || !self.is_browser.load(Ordering::Relaxed) {
             std::future::pending().await
         }
     }
 
-    /// Completes only if no valid token arrived within [`PATIENCE`]. A browser has as long again to drain.
+    /// Completes only if no valid token arrived within [`AUTH_TIMEOUT`]. A browser has as long again to drain.
     pub async fn fails_to_come(&self) {
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(AUTH_TIMEOUT).await;
         if self.is_browser.load(Ordering::Relaxed) {
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(AUTH_TIMEOUT).await;
         }
         if self.has_token.load(Ordering::Relaxed) {
             std::future::pending().await
@@ -180,7 +180,7 @@ impl Authenticator {
                 limits.map_or(Ok(()), |limits| limits.mistake(peer.ip()))?;
                 let path = request.uri.path();
                 let token = shown.map_or("", Token::name);
-                tracing::warn!(%peer, token, path, why, "refused");
+                tracing::warn!(%peer, token, path, why, "request refused: token authentication failed");
                 Err(answer)
             }
         }
@@ -207,9 +207,9 @@ impl Authenticator {
                 Ok((caller, standing))
             }
             (Some(Token::Identity(_)), None) => {
-                Err("no issuer's identity tokens count here".into())
+                Err("this lead accepts no identity tokens: OIDC is not configured".into())
             }
-            (None, _) => Err("no token was shown".into()),
+            (None, _) => Err("the request has no bearer token".into()),
         }
     }
 }
@@ -239,13 +239,15 @@ impl TokenError {
             Self::NoKeys => Refusal::no_keys(),
             Self::NoAccess(name) => Refusal::no_access(name),
             // Reveal nothing to a forger.
-            _ => Refusal::token("the identity token does not count: the lead's log says why"),
+            _ => {
+                Refusal::token("the identity token was rejected: see the lead's log for the reason")
+            }
         }
     }
 }
 
 /// One message for all invalid tokens, so that names cannot be probed.
-const UNKNOWN: &str = "the token does not count (any more)";
+const UNKNOWN: &str = "the token is unknown, expired or revoked";
 
 fn token(lead: &Lead, name: &Name) -> Option<security::Token> {
     let now = lead.clock.now_ms();
@@ -286,13 +288,13 @@ mod tests {
             let welcome = AuthDeadline::default();
             let ended = async {
                 tokio::join!(welcome.fails_to_come(), async {
-                    tokio::time::sleep(PATIENCE / 2).await;
+                    tokio::time::sleep(AUTH_TIMEOUT / 2).await;
                     if is_given {
                         welcome.clone().give();
                     }
                 })
             };
-            let has_ended = timeout(PATIENCE * 10, ended).await.is_ok();
+            let has_ended = timeout(AUTH_TIMEOUT * 10, ended).await.is_ok();
             assert_eq!(has_ended, !is_given);
         }
     }
@@ -301,7 +303,7 @@ mod tests {
     async fn a_browser_without_a_token_is_drained_before_it_is_cut_off() {
         let deadline = AuthDeadline::default();
         deadline.note_browser();
-        let between = PATIENCE * 3 / 2;
+        let between = AUTH_TIMEOUT * 3 / 2;
         assert!(timeout(between, deadline.drain()).await.is_ok());
         assert!(timeout(between, deadline.fails_to_come()).await.is_err());
         assert!(timeout(between * 2, deadline.fails_to_come()).await.is_ok());

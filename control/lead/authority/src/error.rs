@@ -32,14 +32,14 @@ pub enum AuthorityError {
         #[source]
         source: serde_json::Error,
     },
-    #[error("failed to make a certificate with the authority in {}", dir.display())]
+    #[error("failed to create a certificate with the CA in {}", dir.display())]
     Certificate {
         dir: PathBuf,
         #[source]
         source: rcgen::Error,
     },
     /// A rotation step was run out of order.
-    #[error("{} {problem}: first {first}", dir.display())]
+    #[error("{} {problem}: first run {first}", dir.display())]
     Order {
         dir: PathBuf,
         problem: &'static str,
@@ -47,24 +47,24 @@ pub enum AuthorityError {
     },
     #[error("{} holds no certificate", path.display())]
     Empty { path: PathBuf },
-    #[error("{} names no holder to renew it for", path.display())]
+    #[error("{} contains no Weft identity, so it cannot be renewed", path.display())]
     Holder {
         path: PathBuf,
         #[source]
         source: IdentityError,
     },
-    #[error("{} is of {found}, not of lead {name:?}: name that lead's folder, or an empty one", path.display())]
+    #[error("{} belongs to {found}, not to lead {name:?}: name that lead's folder, or an empty one", path.display())]
     OtherHolder {
         path: PathBuf,
         found: String,
         name: String,
     },
-    #[error("{} is of {identity}, and this authority's mesh is {mesh:?}", path.display())]
+    #[error("{} belongs to {identity}, but this CA is for mesh {mesh:?}", path.display())]
     OtherMesh {
         path: PathBuf,
         identity: String,
         mesh: String,
     },
-    #[error("the operating system gave no random numbers")]
+    #[error("failed to get random numbers from the operating system")]
     Random,
 }

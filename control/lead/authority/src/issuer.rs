@@ -35,7 +35,7 @@ const CERTIFICATE: &str = "issuer.crt";
 const KEY: &str = "issuer.key";
 
 /// Lifetime of the certificates that a lead signs. Their holders renew them automatically.
-const LASTS: Duration = Duration::from_secs(30 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 /// The longest request, bytes: one for an elliptic curve has less than one KiB.
 const LONGEST: usize = 4_096;
 
@@ -104,13 +104,14 @@ fn params(identity: &Identity) -> Result<CertificateParams, rcgen::Error> {
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     #[error(
-        "lead {0} signs no certificates: give it an issuer (weft cert issue --ca ca --role lead --name {0} --issuer --out \
-         its credentials folder)"
+        "lead {0} cannot sign certificates: give it an issuer (weft cert issue --ca ca --role lead --name {0} --issuer --out its credentials folder)"
     )]
     None(String),
-    #[error("the request for a certificate does not serve: {0}")]
+    #[error("invalid certificate signing request: {0}")]
     Request(String),
-    #[error("the issuer of lead {name} does not serve: {why}; weft cert renew makes another")]
+    #[error(
+        "the issuer certificate of lead {name} is unusable: {why}; weft cert renew creates a new one"
+    )]
     Issuer { name: String, why: String },
 }
 
@@ -185,7 +186,9 @@ impl Issuer {
         let wish = parse(request)?;
         let (own, signer) = self.signer()?;
         let bad = |why: &dyn std::fmt::Display| self.bad(why);
-        let ends = own.expires_ms.min(now_ms.saturating_add(millis(LASTS)));
+        let ends = own
+            .expires_ms
+            .min(now_ms.saturating_add(millis(CERTIFICATE_LIFETIME)));
         let moment = |seconds: u64| {
             let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
             OffsetDateTime::from_unix_timestamp(seconds).map_err(|error| bad(&error))
@@ -275,7 +278,7 @@ pub fn parse(request: &str) -> Result<CertificateSigningRequestParams, IssueErro
         Ok(wish)
     } else {
         Err(bad(
-            "its key is none of ECDSA P-256, P-384 and Ed25519".to_owned()
+            "its key type is not ECDSA P-256, P-384 or Ed25519".to_owned()
         ))
     }
 }
@@ -348,7 +351,10 @@ mod tests {
         let issued = issuer.sign(&edge, &request(&key), now_ms, now_ms).unwrap();
         assert_eq!(issued.shown.identity, edge);
         assert_eq!(issued.shown.issued_ms, now_ms);
-        assert_eq!(issued.shown.expires_ms, now_ms + millis(LASTS));
+        assert_eq!(
+            issued.shown.expires_ms,
+            now_ms + millis(CERTIFICATE_LIFETIME)
+        );
         let files = files::Files {
             chain: issued.chain.into(),
             key: key.serialize_pem().into(),

@@ -204,7 +204,7 @@ fn check_prefix6(prefix: Ipv6Net) -> Result<Ipv6Net, AuthorityError> {
     };
     if prefix.addr().octets()[0] != 0xfd {
         return Err(refuse(
-            "is not a ULA prefix: take one in fd00::/8 (RFC 4193)",
+            "is not a ULA prefix: use one in fd00::/8 (RFC 4193)",
         ));
     }
     if prefix.prefix_len() != 48 || prefix.trunc() != prefix {
@@ -220,10 +220,10 @@ fn check_prefix4(prefix: Ipv4Net) -> Result<(), AuthorityError> {
         problem,
     };
     if !(12..=16).contains(&prefix.prefix_len()) {
-        return Err(refuse("is not a /12 to /16: take one like 10.16.0.0/12"));
+        return Err(refuse("is not a /12 to /16: use one like 10.16.0.0/12"));
     }
     if prefix.trunc() != prefix {
-        return Err(refuse("has bits set behind its length"));
+        return Err(refuse("has host bits set beyond the prefix length"));
     }
     Ok(())
 }

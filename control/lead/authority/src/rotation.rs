@@ -36,7 +36,7 @@ pub fn prepare(ca: &Path) -> Result<(), AuthorityError> {
     if known.len() > 1 && !path.exists() {
         return Err(order(
             ca,
-            "has two authorities already",
+            "already has two CAs",
             "weft cert rotate-ca retire",
         ));
     }
@@ -69,7 +69,7 @@ pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
     if !path.exists() {
         return Err(order(
             ca,
-            "has no next authority",
+            "has no new CA to switch to",
             "weft cert rotate-ca prepare",
         ));
     }
@@ -79,7 +79,7 @@ pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
     let place = place.ok_or_else(|| {
         order(
             ca,
-            "does not count the next authority yet",
+            "does not trust the new CA yet",
             "weft cert rotate-ca prepare",
         )
     })?;
@@ -108,18 +108,14 @@ pub fn retire(ca: &Path) -> Result<(), AuthorityError> {
     if ca.join("next.crt").exists() || ca.join("next.key").exists() {
         return Err(order(
             ca,
-            "has an authority that does not sign yet",
+            "has a new CA that is not used for signing yet",
             "weft cert rotate-ca switch",
         ));
     }
     signer(ca)?;
     match &certificates(ca)?[..] {
         [signer, _, ..] => replace(&ca.join("ca.crt"), signer, 0o644),
-        _ => Err(order(
-            ca,
-            "has one authority only",
-            "weft cert rotate-ca prepare",
-        )),
+        _ => Err(order(ca, "has only one CA", "weft cert rotate-ca prepare")),
     }
 }
 
@@ -180,7 +176,7 @@ pub(super) fn signer(ca: &Path) -> Result<String, AuthorityError> {
     CertifiedKey::from_der(vec![certificate], key, &ring::default_provider()).map_err(|_| {
         order(
             ca,
-            "holds a ca.key that is not of the first certificate in ca.crt: a switch was interrupted",
+            "holds a ca.key that does not match the first certificate in ca.crt: a CA switch was interrupted",
             "weft cert rotate-ca switch",
         )
     })?;
@@ -307,7 +303,7 @@ mod tests {
         fs::remove_file(ca.join("next.crt")).unwrap();
         prepare(ca).unwrap();
         let [old, new] = &certificates(ca).unwrap()[..] else {
-            panic!("two authorities");
+            panic!("two CAs");
         };
         // Switch without the key, then without the end.
         replace(&ca.join("ca.crt"), &format!("{new}{old}"), 0o644).unwrap();

@@ -96,7 +96,7 @@ impl LeadDoor for Clusters {
                 ended = session(&clusters, limits.as_deref(), &cluster, certificate_ends_ms, inbound, outbound.clone()) => ended,
                 () = clusters.shutdown.cancelled() => Err(Status::unavailable("the lead is stopping")),
                 () = clusters.lead.out_of_touch() => Err(Status::unavailable(
-                    "this lead is out of touch with the others: another may not be",
+                    "this lead has lost contact with the other leads: connect to another lead",
                 )),
             };
             if let Err(status) = ended {
@@ -118,7 +118,9 @@ pub(crate) fn cluster_of(identity: Option<&Identity>) -> Result<Name, Status> {
                     Status::permission_denied(error.to_string())
                 })
         }
-        _ => Err(Status::permission_denied("only an agent may follow")),
+        _ => Err(Status::permission_denied(
+            "this request requires an agent's certificate",
+        )),
     }
 }
 
@@ -152,7 +154,7 @@ async fn session(
     let first = timeout(HELLO, inbound.message());
     let first = first
         .await
-        .map_err(|_| Status::deadline_exceeded("no hello"))?;
+        .map_err(|_| Status::deadline_exceeded("the agent sent no hello message"))?;
     let Some(FromAgent::Hello(mut hello)) = first? else {
         return Err(Status::invalid_argument(
             "the first message must be a hello",
@@ -160,7 +162,7 @@ async fn session(
     };
     if hello.cluster != cluster.as_str() {
         return Err(Status::permission_denied(format!(
-            "the certificate is of cluster {cluster}, the hello of {:?}",
+            "the certificate is for cluster {cluster}, but the agent's hello names {:?}",
             hello.cluster
         )));
     }
@@ -220,7 +222,7 @@ async fn session(
 }
 
 async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
-    let gone = |_| Status::cancelled("the agent is gone");
+    let gone = |_| Status::cancelled("the agent disconnected");
     outbound.send(Ok(message)).await.map_err(gone)
 }
 
@@ -236,8 +238,7 @@ async fn register(
     let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {
         return Err(Status::unavailable(format!(
-            "cluster {cluster} has an agent, which is not this one: where it is no more, wait until its lease is over; an \
-             agent that is started again goes on at once with its --state"
+            "cluster {cluster} already has another agent: if that one is gone, wait until its lease expires; an agent restarted with the same --state reconnects at once"
         )));
     }
     let whole = hello.facts.clone();
@@ -326,7 +327,7 @@ async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
     };
     if let Err(status) = commit(lead, command).await {
         // The next stream retries.
-        tracing::debug!(%cluster, reason = status.message(), "the end of a certificate is not noted");
+        tracing::debug!(%cluster, reason = status.message(), "failed to record the expiry of the agent's certificate");
     }
 }
 
@@ -386,7 +387,9 @@ async fn listen(
         }
         match message {
             FromAgent::Hello(_) => {
-                return Err(Status::invalid_argument("a second hello on one stream"));
+                return Err(Status::invalid_argument(
+                    "the agent sent a second hello message on one stream",
+                ));
             }
             FromAgent::Report(report) => {
                 changed = 0;
@@ -437,7 +440,9 @@ fn take(
     changes: Changes,
     changed: usize,
 ) -> Result<(), Status> {
-    let mut taken = Err(Status::invalid_argument("changes before the first report"));
+    let mut taken = Err(Status::invalid_argument(
+        "the agent sent an incremental report before its first full report",
+    ));
     reports.send_modify(|newest| {
         let Some(report) = newest else {
             return;
@@ -448,7 +453,7 @@ fn take(
         let most = report.nodes.len() + report.instances.len();
         taken = if changed > most.max(CHANGED) {
             Err(Status::invalid_argument(format!(
-                "{changed} changes since the last whole report of {most} nodes and instances: say it whole before"
+                "too many changes ({changed}) since the last full report of {most} nodes and instances: send a full report"
             )))
         } else {
             Ok(())
@@ -481,7 +486,7 @@ async fn renew(
             Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
             // The agent sees that nobody answers; its next Alive is tried again.
             Ok(_) => {}
-            Err(error) => tracing::warn!(%cluster, %error, "a renewal was not counted"),
+            Err(error) => tracing::warn!(%cluster, %error, "failed to renew the cluster's lease"),
         }
     }
     Ok(())
@@ -536,7 +541,7 @@ async fn look(
         (sent, messages)
     });
     let looked = looked.await;
-    looked.ok_or_else(|| Status::internal("the tables could not be worked out"))
+    looked.ok_or_else(|| Status::internal("failed to compute the nodes' tables"))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ use weft_lead_authority as authority;
 use crate::{Clusters, agents::cluster_of};
 
 /// Timeout for an agent to answer a call, or for a peer to relay it.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Frames that wait for a slow reader.
 const QUEUE: usize = 8;
 /// Maximum concurrent calls per cluster.
@@ -195,7 +195,7 @@ impl Calls {
             agent.stream.send(Ok(call)).await.ok()?;
             answered.await.ok()
         };
-        let answered = timeout(ANSWER, answered).await.ok().flatten();
+        let answered = timeout(RESPONSE_TIMEOUT, answered).await.ok().flatten();
         let (from, to) = answered.ok_or_else(silent)?;
         Ok(CallChannel {
             from,
@@ -212,7 +212,7 @@ impl Clusters {
             Some(line) => line?,
             None => self.call_elsewhere(&opening).await?,
         };
-        let first = timeout(ANSWER, line.from.message()).await;
+        let first = timeout(RESPONSE_TIMEOUT, line.from.message()).await;
         match first.ok().and_then(Result::ok).flatten() {
             Some(Frame::Taken) => Ok(line),
             Some(Frame::Refused(problem)) => Err(Refusal::of_instance(*problem)),
@@ -231,13 +231,16 @@ impl Clusters {
                 continue;
             };
             let relayed = relay(credentials, &member.name, member.address, opening);
-            match timeout(ANSWER, relayed).await {
+            match timeout(RESPONSE_TIMEOUT, relayed).await {
                 Ok(Ok(line)) => return Ok(line),
                 Ok(Err(status)) if status.code() == Code::Unimplemented => old = Some(member.name),
                 Ok(Err(status)) => {
-                    tracing::debug!(lead = member.name, %status, "a call was not passed on");
+                    tracing::debug!(lead = member.name, %status, "failed to forward a logs, exec or port-forward request to another lead");
                 }
-                Err(_) => tracing::debug!(lead = member.name, "a call was not passed on in time"),
+                Err(_) => tracing::debug!(
+                    lead = member.name,
+                    "timed out forwarding a logs, exec or port-forward request to another lead"
+                ),
             }
         }
         Err(match old {
@@ -280,13 +283,17 @@ impl CallDoor for Clusters {
     async fn answer(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
         let mut from = request.into_inner();
-        let first = timeout(ANSWER, from.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no word"))?;
+        let first = timeout(RESPONSE_TIMEOUT, from.message()).await;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the stream's first frame")
+        })?;
         let Some(Frame::Answer(number)) = first? else {
-            return Err(Status::invalid_argument("the first word must name a call"));
+            return Err(Status::invalid_argument(
+                "the first frame must identify the request that it answers",
+            ));
         };
         let waiting = lock(&self.calls.waiting).remove(&number);
-        let over = || Status::not_found("nobody waits for this call any more");
+        let over = || Status::not_found("the client is no longer waiting for this response");
         let (_, caller) = waiting
             .filter(|(called, _)| *called == cluster)
             .ok_or_else(over)?;
@@ -314,13 +321,18 @@ impl RelayDoor for Clusters {
 
     async fn relay(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
         let mut own = request.into_inner();
-        let first = timeout(ANSWER, own.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no word"))?;
+        let first = timeout(RESPONSE_TIMEOUT, own.message()).await;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the stream's first frame")
+        })?;
         let Some(Frame::Open(opening)) = first? else {
-            return Err(Status::invalid_argument("the first word must open a call"));
+            return Err(Status::invalid_argument(
+                "the first frame must open a logs, exec or port-forward session",
+            ));
         };
         let called = self.calls.call_here(&opening).await;
-        let called = called.ok_or_else(|| Status::not_found("its agent is at another lead"))?;
+        let called = called
+            .ok_or_else(|| Status::not_found("the cluster's agent is connected to another lead"))?;
         let (back, passed) = mpsc::channel(QUEUE);
         let mut line = match called {
             Ok(line) => line,

@@ -103,7 +103,7 @@ impl<'a, F: FnOnce() -> Owners<'a>> Claims<'a, F> {
 }
 
 fn foreign(address: IpAddr) -> String {
-    format!("{address}, which is no endpoint's of this mesh")
+    format!("{address}, which is not an endpoint address of this mesh")
 }
 
 /// True for a pod whose addresses are of its own node in `cluster`.
@@ -172,7 +172,8 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             let claim = claims.addr6(&pod.node, pod.endpoint.addr6).err();
             let claim = claim.or_else(|| claims.addr4(&pod.node, addr4?).err());
             let is_kept = claim.is_none();
-            left_out.extend(claim.map(|claim| format!("a pod of {service} ends at {claim}")));
+            left_out
+                .extend(claim.map(|claim| format!("a terminating pod of {service} is at {claim}")));
             is_kept
         });
         let Some(endpoint) = &mut instance.endpoint else {
@@ -193,7 +194,10 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
     report.instances.retain(|instance| {
         let id = &instance.id;
         if id.epoch > last {
-            left_out.push(format!("epoch {} of {}, never given", id.epoch, id.service));
+            left_out.push(format!(
+                "epoch {} of {}, which the leads never assigned",
+                id.epoch, id.service
+            ));
         }
         id.epoch <= last
     });

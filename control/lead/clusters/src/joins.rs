@@ -54,7 +54,7 @@ impl JoinDoor for JoinService {
         let said = request.into_inner();
         let joined = join(&self.0, &said, None).await;
         match &joined {
-            Ok(_) => tracing::info!(?peer, cluster = said.cluster, "a cluster joins"),
+            Ok(_) => tracing::info!(?peer, cluster = said.cluster, "a cluster joined the mesh"),
             Err(status) => {
                 let why = status.message();
                 tracing::warn!(?peer, cluster = ?said.cluster, why, "refused to let a cluster join");
@@ -72,7 +72,7 @@ impl JoinDoor for JoinService {
         let (cluster, node) = (&said.join.cluster, parse_name(&said.node)?);
         let joined = join(&self.0, &said.join, Some(&node)).await;
         match &joined {
-            Ok(_) => tracing::info!(?peer, cluster, %node, "a host joins"),
+            Ok(_) => tracing::info!(?peer, cluster, %node, "a host joined its cluster"),
             Err(status) => {
                 let why = status.message();
                 tracing::warn!(?peer, ?cluster, %node, why, "refused to let a host join");
@@ -174,15 +174,15 @@ impl RenewDoor for Renewals {
         let shown = shown_in(&request)?;
         if !self.may_ask(&agent(&cluster)) {
             return Err(Status::resource_exhausted(format!(
-                "cluster {cluster} has asked a moment ago"
+                "cluster {cluster} requests certificates too often: retry later"
             )));
         }
         let renewed = renew(&self.lead, &cluster, &shown, &request.into_inner()).await;
         match &renewed {
-            Ok(_) => tracing::info!(%cluster, "a certificate is renewed"),
+            Ok(_) => tracing::info!(%cluster, "renewed an agent's certificate"),
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(%cluster, why, "a certificate is not renewed");
+                tracing::warn!(%cluster, why, "failed to renew an agent's certificate");
             }
         }
         renewed.map(Response::new)
@@ -198,15 +198,15 @@ impl RenewDoor for Renewals {
         let node = &said.node;
         if !is_node_name(node) {
             return Err(Status::invalid_argument(format!(
-                "{node:?} is no node's name: use a-z, 0-9, '-' and '.'"
+                "{node:?} is not a valid node name: use a-z, 0-9, '-' and '.'"
             )));
         }
         let signed = sign_node(&self.lead, &cluster, &shown, &said).await;
         match &signed {
-            Ok(_) => tracing::info!(%cluster, node, "a node gets a certificate"),
+            Ok(_) => tracing::info!(%cluster, node, "issued a node certificate"),
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(%cluster, node, why, "a node gets no certificate");
+                tracing::warn!(%cluster, node, why, "failed to issue a node certificate");
             }
         }
         let chain = signed?.chain;
@@ -216,7 +216,7 @@ impl RenewDoor for Renewals {
 
 fn shown_in<T>(request: &Request<T>) -> Result<Arc<CertificateInfo>, Status> {
     let shown = request.extensions().get::<Arc<CertificateInfo>>().cloned();
-    shown.ok_or_else(|| Status::permission_denied("no certificate was shown"))
+    shown.ok_or_else(|| Status::permission_denied("no client certificate was presented"))
 }
 
 async fn sign_node(
@@ -273,7 +273,7 @@ fn check_level(lead: &Lead, feature: Feature) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::unavailable(format!(
-        "joining waits for feature level {}: the mesh is at {level}, every lead must answer and be upgraded",
+        "joining requires feature level {}: the mesh is at level {level}; every lead must be reachable and upgraded",
         feature.level()
     )))
 }
@@ -309,7 +309,7 @@ fn issue(
         .replica
         .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));
     let identity = Identity {
-        mesh: mesh.ok_or_else(|| Status::unavailable("there is no mesh yet"))?,
+        mesh: mesh.ok_or_else(|| Status::unavailable("the mesh is not initialised yet"))?,
         role,
     };
     let issued_ms = lead.replica.read(|base| {

@@ -29,7 +29,9 @@ impl Registry for Clusters {
     ) -> Result<Response<Self::AnnounceStream>, Status> {
         let identity = request.extensions().get::<Identity>();
         let Some(Role::Relay { name }) = identity.map(|it| it.role.clone()) else {
-            return Err(Status::permission_denied("only a relay may announce"));
+            return Err(Status::permission_denied(
+                "this request requires a relay's certificate",
+            ));
         };
         // The relay starts to serve with the first list, so that one must be current.
         self.lead.catch_up().await.map_err(unavailable)?;
@@ -42,7 +44,7 @@ impl Registry for Clusters {
                 ended = listen(&lead, &name, inbound) => ended,
                 () = revoked::send_to_relay(&lead, &outbound) => Ok(()),
                 () = shutdown.cancelled() => Err(Status::unavailable("the lead is stopping")),
-                () = lead.out_of_touch() => Err(Status::unavailable("this lead is out of touch with the others")),
+                () = lead.out_of_touch() => Err(Status::unavailable("this lead has lost contact with the other leads")),
             };
             if let Err(status) = ended {
                 tracing::info!(relay = name, reason = status.message(), "a relay's stream ended");
@@ -59,7 +61,7 @@ async fn listen(
     name: &str,
     mut inbound: Streaming<Announcement>,
 ) -> Result<(), Status> {
-    let silent = |_| Status::deadline_exceeded("no announcement");
+    let silent = |_| Status::deadline_exceeded("the relay did not announce its addresses");
     while let Some(announcement) = timeout(STALE, inbound.message()).await.map_err(silent)?? {
         check(&announcement).map_err(Status::invalid_argument)?;
         lead.announce_relay(name.to_owned(), announcement.addresses)

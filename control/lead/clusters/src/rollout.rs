@@ -220,7 +220,10 @@ pub fn add_unsettled(rollout: &mut Rollout, unsettled: BTreeMap<Slot, Unsettled>
                 may_change,
             } => WaitingSlot {
                 cluster: Some(cluster.to_string()),
-                reason: format!("it runs against its goals: {}", reasons.join(", ")),
+                reason: format!(
+                    "its placement violates its constraints: {}",
+                    reasons.join(", ")
+                ),
                 is_stuck: !may_change,
                 ..say(&slot, SlotState::Outdated, None)
             },

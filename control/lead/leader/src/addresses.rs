@@ -109,7 +109,7 @@ async fn find(network: &Network, of: (u64, &Member), place: SocketAddr) {
     if known == place || is_at(network, of, known).await || !is_at(network, of, place).await {
         return;
     }
-    tracing::info!(lead = member.name, id, was = %known, is = %place, "a lead has another address");
+    tracing::info!(lead = member.name, id, was = %known, is = %place, "a lead's address changed");
     network.moves.note(&member.name, member.address, place);
 }
 

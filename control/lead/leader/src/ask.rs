@@ -20,14 +20,14 @@ use tokio::time::{Instant, timeout};
 use crate::{Lead, conditions, drain, members::ABOUT_LEASES};
 
 /// Total time to find a leader that serves an ask.
-const PATIENCE: Duration = Duration::from_secs(6);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// Base timeout of an ask; longer than the commit timeout.
-const ANSWER: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const ASK: &str = "/raft/v1/ask";
 /// Timeout for confirming the leadership.
 const CONFIRM: Duration = Duration::from_secs(2);
 /// Retry interval, cut short by a change of leader.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum wait for the local replica to reach an index.
 pub const CATCH_UP: Duration = Duration::from_secs(3);
 /// Maximum wait for the control loop.
@@ -100,7 +100,7 @@ impl Ask {
         };
         // To the leader, and from there to a majority.
         let transfer = 2 * BatchSize::of(self.commands().unwrap_or_default()).transfer_time();
-        ANSWER + leases * lease + transfer
+        RESPONSE_TIMEOUT + leases * lease + transfer
     }
 }
 
@@ -132,11 +132,11 @@ pub enum AskError {
     #[error("no leader was reached: a majority of the leads ({0}) must be up and connected")]
     NoLeader(String),
     /// The cluster has another session, or is lost.
-    #[error("session {session:x} of cluster {cluster} is over")]
+    #[error("the agent session {session:x} of cluster {cluster} has ended")]
     SessionOver { cluster: Name, session: u64 },
     #[error(transparent)]
     Member(#[from] MemberError),
-    #[error("the control loop is late")]
+    #[error("timed out waiting for the leader to plan placement")]
     Late,
     #[error("this lead lags behind the leader")]
     Lagging,
@@ -155,7 +155,7 @@ impl AskError {
 impl Lead {
     /// Asks the leader, wherever it is.
     pub async fn ask(&self, ask: Ask) -> Result<Answer, AskError> {
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + LEADER_SEARCH_TIMEOUT;
         let mut standings = self.group.watch();
         loop {
             let last = match self.leader() {
@@ -185,7 +185,7 @@ impl Lead {
                 });
             }
             standings.mark_seen();
-            if let Ok(Err(Ended)) = timeout(AGAIN, standings.changed()).await {
+            if let Ok(Err(Ended)) = timeout(RETRY_DELAY, standings.changed()).await {
                 return Err(ProposeError::Stopped.into());
             }
         }
@@ -309,7 +309,7 @@ impl Lead {
         match timeout(CONFIRM, self.group.confirm()).await {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "leadership was not confirmed");
+                tracing::debug!(%error, "failed to confirm leadership with a majority");
                 Err(ProposeError::NoMajority.into())
             }
             Err(_) => Err(ProposeError::NoMajority.into()),

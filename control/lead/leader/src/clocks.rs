@@ -82,7 +82,7 @@ impl Clocks {
         if is_ahead && !others.is_ahead {
             tracing::warn!(
                 seconds = ahead_ms / 1_000,
-                "this lead's clock is ahead of the others', or theirs are behind: set the clocks"
+                "this lead's clock is ahead of the other leads' clocks: synchronise the clocks"
             );
         }
         others.is_ahead = is_ahead;

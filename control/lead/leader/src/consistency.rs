@@ -17,7 +17,7 @@ use crate::Lead;
 /// Polling interval while some peers have not reached a checkpoint.
 const ROUND: Duration = Duration::from_secs(1);
 /// Rounds after which silent peers are ignored.
-const PATIENCE: u32 = 10;
+const MAX_ROUNDS: u32 = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
@@ -70,14 +70,14 @@ pub(crate) async fn watch(lead: Arc<Lead>, condemned: Quarantine) {
         if new.await.is_err() {
             return;
         }
-        for round in 0..PATIENCE {
+        for round in 0..MAX_ROUNDS {
             let own = lead.checks.known();
             // The newest suffices: a divergence persists in all later checkpoints.
             let Some(newest) = own.last.last() else {
                 break;
             };
             judged = Some(newest.index);
-            if compare(&lead, &own, &condemned, round + 1 == PATIENCE).await {
+            if compare(&lead, &own, &condemned, round + 1 == MAX_ROUNDS).await {
                 break;
             }
             sleep(ROUND).await;
@@ -106,10 +106,10 @@ async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last
                 let leads: Vec<_> = leads.iter().map(name).collect();
                 let flaw = Flaw {
                     record: format!("the state at entry {}", checkpoint.index),
-                    expected: format!("{majority} as of {}", leads.join(", ")),
+                    expected: format!("{majority} as on {}", leads.join(", ")),
                     found: checkpoint.hash.clone(),
                 };
-                tracing::error!(%flaw, "this lead does not have what the group agreed on");
+                tracing::error!(%flaw, "this lead's replicated state differs from the majority's");
                 condemned.note(flaw).await;
                 return true;
             }
@@ -124,7 +124,7 @@ async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last
                     tracing::error!(
                         index,
                         hashes,
-                        "the leads do not have the same state, and no majority says which is right"
+                        "the leads' replicated states differ, and none has a majority"
                     );
                 }
             }

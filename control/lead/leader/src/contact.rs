@@ -70,7 +70,7 @@ pub async fn watch(lead: Arc<Lead>) {
         let now = contact.is_kept(at, lead.pace.lease());
         let changed = |known: &mut bool| std::mem::replace(known, now) != now;
         if lead.in_touch.send_if_modified(changed) && !now {
-            tracing::warn!("out of touch with the other leads: streams are closed");
+            tracing::warn!("lost contact with the other leads: closing client streams");
         }
         sleep(lead.pace.lease() / 3).await;
     }

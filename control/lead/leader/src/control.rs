@@ -184,7 +184,7 @@ async fn declare_lost(lead: &Lead, lease_ms: u64) -> Option<()> {
     let (ready, lease) = (lead.replica.read(ready), Duration::from_millis(lease_ms));
     let lost = lead.leases().expired(term, ready, lease, Instant::now());
     let lost = lost.into_iter().map(|(cluster, session)| {
-        tracing::warn!(%cluster, "a cluster is lost");
+        tracing::warn!(%cluster, "a cluster is lost: its lease expired");
         Command::Lost { cluster, session }
     });
     let lost: Vec<_> = lost.collect();
@@ -219,13 +219,13 @@ fn next_part(
 async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part, planner: &Planner) -> Round {
     if !part.commands.is_empty() {
         let count = part.commands.len();
-        tracing::debug!(count, "proposing what the plan says");
+        tracing::debug!(count, "proposing the planner's commands to the Raft log");
         pass.has_proposed = true;
     }
     for command in &part.commands {
         match command {
             Command::DropMoves { slot, reason } => {
-                tracing::info!(%slot, reason, "the planned moves of an application are given up");
+                tracing::info!(%slot, reason, "cancelling the planned moves of an application");
             }
             Command::Preempt { slot, by, .. } => {
                 tracing::info!(%slot, %by, "preempting an instance for a higher priority");
@@ -263,14 +263,14 @@ async fn propose(lead: &Lead, commands: Vec<Command>) -> Option<Done> {
         Ok(Answer::Done(done)) => {
             for (command, outcome) in commands.iter().zip(&done.outcomes) {
                 if let Err(refusal) = outcome {
-                    tracing::debug!(%refusal, ?command, "a planned command was refused");
+                    tracing::debug!(%refusal, ?command, "a command of the placement planner was rejected");
                 }
             }
             Some(done)
         }
         Ok(_) => None,
         Err(error) => {
-            tracing::warn!(%error, "the plan was not committed");
+            tracing::warn!(%error, "failed to commit the placement plan");
             None
         }
     }
@@ -283,9 +283,8 @@ fn note(alarm: &mut Failover, now: Failover) {
     *alarm = now;
     match now {
         Failover::Paused => tracing::error!(
-            "failover is paused: more than a third of the clusters vanished within one lease; \
-             it goes on when they are back; those that are gone for good: weft cluster drain NAME"
+            "failover is paused: more than a third of the clusters vanished within one lease; it resumes when they reconnect; for a cluster that is permanently gone, run weft cluster drain NAME"
         ),
-        Failover::Run => tracing::info!("failover goes on"),
+        Failover::Run => tracing::info!("failover resumed"),
     }
 }

@@ -104,7 +104,9 @@ impl Lead {
 
     async fn give_way(&self) -> Outcome {
         let Ok(_changing) = self.changing.try_lock() else {
-            return Err(MemberError::Busy("a change is under way".to_owned()).into());
+            return Err(
+                MemberError::Busy("another membership change is in progress".to_owned()).into(),
+            );
         };
         let roll = Roster::of(&self.group);
         // Wait before blocking changes: a successor needs this lead's vote to be free.

@@ -87,7 +87,9 @@ impl GroundsStore {
         part.name_grounds(&known.hash);
         *named = Some((grounds, known.hash.clone()));
         if self.store.is_some() && self.queue.try_send(Arc::new(known)).is_err() {
-            tracing::debug!("the grounds of a decision are not kept: others wait");
+            tracing::debug!(
+                "not saving the inputs of a placement decision: the write queue is full"
+            );
         }
     }
 
@@ -103,7 +105,7 @@ impl GroundsStore {
         });
         self.storage.run(work).await;
         result.await.ok()?.unwrap_or_else(|error| {
-            tracing::debug!(%error, "the shelf for the grounds of decisions failed");
+            tracing::debug!(%error, "failed to access the stored inputs of placement decisions");
             None
         })
     }

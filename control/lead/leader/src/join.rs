@@ -11,8 +11,8 @@ use crate::ask::AskError;
 
 pub const SEAT: &str = "/raft/v1/seat";
 /// Slightly longer than the peer's search for a leader.
-const ANSWER: Duration = Duration::from_secs(8);
-const AGAIN: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug, Default)]
 pub struct Join {
@@ -33,21 +33,33 @@ impl Join {
         loop {
             for (lead, address) in &self.leads {
                 let lead = Member::new(lead, *address);
-                let answer = network
-                    .post::<_, Result<Option<(u64, Member)>, AskError>>(&lead, SEAT, &name, ANSWER);
+                let answer = network.post::<_, Result<Option<(u64, Member)>, AskError>>(
+                    &lead,
+                    SEAT,
+                    &name,
+                    RESPONSE_TIMEOUT,
+                );
                 match answer.await {
                     Ok(Ok(Some((id, member)))) => return self.take(id, &member),
                     Ok(Ok(None)) if said => {}
                     Ok(Ok(None)) => {
                         said = true;
                         let address = self.advertised;
-                        tracing::info!(name, ?address, "waiting to be added: weft lead add");
+                        tracing::info!(
+                            name,
+                            ?address,
+                            "waiting to be added to the Raft group: run weft lead add"
+                        );
                     }
-                    Ok(Err(error)) => tracing::warn!(%error, "the group does not answer"),
-                    Err(error) => tracing::warn!(%error, "the group was not reached"),
+                    Ok(Err(error)) => {
+                        tracing::warn!(%error, "failed to join the Raft group: the request failed")
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to join the Raft group: a lead is unreachable")
+                    }
                 }
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -186,7 +186,7 @@ async fn watch_raft(lead: &Lead) -> String {
             tracing::info!(leader, term, "a leader is elected");
         }
         if standings.changed().await.is_err() {
-            return "its core ended".to_owned();
+            return "the Raft task exited".to_owned();
         }
     }
 }

@@ -113,7 +113,10 @@ impl Lead {
         self.confirm().await?;
         let roll = Roster::of(&self.group);
         if !roll.is_settled {
-            return Err(MemberError::Busy("the last change is not committed".to_owned()).into());
+            return Err(MemberError::Busy(
+                "the previous membership change is not committed".to_owned(),
+            )
+            .into());
         }
         Ok(match of {
             MemberKey::Id(id) => roll.nodes.get(id).map(|member| (*id, member.clone())),
@@ -133,7 +136,7 @@ impl Lead {
         if self.about_of(old, member).await.is_some() {
             tracing::warn!(
                 name,
-                "a second lead of this name asks for the first one's place"
+                "refusing to admit a lead: another lead with this name is still running"
             );
             return Ok(None);
         }
@@ -147,7 +150,7 @@ impl Lead {
             name,
             old,
             id,
-            "a lead lost its disk while it caught up, and begins again"
+            "a joining lead lost its data; restarting its replication"
         );
         self.change(Change::Members(members.clone())).await?;
         Ok(members.get(&id).map(|member| (id, member.clone())))
@@ -204,7 +207,7 @@ impl Lead {
             return Err(MemberError::Busy(moving(&roll)).into());
         }
         let id = roll.next_id();
-        tracing::info!(name = member.name, id, %address, replaces = ?old, "a lead is added");
+        tracing::info!(name = member.name, id, %address, replaces = ?old, "adding a lead to the Raft group");
         self.change(Change::Add(id, member.clone())).await?;
         Ok(Answer::Seat(Some((id, member))))
     }
@@ -227,7 +230,7 @@ impl Lead {
             return Err(ProposeError::NotLeader.into());
         }
         let _changing = self.changing.lock().await;
-        tracing::info!(name, id, "a lead is removed");
+        tracing::info!(name, id, "removing a lead from the Raft group");
         let out = match is_voter {
             true => Change::Retire(id),
             false => Change::Remove(id),
@@ -254,7 +257,7 @@ impl Lead {
             return;
         }
         if let Err(error) = self.change(Change::Members(members)).await {
-            tracing::warn!(%error, "where the leads are now is not written in this round");
+            tracing::warn!(%error, "failed to commit the leads' new addresses; retrying");
         }
     }
 
@@ -275,9 +278,11 @@ fn moving(roll: &Roster) -> String {
     match learners.next() {
         Some((_, member)) => {
             let Member { name, address, .. } = member;
-            format!("lead {name} at {address} catches up (weft lead remove {name} gives it up)")
+            format!(
+                "lead {name} at {address} is still catching up (weft lead remove {name} cancels that)"
+            )
         }
-        None => "the last change is not complete".to_owned(),
+        None => "the previous membership change is not complete".to_owned(),
     }
 }
 
@@ -295,12 +300,15 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
         let Some(agreed) = agreed_level(&abouts).filter(|agreed| Some(*agreed) > level) else {
             continue;
         };
-        tracing::info!(level = agreed, "every lead has this feature level");
+        tracing::info!(
+            level = agreed,
+            "raising the feature level: all leads support it"
+        );
         let raise = Command::RaiseLevel {
             level: agreed.min(LEVEL),
         };
         if let Err(error) = lead.answer(Ask::Propose(vec![raise])).await {
-            tracing::debug!(%error, "the feature level is not raised in this round");
+            tracing::debug!(%error, "failed to raise the feature level; retrying");
         }
     }
 }
@@ -313,7 +321,7 @@ pub(crate) async fn steward(lead: Arc<Lead>) {
             continue;
         }
         if let Err(error) = step(&lead).await {
-            tracing::warn!(%error, "a change of the leads does not go on in this round");
+            tracing::warn!(%error, "failed to advance the membership change; retrying");
         }
     }
 }
@@ -330,7 +338,7 @@ async fn step(lead: &Lead) -> Result<(), AskError> {
             Change::Promote(id)
         }
         Some(Step::Retire(id)) => {
-            tracing::info!(id, "a lead is replaced and leaves");
+            tracing::info!(id, "removing a replaced lead from the Raft group");
             Change::Retire(id)
         }
         Some(Step::GiveWay) => {

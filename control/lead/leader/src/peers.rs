@@ -94,8 +94,8 @@ fn is_named(identity: &Identity, lead: &str) -> bool {
 }
 
 fn stranger(identity: &Identity) -> (StatusCode, String) {
-    tracing::warn!(%identity, "refused: no member of the group");
-    let error = format!("{identity} is no member of this group");
+    tracing::warn!(%identity, "request refused: the peer is not a member of the Raft group");
+    let error = format!("{identity} is not a member of this Raft group");
     (StatusCode::FORBIDDEN, error)
 }
 

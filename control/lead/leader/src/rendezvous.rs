@@ -108,7 +108,11 @@ impl Rendezvous {
 
     fn announce(&mut self, name: String, addresses: Vec<String>) -> bool {
         if self.relays.len() >= MAX_RELAYS && !self.relays.contains_key(&name) {
-            tracing::warn!(relay = name, limit = MAX_RELAYS, "too many relays");
+            tracing::warn!(
+                relay = name,
+                limit = MAX_RELAYS,
+                "ignoring a relay: relay limit reached"
+            );
             return false;
         }
         put(&mut self.relays, name, addresses)
@@ -214,7 +218,7 @@ async fn copy(lead: &Lead, leader: &Member) {
         let copy: Option<Rendezvous> = match lead.network.post(leader, POLL, &seen, limit).await {
             Ok(copy) => copy,
             Err(error) => {
-                tracing::debug!(%error, "failed to fetch candidates and relays");
+                tracing::debug!(%error, "failed to fetch nodes' candidate addresses and the list of relays");
                 return sleep(TICK).await;
             }
         };

@@ -268,7 +268,7 @@ async fn forward(lead: &Lead, leader: &Member) {
         for batch in batches(reports) {
             let posted = lead.network.post::<_, ()>(leader, FORWARD, &batch, TIMEOUT);
             if let Err(error) = posted.await {
-                tracing::debug!(%error, "failed to forward usage");
+                tracing::debug!(%error, "failed to forward usage measurements to the leader");
             }
         }
     }

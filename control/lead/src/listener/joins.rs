@@ -31,7 +31,7 @@ const CONNECTIONS: usize = 32;
 /// The same per address.
 const CONNECTIONS_OF_ONE: u32 = 8;
 /// Lifetime of a connection: enough to find a leader and commit.
-const LASTS: Duration = Duration::from_secs(15);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(15);
 
 pub(crate) struct JoinListener {
     pub(super) tls: Arc<ServerConfig>,
@@ -65,11 +65,14 @@ impl JoinListener {
         let place = self.addresses.take(host(peer.ip()));
         let place = place.zip(self.room.clone().try_acquire_owned().ok());
         let Some(_place) = place else {
-            return tracing::warn!(%peer, "refused: too many join at once");
+            return tracing::warn!(%peer, "connection refused: too many concurrent join requests");
         };
         let routes = Extension(Peer(peer)).layer(self.routes.clone());
-        if timeout(LASTS, speak(stream, peer, routes)).await.is_err() {
-            tracing::warn!(%peer, "who would join took too long");
+        if timeout(CONNECTION_LIFETIME, speak(stream, peer, routes))
+            .await
+            .is_err()
+        {
+            tracing::warn!(%peer, "closing a connection: the join request timed out");
         }
     }
 }

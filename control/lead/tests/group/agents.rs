@@ -537,7 +537,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
     mesh.hears(&deaf, false);
     let ended = end_of(&mut agent).await;
     assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
-    assert!(ended.message().contains("out of touch"), "{ended:?}");
+    assert!(ended.message().contains("lost contact"), "{ended:?}");
     let (mut agent, _) = TestAgent::follow(&mesh, &leader, "edge", session)
         .await
         .unwrap();
@@ -548,7 +548,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
     mesh.stop(&deaf).await;
     let ended = end_of(&mut agent).await;
     assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
-    assert!(ended.message().contains("out of touch"), "{ended:?}");
+    assert!(ended.message().contains("lost contact"), "{ended:?}");
     mesh.end().await;
 }
 
@@ -578,7 +578,7 @@ async fn a_report_has_bounds() {
         (
             FromAgent::Changes(many),
             Code::InvalidArgument,
-            "say it whole",
+            "send a full report",
         ),
         (report(vec![long]), Code::OutOfRange, "too large"),
     ] {

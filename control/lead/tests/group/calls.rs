@@ -164,7 +164,7 @@ async fn who_cannot_be_called_says_why_and_what_to_do() {
         let refusal = async |path: &str| mesh.ask("a", "GET", path, "").await;
         for (path, status, part) in [
             ("/v1/logs/shop/none/web/0", 404, "shop/two/web"),
-            ("/v1/logs/shop/two/web/1", 404, "counted from 0"),
+            ("/v1/logs/shop/two/web/1", 404, "numbered from 0"),
             ("/v1/logs/shop/two/web/0", 409, "weft explain shop/two/web"),
             ("/v1/logs/shop/two/web/0?epoch=9", 409, "has ended"),
             ("/v1/services/shop/none/web/instances", 404, "shop/two/web"),

@@ -38,7 +38,8 @@ async fn an_agent_stays_connected_while_its_reports_find_no_room() {
         loop {
             let ask = ("POST", "/v1/applications");
             let (status, text) = mesh.ask_now("a", ask, &goal("one"), None).await;
-            if status == StatusCode::SERVICE_UNAVAILABLE && text.contains("have room") {
+            if status == StatusCode::SERVICE_UNAVAILABLE && text.contains("have enough disk space")
+            {
                 break;
             }
             ensure(watch.had() < LIMIT, "changes are taken")?;

@@ -271,7 +271,10 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
         answer.map(|answer| (key, answer.into_inner().chain))
     };
     let refused = renew("pod").await.unwrap_err();
-    assert!(refused.message().contains("not from a join"), "{refused}");
+    assert!(
+        refused.message().contains("not issued by a join"),
+        "{refused}"
+    );
     renew("agent-dune").await.unwrap_err();
     let (key, chain) = renew("host").await.unwrap();
     let renewed = keep(&mesh, &chain, &key, "renewed").check().unwrap();
@@ -363,7 +366,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
     };
     // Silent connections time out, so keep opening new ones.
     let mut held = Vec::new();
-    while !Log::has(&["too many join at once"]) {
+    while !Log::has(&["too many concurrent join requests"]) {
         assert!(held.len() < 10_000, "the door has no end");
         held.push(connect().await);
     }

@@ -34,8 +34,8 @@ async fn who_asks_too_often_is_told_to_wait_and_nobody_else_is() {
     };
     let refused = tokio::time::timeout(LIMIT, refused).await.unwrap();
     for part in [
-        "weft://demo/user/user asks too often",
-        "not again before",
+        "weft://demo/user/user exceeded the rate limit",
+        "retry in",
         "--requests-per-second",
     ] {
         assert!(refused.contains(part), "{part}: {refused}");

@@ -233,7 +233,7 @@ async fn who_answers_pings_and_shows_no_token_does_not_keep_a_place_at_the_door_
         .unwrap()
         .unwrap_err();
     drop(asks);
-    Log::says(&["refused", "no token that counts for too long"]).await;
+    Log::says(&["closing a connection", "no valid token was presented"]).await;
     mesh.end().await;
 }
 
@@ -347,7 +347,7 @@ async fn every_area_of_the_door_opens_for_its_role_only() {
         .await
         .unwrap();
     assert_eq!(status, 403, "{answer}");
-    Log::says(&["no member of the group", "weft://demo/lead/z"]).await;
+    Log::says(&["not a member of the Raft group", "weft://demo/lead/z"]).await;
     mesh.end().await;
 }
 

@@ -94,19 +94,23 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     let refused = async |token: &str, why: &str| {
         let (status, text) = ask(&mesh, token, READ).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED, "{text}");
-        assert!(text.contains("does not count"), "{text}");
+        assert!(text.contains("was rejected"), "{text}");
         assert!(!text.contains("key"), "{text}");
         Log::says(&["refused", "an identity token", why]).await;
     };
-    refused(&viewer, "the issuer has no key").await;
+    refused(&viewer, "the OIDC issuer has no key").await;
     let foreign = foreign.token(&claims(&issuer, "all", 600));
-    refused(&foreign, "no key of the issuer's signed it").await;
+    refused(
+        &foreign,
+        "the token's signature matches no key of the OIDC issuer",
+    )
+    .await;
 
     // Nobody needs the issuer for a key that is known.
     let third = Signer::new("three").token(&claims(&issuer, "all", 600));
     issuer.stop().await;
-    refused(&third, "the issuer has no key").await;
-    Log::says(&["failed to get the keys of identity tokens"]).await;
+    refused(&third, "the OIDC issuer has no key").await;
+    Log::says(&["failed to fetch the OIDC issuer's signing keys"]).await;
     assert_eq!(ask(&mesh, &new, READ).await.0, StatusCode::OK);
     mesh.end().await;
 }

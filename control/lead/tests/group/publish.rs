@@ -125,7 +125,7 @@ async fn an_old_agent_is_not_asked_to_forward() {
         let _agent = serving(&mesh, "a", "fog").await?;
         let (status, text) = mesh.ask("a", "POST", FORWARD, "").await;
         assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{text}");
-        assert!(text.contains("forwards no ports"), "{text}");
+        assert!(text.contains("does not support port forwarding"), "{text}");
         mesh.end().await;
         Ok(())
     })

@@ -221,8 +221,8 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
         assert_eq!(status.as_u16(), want, "{token:?} {ask:?}: {text}");
         assert!(!text.contains(&secret), "{text}");
     }
-    Log::says(&["refused", "token=\"ci\"", "does not count"]).await;
-    Log::says(&["refused", "no token was shown"]).await;
+    Log::says(&["refused", "token=\"ci\"", "unknown, expired or revoked"]).await;
+    Log::says(&["refused", "has no bearer token"]).await;
     // The main listener accepts no tokens.
     let channel = dial_by(tls(), mesh.address("a"));
     assert!(request_by(channel, "GET", "/v1/status").await.is_err());

@@ -152,12 +152,12 @@ async fn a_watch_that_cannot_begin_says_why_and_how_it_can() {
         (
             "nodes?from=0.999999",
             503,
-            ["before 0.999999", "another lead"],
+            ["not reached 0.999999", "another lead"],
         ),
         (
             "nodes?from=7.1",
             410,
-            ["another incarnation", "without from"],
+            ["another incarnation", "without the from parameter"],
         ),
     ] {
         let path = format!("/v1/watch/{path}");
@@ -268,7 +268,7 @@ async fn a_lead_that_lost_its_group_ends_its_watches() {
         match event {
             WatchEvent::Bookmark { revision } => at = Some(revision),
             WatchEvent::End { from: end, problem } => {
-                assert!(problem.error.contains("out of touch"), "{problem:?}");
+                assert!(problem.error.contains("lost contact"), "{problem:?}");
                 from = end;
             }
             other => panic!("{other:?}"),
@@ -312,6 +312,6 @@ async fn a_watch_ends_with_the_token_that_began_it() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(error.contains("does not count"), "{error}");
+    assert!(error.contains("unknown, expired or revoked"), "{error}");
     mesh.end().await;
 }

@@ -29,7 +29,11 @@ const LONGEST: usize = 64;
 /// # Errors
 /// When it cannot be noted; nothing is done then.
 pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refusal> {
-    tracing::info!(by, what, "a change of the leads is asked for");
+    tracing::info!(
+        by,
+        what,
+        "change of lead membership or leadership requested"
+    );
     if !lead.replica.read(|base| base.supports(Feature::Base)) {
         return Ok(());
     }
@@ -61,7 +65,8 @@ impl FromRequestParts<Users> for Key {
         let user = caller.map(|caller| caller.name.clone());
         let user = user.ok_or_else(Refusal::nobody)?;
         let chosen = parts.headers.get(KEY).map(|value| {
-            let rule = format!("a key is 1 to {LONGEST} visible ASCII characters");
+            let rule =
+                format!("an idempotency key must be 1 to {LONGEST} visible ASCII characters");
             match value.to_str() {
                 Ok(key) if (1..=LONGEST).contains(&key.len()) => Ok(key.to_owned()),
                 Ok(key) => Err(Refusal::field(KEY, key, rule)),

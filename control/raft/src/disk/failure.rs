@@ -13,8 +13,7 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the disk is full: {dir} had {} left when {} were to be written; make room on its file system, or move the folder to a larger one \
-     (--data), and start the lead again: it goes on where it stopped",
+    "the disk is full: {dir} had {} left when {} were to be written; free space on its file system, or move the folder to a larger one (--data), and restart the lead: it resumes where it stopped",
     rounded(*.free),
     rounded(*.bytes)
 )]
@@ -72,13 +71,13 @@ impl Flaw {
 
     /// A flaw in the database as a whole.
     pub fn database(found: impl fmt::Display) -> Self {
-        Self::new("the database", "what was written", found)
+        Self::new("the database", "intact data", found)
     }
 }
 
 /// A [`Flaw`] and the data directory that has it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{dir}/{FILE} is damaged: {flaw}; it is left as it is")]
+#[error("{dir}/{FILE} is damaged: {flaw}; the file was not modified")]
 pub struct Damaged {
     pub dir: String,
     pub flaw: Flaw,
@@ -150,7 +149,7 @@ impl Quarantine {
             Err(error) => Err(error),
         };
         if let Err(error) = written {
-            tracing::error!(%error, "what is wrong with the data is not written down");
+            tracing::error!(%error, "failed to mark this lead's data as damaged");
         }
         // Stops the lead even if the flaw could not be stored.
         let _ = self.0.check(|| Err(flaw.into()));

@@ -33,7 +33,7 @@ pub(super) fn prepare(database: &Database, migrations: &[Migration]) -> Result<(
             tracing::info!(
                 from,
                 to = current,
-                "the data get a new layout, which an older program cannot read"
+                "upgrading the storage format; older versions cannot read it"
             );
             &migrations[(from - OLDEST) as usize..]
         }

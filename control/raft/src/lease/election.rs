@@ -103,7 +103,7 @@ impl Election {
             // Check again: the pre-vote took time.
             match self.voter.elect(self.is_silent()).await {
                 // The next attempt waits a lease: asking for votes counts as hearing a candidate.
-                Ok(true) => tracing::info!("standing for election"),
+                Ok(true) => tracing::info!("starting a leader election"),
                 Ok(false) => {}
                 Err(_) => return,
             }

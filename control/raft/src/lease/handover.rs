@@ -68,7 +68,7 @@ impl HandOver<'_> {
     pub async fn run(&self) -> Option<String> {
         let heir = timeout(CATCHES_UP * self.pace.lease(), self.heir()).await;
         let (id, heir) = heir.ok()?;
-        tracing::info!(heir = heir.name, "handing over");
+        tracing::info!(successor = heir.name, "transferring leadership");
         let silence = self.pace.hush();
         let next = self.unseat(id, &heir).await;
         drop(silence);
@@ -116,7 +116,7 @@ impl HandOver<'_> {
         tokio::select! {
             elected = &mut elected => return elected,
             stood = stand => if let Err(error) = stood {
-                tracing::warn!(%error, heir = heir.name, "the heir did not stand");
+                tracing::warn!(%error, successor = heir.name, "the successor did not start an election");
             },
         }
         elected.await
@@ -149,12 +149,12 @@ impl Election {
         let mut metrics = self.raft.metrics();
         let Stand { giver, term } = stand;
         if metrics.borrow().current_term > term {
-            tracing::info!(?stand, "not standing for election: that term is over");
+            tracing::info!(?stand, "ignoring a leadership transfer from a past term");
             return false;
         }
         let outcome = |metrics: &RaftMetrics<u64, Member>| outcome(term, self.id, metrics);
         let (mut patience, mut last_term) = (self.pace.stagger(), term);
-        tracing::info!("standing for election: the leader gives way");
+        tracing::info!("starting a leader election: the leader is transferring leadership");
         while Instant::now() < end {
             if let Some(leads) = outcome(&metrics.borrow()) {
                 return leads;

@@ -91,7 +91,7 @@ impl Voter {
             && let Err(error) = self.give(lease).await
         {
             // Stop as Raft does on a failed write: the database accepts no more writes until it is reopened.
-            tracing::error!(%error, "a promise cannot be written");
+            tracing::error!(%error, "failed to persist the leader's lease; stopping raft");
             let _ = self.raft.shutdown().await;
             return Err(error);
         }

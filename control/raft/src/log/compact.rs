@@ -79,7 +79,7 @@ pub(crate) async fn keep_small(raft: Raft, mut weight: watch::Receiver<LogSize>,
         tracing::info!(
             last,
             is_in_snapshot,
-            "the log has grown large: it is compacted"
+            "compacting the Raft log: size limit reached"
         );
         let asked = match last.filter(|_| is_in_snapshot) {
             Some(last) => raft.trigger().purge_log(last).await,

@@ -55,12 +55,12 @@ impl PendingWrites {
 pub(crate) struct UnflushedLog(watch::Sender<PendingWrites>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this lead's own disk takes longer than a lease")]
+#[error("a disk write on this lead takes longer than the leader lease")]
 pub(crate) struct DiskStallError;
 
 /// A log write failed, and so do all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the log could not be written")]
+#[error("failed to write the Raft log")]
 pub(crate) struct LogWriteError;
 
 impl UnflushedLog {
@@ -172,7 +172,7 @@ async fn run(disk: Disk, unflushed: UnflushedLog, mut queue: mpsc::UnboundedRece
         if let Err(error) = &result
             && !has_failed
         {
-            tracing::error!(%error, "a write of the log failed");
+            tracing::error!(%error, "failed to write the Raft log");
         }
         let failed = result.is_err();
         unflushed.0.send_if_modified(|it| {

@@ -211,11 +211,11 @@ impl Link {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("another leads since")]
+#[error("another lead has become the leader")]
 struct DeposedError;
 
 #[derive(Debug, thiserror::Error)]
-#[error("it has lost what it acknowledged")]
+#[error("the follower has lost log entries that it acknowledged")]
 struct LostEntriesError;
 
 fn failure(error: &(impl std::error::Error + 'static)) -> Failure<Infallible> {

@@ -77,7 +77,11 @@ impl CheckpointLog {
             return;
         }
         let hash = sha256(&[&name, hash.as_bytes()].concat());
-        tracing::debug!(index = last.index, hash, "the state at a checkpoint");
+        tracing::debug!(
+            index = last.index,
+            hash,
+            "computed the state hash at a checkpoint"
+        );
         self.known.send_modify(|known| {
             known.last.retain(|it| it.index < last.index);
             known.last.push(Checkpoint {

@@ -250,7 +250,7 @@ impl SnapshotReceiver {
             tracing::warn!(
                 id,
                 bytes = data.len(),
-                "a snapshot came damaged: it is asked for again"
+                "received a corrupt snapshot; requesting it again"
             );
             return Err(mismatch(&meta, offset, 0));
         }

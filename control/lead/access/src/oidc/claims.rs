@@ -94,7 +94,7 @@ fn check_times(claims: &Claims, now_s: u64) -> Result<(), TokenError> {
     for begins in ["iat", "nbf"] {
         let is_left_out = begins == "nbf" && !claims.contains_key(begins);
         if !is_left_out && time(begins)? - LEEWAY > now {
-            let wanted = format!("at most {now_s}, which it is here,");
+            let wanted = format!("at most {now_s} (the time on this lead)");
             return Err(wrong(begins, claims, &wanted));
         }
     }
@@ -109,7 +109,7 @@ fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, TokenError
         Some(Value::Array(texts)) => texts.iter().map(Value::as_str).collect(),
         Some(_) => None,
     };
-    texts.ok_or_else(|| wrong(claim, claims, "a text, or a list of them,"))
+    texts.ok_or_else(|| wrong(claim, claims, "a string or a list of strings"))
 }
 
 fn user<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, TokenError> {
@@ -122,7 +122,7 @@ fn user<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, TokenError> {
     };
     let name = claims.get(claim).and_then(Value::as_str).filter(is_name);
     name.ok_or_else(|| {
-        let wanted = format!("a name of 1 to {LONGEST} visible ASCII characters without blanks");
+        let wanted = format!("a name of 1 to {LONGEST} visible ASCII characters without spaces");
         wrong(claim, claims, &wanted)
     })
 }

@@ -87,9 +87,9 @@ impl TryFrom<RuleText> for Rule {
             (Some(user), None) => Holder::User(user),
             (None, Some(group)) => Holder::Group(group),
             (Some(_), Some(_)) => {
-                return Err("a rule with a user and a group: write one rule for each");
+                return Err("a rule has both a user and a group: write one rule for each");
             }
-            (None, None) => return Err("a rule for nobody: name a user or a group"),
+            (None, None) => return Err("a rule has no subject: name a user or a group"),
         };
         let access = text.access;
         Ok(Self { holder, access })
@@ -163,7 +163,7 @@ impl Config {
             self.issuer.parse::<HttpsUrl>().is_ok() && !self.issuer.contains(['?', '#']);
         if !is_issuer {
             let problem = format!(
-                "{:?} is no issuer: write https://HOST[:PORT][/PATH] as in the claim iss of its tokens",
+                "{:?} is not a valid issuer URL: write https://HOST[:PORT][/PATH] as in the claim iss of its tokens",
                 self.issuer
             );
             return Err(("issuer", problem));
@@ -172,25 +172,25 @@ impl Config {
             (
                 "audience",
                 &self.audience,
-                "name the client that the issuer knows Weft as",
+                "give the client ID that Weft has at the OIDC issuer",
             ),
             (
                 "username_claim",
                 &self.username_claim,
-                "leave it out for sub",
+                "leave it out to use the claim sub",
             ),
             (
                 "groups_claim",
                 &self.groups_claim,
-                "leave it out for groups",
+                "leave it out to use the claim groups",
             ),
         ] {
             if value.is_empty() {
-                return Err((field, format!("{value:?} is no name: {way_out}")));
+                return Err((field, format!("{value:?} is not a valid name: {way_out}")));
             }
         }
         if self.access.is_empty() {
-            let problem = "there is no rule, so that nobody may do anything: write one as in { group: platform, access: admin }";
+            let problem = "there are no rules, so nobody has access: write one as in { group: platform, access: admin }";
             return Err(("access", problem.to_owned()));
         }
         Ok(())
@@ -252,6 +252,6 @@ access:
         }
         let (head, _) = GOOD.split_once("access:").unwrap();
         let error = parse(&format!("{head}access: []")).unwrap_err();
-        assert!(error.contains("access: there is no rule"), "{error}");
+        assert!(error.contains("access: there are no rules"), "{error}");
     }
 }

@@ -33,21 +33,23 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("{0:?} is no address with https://")]
+    #[error("{0:?} is not an https:// URL")]
     Address(String),
     #[error("failed to reach {0}")]
     Connect(Uri, #[source] io::Error),
-    #[error("{0} broke off")]
+    #[error("the connection to {0} was interrupted")]
     Http(Uri, #[source] hyper::Error),
-    #[error("{0} answers {1}, where 200 was expected; redirects are not followed")]
+    #[error("{0} returned status {1} instead of 200; redirects are not followed")]
     Status(Uri, StatusCode),
-    #[error("the answer of {0} is too large, or broke off")]
+    #[error("the response of {0} is too large or incomplete")]
     Body(Uri, #[source] axum::Error),
-    #[error("the answer of {0} is not what OpenID Connect says")]
+    #[error("the response of {0} is not a valid OpenID Connect document")]
     Form(Uri, #[source] serde_json::Error),
-    #[error("{place} is of issuer {found:?}: write it so in the file of --oidc, if it is the one")]
+    #[error(
+        "{place} names a different issuer, {found:?}: if that is correct, use it in the --oidc file"
+    )]
     OtherIssuer { place: Uri, found: String },
-    #[error("it took longer than {0:?}")]
+    #[error("the request to the OIDC issuer timed out after {0:?}")]
     Late(Duration),
 }
 

@@ -76,34 +76,55 @@ fn a_token_counts_by_what_it_says() {
     let good = "oidc:bob (viewer)";
     for (changes, want) in [
         (json!({}), good),
-        (json!({ "iss": "https://login.example.com/" }), "its iss is"),
-        (json!({ "iss": "https://other.example.com" }), "its iss is"),
-        (json!({ "iss": ["https://login.example.com"] }), "its iss"),
-        (json!({ "iss": null }), "its iss is missing"),
+        (
+            json!({ "iss": "https://login.example.com/" }),
+            "token claim iss is",
+        ),
+        (
+            json!({ "iss": "https://other.example.com" }),
+            "token claim iss is",
+        ),
+        (
+            json!({ "iss": ["https://login.example.com"] }),
+            "token claim iss",
+        ),
+        (json!({ "iss": null }), "token claim iss is missing"),
         (json!({ "aud": ["weft"] }), good),
-        (json!({ "aud": "shop" }), "its aud is \"shop\""),
-        (json!({ "aud": ["shop", "bank"] }), "its aud is"),
-        (json!({ "aud": null }), "its aud is missing"),
+        (json!({ "aud": "shop" }), "token claim aud is \"shop\""),
+        (json!({ "aud": ["shop", "bank"] }), "token claim aud is"),
+        (json!({ "aud": null }), "token claim aud is missing"),
         (json!({ "aud": ["shop", "weft"] }), good),
         // As Dex says it for a client of its own.
         (json!({ "aud": ["shop", "weft"], "azp": "shop" }), good),
         (json!({ "aud": ["shop", "weft"], "azp": "weft" }), good),
         (json!({ "exp": NOW_S - 59 }), good),
-        (json!({ "exp": NOW_S - 60 }), "it has expired"),
-        (json!({ "exp": null }), "its exp is missing"),
-        (json!({ "exp": "4000000000" }), "its exp is \"4000000000\""),
+        (
+            json!({ "exp": NOW_S - 60 }),
+            "the identity token has expired",
+        ),
+        (json!({ "exp": null }), "token claim exp is missing"),
+        (
+            json!({ "exp": "4000000000" }),
+            "token claim exp is \"4000000000\"",
+        ),
         (json!({ "nbf": NOW_S + 60 }), good),
-        (json!({ "nbf": NOW_S + 61 }), "its nbf is"),
-        (json!({ "nbf": "0" }), "its nbf is \"0\""),
-        (json!({ "iat": NOW_S + 61 }), "its iat is"),
-        (json!({ "iat": null }), "its iat is missing"),
-        (json!({ "hd": "example.org" }), "its hd is"),
-        (json!({ "hd": null }), "its hd is missing"),
-        (json!({ "sub": "" }), "its sub is"),
-        (json!({ "sub": "bob\nann" }), "its sub is \"bob\\nann\""),
-        (json!({ "sub": "b".repeat(256) }), "its sub is"),
-        (json!({ "sub": null }), "its sub is missing"),
-        (json!({ "groups": { "all": true } }), "its groups is"),
+        (json!({ "nbf": NOW_S + 61 }), "token claim nbf is"),
+        (json!({ "nbf": "0" }), "token claim nbf is \"0\""),
+        (json!({ "iat": NOW_S + 61 }), "token claim iat is"),
+        (json!({ "iat": null }), "token claim iat is missing"),
+        (json!({ "hd": "example.org" }), "token claim hd is"),
+        (json!({ "hd": null }), "token claim hd is missing"),
+        (json!({ "sub": "" }), "token claim sub is"),
+        (
+            json!({ "sub": "bob\nann" }),
+            "token claim sub is \"bob\\nann\"",
+        ),
+        (json!({ "sub": "b".repeat(256) }), "token claim sub is"),
+        (json!({ "sub": null }), "token claim sub is missing"),
+        (
+            json!({ "groups": { "all": true } }),
+            "token claim groups is",
+        ),
     ] {
         let said = judged(CONFIG, changes.clone());
         assert!(said.starts_with(want), "{changes}: {said}");
@@ -115,9 +136,9 @@ fn an_address_of_mail_names_its_owner_once_the_issuer_verified_it() {
     let config = format!("{CONFIG}username_claim: email\n");
     for (verified, want) in [
         (json!(true), "oidc:ann@example.com (admin)"),
-        (json!(false), "its email_verified is false"),
-        (json!("true"), "its email_verified is \"true\""),
-        (json!(null), "its email_verified is missing"),
+        (json!(false), "token claim email_verified is false"),
+        (json!("true"), "token claim email_verified is \"true\""),
+        (json!(null), "token claim email_verified is missing"),
     ] {
         let changes = json!({ "email": "ann@example.com", "email_verified": verified });
         let said = judged(&config, changes);
@@ -138,9 +159,13 @@ fn access_is_the_union_of_all_rules_that_fit() {
         ("ann", json!(null), "oidc:ann (deployer/ann)"),
         ("ann", json!(["platform", "all"]), "oidc:ann (admin)"),
         // A group's name is nobody's, and a user's no group's.
-        ("shop", json!(["ann"]), "no rule gives oidc:shop any access"),
-        ("bob", json!([]), "no rule gives oidc:bob any access"),
-        ("bob", json!(null), "no rule gives oidc:bob any access"),
+        (
+            "shop",
+            json!(["ann"]),
+            "no OIDC rule gives oidc:shop any access",
+        ),
+        ("bob", json!([]), "no OIDC rule gives oidc:bob any access"),
+        ("bob", json!(null), "no OIDC rule gives oidc:bob any access"),
     ] {
         let said = judged(CONFIG, json!({ "sub": sub, "groups": groups }));
         assert_eq!(said, want, "{sub} {groups}");
@@ -174,16 +199,16 @@ fn only_the_issuer_s_own_signature_opens_a_token() {
     for (token, want) in [
         (good.clone(), None),
         (other.token(&claims(json!({}))), Some("no key \"two\"")),
-        (same_name.token(&claims(json!({}))), Some("signed it")),
-        (format!("{}{signature}", &changed), Some("signed it")),
-        (format!("{head}."), Some("signed it")),
-        (format!("{good}.x"), Some("cannot be read")),
+        (same_name.token(&claims(json!({}))), Some("matches no key")),
+        (format!("{}{signature}", &changed), Some("matches no key")),
+        (format!("{head}."), Some("matches no key")),
+        (format!("{good}.x"), Some("is malformed")),
         (with_head(json!({ "alg": "none" })), Some("`none`")),
-        (with_head(json!({ "alg": "RS256" })), Some("signed it")),
+        (with_head(json!({ "alg": "RS256" })), Some("matches no key")),
         (with_head(json!({ "kid": "one" })), Some("`alg`")),
-        (by_public_key, Some("HS256 signs with a secret")),
+        (by_public_key, Some("HS256 is not supported")),
         (long, Some("bytes")),
-        ("a.b.c".to_owned(), Some("cannot be read")),
+        ("a.b.c".to_owned(), Some("is malformed")),
     ] {
         let denied = known.open(&token).err().map(|denied| denied.to_string());
         let fits = match (&denied, want) {

@@ -112,7 +112,7 @@ impl<'a> Exchange<'a> {
             // The agent repeats itself; meanwhile its nodes go on with what they have.
             Ok(_) => Ok(None),
             Err(error) => {
-                tracing::debug!(cluster = %self.cluster, %error, "no conditions");
+                tracing::debug!(cluster = %self.cluster, %error, "failed to exchange load and network conditions with the leader");
                 Ok(None)
             }
         }

@@ -117,7 +117,9 @@ pub(super) async fn keep(
         let inbox = newest.borrow_and_update().clone();
         if let Some(goals) = inbox.goals.filter(|goals| !parsed.is_of(goals)) {
             let work = lead.workers.work(move || parsed.updated(goals)).await;
-            parsed = work.ok_or_else(|| Status::internal("the goals could not be read"))?;
+            parsed = work.ok_or_else(|| {
+                Status::internal("failed to parse the cluster's MeshApplications")
+            })?;
         }
         applied.mark_unchanged();
         let now_ms = lead.log_now_ms();
@@ -201,7 +203,7 @@ async fn commit(
                 .collect()
         }
         Err(error) => {
-            tracing::debug!(%cluster, %error, "declarations wait");
+            tracing::debug!(%cluster, %error, "failed to commit the cluster's exported Services and MeshApplications; retrying");
             sleep(PAUSE).await;
             Vec::new()
         }

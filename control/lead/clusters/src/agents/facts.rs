@@ -66,7 +66,7 @@ pub(super) async fn keep(
         match commit(lead, command).await {
             Ok(_) => {}
             Err(status) if matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) => {
-                tracing::debug!(%cluster, reason = status.message(), "the facts of a cluster wait");
+                tracing::debug!(%cluster, reason = status.message(), "failed to commit the cluster's updated properties; retrying");
                 sleep(PAUSE).await;
                 newest.mark_changed();
             }

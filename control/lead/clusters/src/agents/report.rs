@@ -122,18 +122,18 @@ pub(super) async fn keep(
             }
             // It may be in the log all the same.
             Err(status) if status.code() == Code::Unavailable => {
-                tracing::warn!(%cluster, reason = status.message(), "a report waits");
+                tracing::warn!(%cluster, reason = status.message(), "failed to commit the cluster's status report; retrying");
                 newest.mark_changed();
             }
             // Another report came in between, perhaps of a stream that has ended.
             Err(status) if status.code() == Code::FailedPrecondition && known.is_some() => {
-                tracing::debug!(%cluster, reason = status.message(), "a report is logged whole");
+                tracing::debug!(%cluster, reason = status.message(), "incremental status report rejected; committing the full report");
                 says_all = true;
                 newest.mark_changed();
             }
             // Keep the stream, and with it the lease, until there is space again.
             Err(status) if status.code() == Code::ResourceExhausted => {
-                tracing::debug!(%cluster, reason = status.message(), "a report waits");
+                tracing::debug!(%cluster, reason = status.message(), "not enough disk space to commit the cluster's status report; retrying");
                 logged = known;
                 tokio::time::sleep(NO_ROOM).await;
                 newest.mark_changed();
@@ -157,11 +157,11 @@ fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Repor
     let confine = |base: &KnowledgeBase| claims::confine(base, cluster, &mut report);
     let claims = lead.replica.read(confine);
     for claim in claims.iter().take(CLAIMS) {
-        tracing::warn!(%cluster, claim, "refused a claim");
+        tracing::warn!(%cluster, claim, "ignoring an invalid entry in an agent's report");
     }
     if claims.len() > CLAIMS {
         let more = claims.len() - CLAIMS;
-        tracing::warn!(%cluster, more, "refused more claims of the same report");
+        tracing::warn!(%cluster, more, "ignoring further invalid entries in the same report");
     }
     // Reports are large: share the allocation if nothing was removed.
     Ok(match report == **said {

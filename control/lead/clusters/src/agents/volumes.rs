@@ -33,7 +33,7 @@ pub(super) async fn keep(
             continue;
         };
         if volumes.len() > MAX_VOLUMES {
-            tracing::warn!(%cluster, volumes = volumes.len(), limit = MAX_VOLUMES, "ignoring a list of too many volumes");
+            tracing::warn!(%cluster, volumes = volumes.len(), limit = MAX_VOLUMES, "ignoring the cluster's volume list: too many volumes");
             seen = None;
             continue;
         }
@@ -56,7 +56,7 @@ pub(super) async fn keep(
             // The next comparison reads the local replica.
             Ok(index) => _ = lead.replica.reach(index, RETRY_DELAY).await,
             Err(status) if matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) => {
-                tracing::debug!(%cluster, reason = status.message(), "the volumes of a cluster wait");
+                tracing::debug!(%cluster, reason = status.message(), "failed to commit the cluster's volume list; retrying");
                 sleep(RETRY_DELAY).await;
                 newest.mark_changed();
             }

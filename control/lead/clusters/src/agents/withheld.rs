@@ -33,9 +33,9 @@ pub(crate) fn reason(base: &KnowledgeBase, order: &Assignment) -> Option<String>
                 .or(runtime.node_field())
                 .or(runtime.supervision_field())
                 .or_else(|| callee_field(base, &order.id))?,
-            "know this field",
+            "support this field",
         ),
-        false => ("restart", "let a command complete"),
+        false => ("restart", "run jobs"),
     };
     Some(format!(
         "{field}: the agent of this cluster is too old to {ability}: upgrade the agent"

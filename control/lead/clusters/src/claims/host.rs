@@ -21,11 +21,13 @@ const MAX_ERROR_BYTES: usize = 512;
 pub(super) fn confine(host: &mut HostFacts) -> Vec<String> {
     let mut claims = Vec::new();
     if !host.arch.is_empty() && !is_architecture(&host.arch) {
-        claims.push("an architecture that is no name of one".to_owned());
+        claims.push("an invalid architecture name".to_owned());
         host.arch.clear();
     }
     if shorten(&mut host.runtime, MAX_RUNTIME_BYTES) {
-        claims.push(format!("a runtime of more than {MAX_RUNTIME_BYTES} bytes"));
+        claims.push(format!(
+            "a container runtime name of more than {MAX_RUNTIME_BYTES} bytes"
+        ));
     }
     let (reported, mut count, mut bytes) = (host.labels.len(), 0, 0);
     host.labels.retain(|key, value| {

@@ -34,7 +34,7 @@ pub(super) fn confine(node: &mut NodeReport) -> Vec<String> {
     }
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".+-".contains(&byte);
     if node.version.len() > MAX_VERSION_BYTES || !node.version.bytes().all(is_plain) {
-        claims.push("a version that is no version number".to_owned());
+        claims.push("an invalid version number".to_owned());
         // An empty one would stand for an old agent.
         "unknown".clone_into(&mut node.version);
     }

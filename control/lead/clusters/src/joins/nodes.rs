@@ -33,7 +33,9 @@ impl CallingNode {
     fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let shown = shown_in(request)?;
         let Role::Node { cluster, node } = &shown.identity.role else {
-            return Err(Status::permission_denied("this service is for nodes"));
+            return Err(Status::permission_denied(
+                "this request requires a node's certificate",
+            ));
         };
         Ok(Self {
             cluster: parse_name(cluster)?,
@@ -48,13 +50,13 @@ impl MembershipService {
         let (lead, shown) = (&self.0.lead, &caller.shown);
         if !shown.is_renewable() {
             return Err(Status::permission_denied(
-                "this certificate is not from a join: weft cert renew replaces it, or on Kubernetes the agent",
+                "this certificate was not issued by a join: use weft cert renew; on Kubernetes the agent renews it",
             ));
         }
         check_level(lead, Feature::Hosts)?;
         if !self.0.may_ask(&shown.identity.role) {
             return Err(Status::resource_exhausted(
-                "this node has asked a moment ago",
+                "this node requests certificates too often: retry later",
             ));
         }
         let issued = issue(lead, shown.identity.role.clone(), request, Renewable::Yes)?;
@@ -78,10 +80,10 @@ impl Membership for MembershipService {
         let renewed = self.renewed(&caller, &request.into_inner().request).await;
         let CallingNode { cluster, node, .. } = &caller;
         match &renewed {
-            Ok(_) => tracing::info!(%cluster, %node, "a node's certificate is renewed"),
+            Ok(_) => tracing::info!(%cluster, %node, "renewed a node's certificate"),
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(%cluster, %node, why, "a node's certificate is not renewed");
+                tracing::warn!(%cluster, %node, why, "failed to renew a node's certificate");
             }
         }
         renewed.map(Response::new)

@@ -23,7 +23,7 @@ impl LinkReport {
         let (state, reason) = match (problem, states.iter().find(|it| it.is_pending)) {
             (Some(problem), _) => (SlotState::NotReady, problem),
             (None, Some(it)) => {
-                let reason = format!("port {} opens in {}", it.port.label(), it.cluster);
+                let reason = format!("port {} is being opened in {}", it.port.label(), it.cluster);
                 (SlotState::Starting, reason)
             }
             (None, None) => return,

@@ -12,9 +12,9 @@ use super::{Verdict, verdict};
 use crate::Lead;
 
 /// Polling interval. The reserve exceeds what a fast disk writes in this time.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Back-off after a failed leadership transfer, since each attempt stalls clients.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Log interval while waiting for space.
 const SAY: Duration = Duration::from_secs(60);
 
@@ -36,7 +36,7 @@ async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
     match said.await.ok()? {
         Ok(space) => Some(space),
         Err(error) => {
-            tracing::debug!(%error, %storage, "how much room there is is not known");
+            tracing::debug!(%error, %storage, "failed to read the free disk space");
             None
         }
     }
@@ -56,10 +56,10 @@ pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) 
             let (free, least) = (rounded(room.free), rounded(room.least()));
             tracing::error!(
                 %storage, %free, %least,
-                "too little room to start: make room on this file system; the lead waits for it"
+                "not enough disk space to start: waiting until space is freed on this file system"
             );
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -77,14 +77,18 @@ pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Opti
         lead.rooms.send_if_modified(|rooms| {
             let is_new = rooms.closed.is_some() != closed.is_some();
             match &closed {
-                Some(why) if is_new => tracing::error!(why, "changes are refused: make room"),
-                None if is_new => tracing::info!("changes are taken again"),
+                Some(why) if is_new => {
+                    tracing::error!(why, "refusing writes: free disk space on the leads")
+                }
+                None if is_new => {
+                    tracing::info!("accepting writes again: enough disk space is free")
+                }
                 _ => {}
             }
             rooms.closed = closed;
             is_new
         });
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -94,8 +98,10 @@ fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
         let room = DiskReserve::look(rooms.own, space, wanted);
         let (free, reserve) = (rounded(room.free), rounded(room.reserve));
         match (was_short, room.is_short) {
-            (false, true) => tracing::warn!(%free, %reserve, "little room on this lead's disk"),
-            (true, false) => tracing::info!(%free, %reserve, "room on this lead's disk again"),
+            (false, true) => tracing::warn!(%free, %reserve, "this lead is low on disk space"),
+            (true, false) => {
+                tracing::info!(%free, %reserve, "this lead has enough disk space again")
+            }
             _ => {}
         }
         rooms.own = Some(room);
@@ -115,12 +121,12 @@ async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
         }
         Verdict::Closed => {}
         Verdict::GiveWay => {
-            if in_vain.is_none_or(|at| at.elapsed() >= AGAIN) {
-                tracing::warn!("another is to lead: there is little room on this lead's disk");
+            if in_vain.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
+                tracing::warn!("transferring leadership: this lead is low on disk space");
                 *in_vain = match lead.hand_over(None).await {
                     Ok(_) => None,
                     Err(error) => {
-                        tracing::warn!(%error, "no other leads");
+                        tracing::warn!(%error, "failed to transfer leadership");
                         Some(Instant::now())
                     }
                 };

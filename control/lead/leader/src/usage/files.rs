@@ -68,7 +68,7 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
         let (old, new) = (saved.clone(), records.clone());
         let written = in_folder(storage, move |folder| write_changes(folder, &old, &new)).await;
         if let Some(Err(error)) = written {
-            tracing::warn!(%error, %storage, "failed to save measurements and ledger");
+            tracing::warn!(%error, %storage, "failed to save measurements and the cost ledger");
             sleep(SAVE_INTERVAL).await;
         } else {
             saved = records;

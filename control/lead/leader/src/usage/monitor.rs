@@ -147,7 +147,7 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
             } = command
             {
                 match outcome {
-                    Ok(_) => tracing::info!(%service, from, to = replicas, "autoscaled"),
+                    Ok(_) => tracing::info!(%service, from, to = replicas, "autoscaled a service"),
                     Err(refusal) => tracing::debug!(%service, %refusal, "autoscaling was refused"),
                 }
             }

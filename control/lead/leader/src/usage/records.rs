@@ -117,7 +117,7 @@ async fn fetch(lead: &Lead, peer: &Member, scope: Scope, limit: Duration) {
         let missing = match lead.network.post(peer, FETCH, &have, limit).await {
             Ok(missing) => missing,
             Err(error) => {
-                tracing::debug!(%error, peer = peer.name, "failed to fetch measurements and ledger");
+                tracing::debug!(%error, peer = peer.name, "failed to fetch measurements and the cost ledger");
                 return;
             }
         };

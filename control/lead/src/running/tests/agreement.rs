@@ -129,7 +129,7 @@ async fn of_three_leads_the_odd_one_ends_and_does_not_start_again() {
         panic!("{ended:?}");
     };
     let text = damaged.to_string();
-    for part in ["the state at entry ", "expected ", " as of ", "found "] {
+    for part in ["the state at entry ", "expected ", " as on ", "found "] {
         assert!(text.contains(part), "{text}");
     }
     change(&group, other, "after").await;

@@ -216,7 +216,10 @@ async fn commit(
     }
     let planned = timeout(PLAN_TIMEOUT, lead.await_plan(index, shown)).await;
     if !matches!(planned, Ok(Ok(()))) {
-        tracing::debug!(?planned, "an answer does not show the plan");
+        tracing::debug!(
+            ?planned,
+            "placement is not finished; responding to the apply request without it"
+        );
         lead.replica.reach(index, FOLLOW).await;
     }
     Ok(results)

@@ -34,7 +34,7 @@ pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
     Ok((StatusCode::OK, kind, text).into_response())
 }
 
-/// Makes the mesh what a backup says, in another incarnation.
+/// Restores the mesh's state from a backup, and raises its incarnation.
 #[utoipa::path(post, path = "/v1/restore",
     request_body(content = String, content_type = "application/x-weft-backup"),
     responses((status = 200, body = Restored),
@@ -44,7 +44,7 @@ pub(super) async fn restore(
     key: Key,
     body: Result<String, StringRejection>,
 ) -> Answer<Restored> {
-    let hint = "it is no backup of weft backup: those are smaller";
+    let hint = "the file is too large to be a backup from weft backup";
     let body = body.map_err(|error| Refusal::text(&error, BACKUP, hint))?;
     let transfer = control_api::line::transfer_time(body.len());
     let request = key.request(body.as_bytes());

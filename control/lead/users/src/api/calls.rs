@@ -38,16 +38,16 @@ use crate::idempotency::note;
 pub(super) mod port_forward;
 
 /// Interval at which the caller's token is revalidated.
-const LOOK: Duration = Duration::from_secs(1);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest that a call lasts.
-const LASTS: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// The longest command that is run, bytes with its arguments.
 const COMMAND: usize = 64 << 10;
 
 type Path3 = Path<(String, String, String)>;
 type Path4 = Path<(String, String, String, u32)>;
 
-/// All instances of a service, those among them that start, drain or stop.
+/// All instances of a service, including those that are starting, draining or stopping.
 #[utoipa::path(get, path = "/v1/services/{namespace}/{application}/{service}/instances",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
     responses((status = 200, body = List<Binding>), (status = 404, body = Problem)))]
@@ -77,7 +77,7 @@ fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
     }
 }
 
-/// What an instance has written to its standard output and standard error, as it is.
+/// An instance's raw standard output and standard error.
 #[utoipa::path(get, path = "/v1/logs/{namespace}/{application}/{service}/{instance}",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path), LogsQuery),
@@ -140,7 +140,9 @@ pub(super) async fn exec(
         match more.filter(|_| read.len() <= COMMAND) {
             Some(more) => read.extend_from_slice(&more),
             None => {
-                let rule = format!("its first line must say the command, in {COMMAND} bytes");
+                let rule = format!(
+                    "the first line of the body must contain the command, in at most {COMMAND} bytes"
+                );
                 return Err(Refusal::field("body", "", rule));
             }
         }
@@ -148,11 +150,7 @@ pub(super) async fn exec(
     let query: ExecQuery =
         serde_json::from_slice(&read[..end]).map_err(|error| Refusal::field("body", "", error))?;
     if query.command.is_empty() {
-        return Err(Refusal::field(
-            "command",
-            "",
-            "name the program that is to run",
-        ));
+        return Err(Refusal::field("command", "", "name the program to run"));
     }
     lead.catch_up().await?;
     let command = query.command.join(" ");
@@ -201,14 +199,14 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
         return Err(match epoch {
             Some(epoch) => Refusal::no_instance(
                 format!("instance {slot}@{epoch} has ended"),
-                "weft get bindings lists those that are there",
+                "weft get bindings lists the current instances",
             ),
             None if slot.instance >= replicas => {
-                let hint = format!("it has {replicas}, counted from 0");
+                let hint = format!("the service has {replicas} replicas, numbered from 0");
                 Refusal::missing("instance", &slot.to_string(), &hint)
             }
             None => Refusal::no_instance(
-                format!("{slot} runs nowhere yet"),
+                format!("{slot} is not placed in any cluster yet"),
                 &format!("weft explain {service} says why"),
             ),
         });
@@ -216,8 +214,8 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     let cluster = binding.cluster.to_string();
     if base.is_lost(&binding.cluster) {
         return Err(Refusal::no_instance(
-            format!("{slot} is in cluster {cluster}, which is lost: nobody there is reached"),
-            "weft get clusters says since when",
+            format!("{slot} is in cluster {cluster}, which is lost: its instances are unreachable"),
+            "weft get clusters shows when the cluster was lost",
         ));
     }
     let has_ended = matches!(binding.phase, Phase::Stopped | Phase::Refused);
@@ -225,7 +223,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
         let reason = &binding.reason;
         return Err(Refusal::no_instance(
             format!("{slot} does not run in {cluster}: {reason}"),
-            "weft logs shows what it wrote",
+            "weft logs shows the instance's output",
         ));
     }
     Ok(Opening {
@@ -266,7 +264,7 @@ impl Call {
             lead,
             standing: standing.map(|Extension(standing)| standing),
             line,
-            ends: Instant::now() + LASTS,
+            ends: Instant::now() + MAX_DURATION,
             is_over: false,
             listening: None,
             _place: place,
@@ -304,16 +302,18 @@ impl Call {
                 let refused = |refusal| Problem::from(refusal).error;
                 standing.check(&self.lead).map_err(refused)?;
             }
-            let look = (Instant::now() + LOOK).min(self.ends);
+            let look = (Instant::now() + TOKEN_CHECK_INTERVAL).min(self.ends);
             tokio::select! {
                 frame = self.line.from.message() => {
                     let frame = frame.map_err(|status| status.message().to_owned())?;
-                    return frame.ok_or_else(|| "the agent is gone".to_owned());
+                    return frame.ok_or_else(|| "the agent disconnected".to_owned());
                 }
                 () = sleep_until(look) => {}
             }
             if Instant::now() >= self.ends {
-                return Err(format!("a call lasts {LASTS:?} at the most"));
+                return Err(format!(
+                    "the session reached its time limit of {MAX_DURATION:?}"
+                ));
             }
         }
     }

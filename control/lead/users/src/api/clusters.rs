@@ -43,7 +43,7 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cl
     .await
 }
 
-/// Empties a cluster: it gets nothing new, and what runs there moves away, except slots with volumes there.
+/// Drains a cluster: it gets no new instances, and its instances move away, except those with volumes there.
 #[utoipa::path(post, path = "/v1/clusters/{name}/drain", params(("name" = String, Path), DrainQuery),
     operation_id = "drain_cluster",
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
@@ -63,7 +63,7 @@ pub(super) async fn drain(
     ask(&lead, key.request(b""), &cluster, WHAT, command).await
 }
 
-/// Uses a cluster again that was emptied.
+/// Makes a drained cluster schedulable again.
 #[utoipa::path(delete, path = "/v1/clusters/{name}/drain", params(("name" = String, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn undrain(
@@ -75,7 +75,7 @@ pub(super) async fn undrain(
     ask(&lead, key.request(b""), &cluster, WHAT, command).await
 }
 
-/// Lets a cluster join, once, by who shows the secret of this hash.
+/// Creates a single-use invitation for a cluster, from the hash of its join secret.
 #[utoipa::path(post, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
     request_body = InvitationRequest,
     responses((status = 200, body = Changed),
@@ -101,14 +101,14 @@ pub(super) fn checked_invitation(
 ) -> Result<InvitationRequest, Refusal> {
     let Json(wish) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
     if !(1..=MINUTES).contains(&wish.minutes) {
-        let rule = format!("an invitation lasts 1 to {MINUTES} minutes");
+        let rule = format!("an invitation's lifetime must be 1 to {MINUTES} minutes");
         return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
     }
     check_hash("hash", &wish.hash)?;
     Ok(wish)
 }
 
-/// Takes an invitation back.
+/// Withdraws a cluster's invitation.
 #[utoipa::path(delete, path = "/v1/clusters/{name}/invitation", params(("name" = String, Path)),
     responses((status = 200, body = Changed)))]
 pub(super) async fn withdraw(
@@ -121,7 +121,7 @@ pub(super) async fn withdraw(
     ask(&lead, request, &cluster, JOINING, command).await
 }
 
-/// Notes that a cluster is to leave the mesh, and empties it.
+/// Marks a cluster as leaving the mesh, and drains it.
 #[utoipa::path(post, path = "/v1/clusters/{name}/leave", params(("name" = String, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn leave(
@@ -170,7 +170,7 @@ fn check_given_up(base: &KnowledgeBase, cluster: &Name) -> Result<(), Refusal> {
     .into())
 }
 
-/// Takes a lost cluster, to which nothing is bound any more, out of the mesh.
+/// Removes a lost cluster that has no bindings from the mesh.
 #[utoipa::path(delete, path = "/v1/clusters/{name}", params(("name" = String, Path), ForgetQuery),
     responses((status = 200, body = Changed), (status = 404, body = Problem),
         (status = 409, body = Problem)))]

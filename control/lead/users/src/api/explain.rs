@@ -20,7 +20,7 @@ use super::{
     scope::Scope,
 };
 
-/// Why a service is where it is, and what every cluster would mean for it now.
+/// Explains a service's placement, and evaluates every cluster for it now.
 #[utoipa::path(get, path = "/v1/explain/{namespace}/{application}/{service}",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ReadQuery),
     responses((status = 200, body = Explained), (status = 404, body = Problem)))]
@@ -41,7 +41,7 @@ pub(super) async fn explain(
     explained(&users, (&scope, query), (&name.app(), text), choose).await
 }
 
-/// The same for all services of an application. A deployer sees its namespaces.
+/// Explains the placement of all services of an application. A deployer sees its namespaces.
 #[utoipa::path(get, path = "/v1/explain/{namespace}/{application}", operation_id = "explain_application",
     params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
     responses((status = 200, body = Explained), (status = 404, body = Problem)))]

@@ -136,7 +136,8 @@ pub(super) async fn add(
         Refusal::field("address", &request.address.to_string(), rule)
     })?;
     if address.port() == 0 || address.ip().is_unspecified() {
-        let rule = "the other leads cannot reach it there: name an address and a port";
+        let rule =
+            "the other leads cannot connect to this address: give a specific IP address and port";
         return Err(Refusal::field("address", &address.to_string(), rule));
     }
     let what = match &request.replaces {
@@ -173,7 +174,7 @@ fn join(lead: &Lead, leaving: u64, own: u64) -> Vec<String> {
         .collect()
 }
 
-/// Removes a lead; a leader hands over first.
+/// Removes a lead; a leader transfers leadership first.
 #[utoipa::path(delete, path = "/v1/leads/{name}", params(("name" = String, Path)),
     operation_id = "remove_lead",
     responses((status = 200, body = Changed), (status = 404, body = Problem),
@@ -199,7 +200,7 @@ pub(super) async fn remove(
     }))
 }
 
-/// Lets another lead, if this one does.
+/// Transfers leadership away from the named lead, if it is the leader.
 #[utoipa::path(post, path = "/v1/leads/{name}/drain", params(("name" = String, Path)),
     operation_id = "drain_lead",
     responses((status = 200, body = Drained), (status = 404, body = Problem),
@@ -212,7 +213,7 @@ pub(super) async fn drain(
     hand_over(&lead, &asking, Some(name)).await
 }
 
-/// Lets another lead than whoever does.
+/// Transfers leadership from the current leader to another lead.
 #[utoipa::path(post, path = "/v1/leads/drain",
     responses((status = 200, body = Drained), (status = 409, body = Problem)))]
 pub(super) async fn drain_any(State(lead): Shared, asking: Authorisation) -> Answer<Drained> {
@@ -221,8 +222,8 @@ pub(super) async fn drain_any(State(lead): Shared, asking: Authorisation) -> Ans
 
 async fn hand_over(lead: &Lead, asking: &Authorisation, name: Option<String>) -> Answer<Drained> {
     let what = match &name {
-        Some(name) => format!("ask lead {name} to let another lead"),
-        None => "ask the leader to let another lead".to_owned(),
+        Some(name) => format!("ask lead {name} to transfer leadership"),
+        None => "ask the leader to transfer leadership".to_owned(),
     };
     // Resolve the target first: the leader may change while the audit record is committed.
     let wish = lead.transfer_request(name);

@@ -33,7 +33,7 @@ pub(super) async fn nodes(State(lead): Shared, query: Read) -> Answer<List<Node>
     list(&lead, query, show::nodes).await
 }
 
-/// How this lead and its group are; never waits for a leader.
+/// The status of this lead and its Raft group; never waits for a leader.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(lead): Shared) -> Json<Status> {
     Json(show::status(&lead).await)

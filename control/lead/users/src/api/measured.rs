@@ -198,7 +198,7 @@ fn autoscaler(goal: Autoscale, current: u32, status: Option<&Status>) -> Autosca
     }
 }
 
-/// Cost, energy and carbon per application over a period, beside those of staying put. A deployer sees its namespaces.
+/// Cost, energy and carbon per application over a period, compared with never moving. A deployer sees its namespaces.
 #[utoipa::path(get, path = "/v1/report", params(ReportQuery),
     responses((status = 200, body = Report)))]
 pub(super) async fn report(
@@ -239,12 +239,12 @@ fn period(query: ReportQuery, now_ms: u64) -> Result<Period, Refusal> {
             return refuse(
                 "last_ms",
                 ms,
-                "a period has a start or a length: leave one out",
+                "give either the start or the length of the period, not both",
             );
         }
         (None, Some(0)) => return refuse("last_ms", 0, "the period is empty: give it a length"),
         (Some(ms), None) if ms >= to_ms => {
-            let error = "the period starts in the future or after its end: let it start earlier";
+            let error = "the period starts in the future or after its end: use an earlier start";
             return refuse("from_ms", ms, error);
         }
         (Some(ms), None) => ms,

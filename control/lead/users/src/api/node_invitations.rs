@@ -55,7 +55,7 @@ fn listener(cluster: &Cluster) -> AgentListener {
     }
 }
 
-/// Lets one host join a cluster as a node, by the secret of this hash.
+/// Creates an invitation for one host to join a cluster, from the hash of its join secret.
 #[utoipa::path(post, path = "/v1/clusters/{name}/node-invitations", params(("name" = String, Path)),
     operation_id = "invite_node",
     request_body = InvitationRequest,
@@ -91,7 +91,7 @@ pub(super) async fn withdraw(
 }
 
 fn checked_cluster(lead: &Lead, name: &str) -> Result<Name, Refusal> {
-    check_level(lead, "joins of hosts", Feature::Hosts.level())?;
+    check_level(lead, "joining hosts", Feature::Hosts.level())?;
     name.parse()
         .map_err(|error| Refusal::name("cluster", name, &error))
 }

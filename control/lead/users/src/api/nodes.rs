@@ -42,7 +42,7 @@ fn data(is_abandoned: bool) -> NodeData {
     }
 }
 
-/// Empties a node: it gets nothing new, and its instances are replaced, except jobs and slots with volumes there.
+/// Drains a node: it gets no new instances, and its instances are replaced, except jobs and those with volumes there.
 #[utoipa::path(post, path = "/v1/nodes/{cluster}/{node}/drain", operation_id = "drain_node",
     params(("cluster" = String, Path), ("node" = String, Path), DrainQuery),
     responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
@@ -58,7 +58,7 @@ pub(super) async fn drain(
     change(&lead, &request, Command::DrainNode { node, data }).await
 }
 
-/// Uses a drained node again.
+/// Makes a drained node schedulable again.
 #[utoipa::path(delete, path = "/v1/nodes/{cluster}/{node}/drain", operation_id = "undrain_node",
     params(("cluster" = String, Path), ("node" = String, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
@@ -169,8 +169,8 @@ fn leaving(base: &KnowledgeBase, slot: &Slot, binding: &Binding, now_ms: u64) ->
     let target = migration.and_then(|it| base.slots.get(slot)?.get(&it.target));
     let reason = match (binding.state, target) {
         _ if base.is_lost(&binding.cluster) => format!("cluster {} is lost", binding.cluster),
-        (BindingState::Stopping, _) => "it stops".to_owned(),
-        (BindingState::Draining { .. }, _) => "it finishes its connections".to_owned(),
+        (BindingState::Stopping, _) => "it is stopping".to_owned(),
+        (BindingState::Draining { .. }, _) => "it is draining its connections".to_owned(),
         (_, Some(target)) if target.reason.is_empty() => {
             format!("its replacement starts in {}", target.cluster)
         }
@@ -178,7 +178,7 @@ fn leaving(base: &KnowledgeBase, slot: &Slot, binding: &Binding, now_ms: u64) ->
             "its replacement starts in {}: {}",
             target.cluster, target.reason
         ),
-        _ if binding.is_job() => "it is a job, and runs to its end".to_owned(),
+        _ if binding.is_job() => "it is a job, and runs to completion".to_owned(),
         _ if !base.is_on_drained_node(binding) => "its node is not drained".to_owned(),
         _ => match Pace::of(base, &slot.service, now_ms).way(slot) {
             Ok(_) => "it waits for its turn".to_owned(),

@@ -115,7 +115,9 @@ impl Budget {
                     Planning::Finished => {
                         "reasons left out: see the slots before it, or weft explain"
                     }
-                    Planning::Interrupted => "not previewed in time; it may well be placed",
+                    Planning::Interrupted => {
+                        "the preview timed out before this instance, which may still be placed"
+                    }
                 };
                 slot.pending
                     .insert(NOT_EVALUATED.to_owned(), vec![why.to_owned()]);

@@ -38,7 +38,7 @@ const MAX_ROWS: usize = 10_000;
 /// Slots named in the warning about later moves.
 const NAMED: usize = 16;
 
-/// The outcome of goal files, lost clusters, other figures and other weights. It changes nothing.
+/// Previews the effect of goal files, lost clusters, or changed figures and weights. It changes nothing.
 #[utoipa::path(post, path = "/v1/plan", params(PlanQuery, ReadQuery), request_body = PlanRequest,
     responses((status = 200, body = Plan), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn plan(
@@ -92,7 +92,8 @@ pub(super) async fn plan(
         plan.lacks_measurements = lack.is_some();
         plan.warnings.extend(lack);
         if fresh.stale {
-            let stale = "it starts from this lead's own state, which may lack the latest changes";
+            let stale =
+                "the plan is based on this lead's local state, which may lack the latest changes";
             plan.warnings.push(stale.to_owned());
         }
         Ok::<_, Refusal>(plan)
@@ -146,8 +147,7 @@ fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenari
     }
     for text in &request.applications {
         if scenario.weights.is_empty() {
-            let error =
-                "applications only says which ones get the weights: add weights, or leave it out";
+            let error = "applications only selects which applications get the weights: add weights, or leave it out";
             return Err(Refusal::field("applications", text, error));
         }
         let application = scope.application("applications", text)?;
@@ -228,7 +228,7 @@ fn warnings(outcome: &Outcome) -> Vec<String> {
         }
         let moves = moves.join(", ");
         warnings.push(format!(
-            "some instances rest after their last placement, and would move within an hour: {moves}"
+            "some instances are in the cooldown period after their last placement, and would move within an hour: {moves}"
         ));
     }
     warnings

@@ -61,7 +61,7 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Qu
     list(&lead, query, show).await
 }
 
-/// Bounds what the goals of a namespace may ask for; what is not named is not bounded.
+/// Sets a namespace's quota; omitted resources are unlimited.
 #[utoipa::path(post, path = "/v1/quotas/{namespace}", params(("namespace" = String, Path)), request_body = Amounts,
     operation_id = "set_quota",
     responses((status = 200, body = Changed)))]
@@ -88,7 +88,7 @@ pub(super) async fn set(
     change(&lead, &request, command).await
 }
 
-/// Lets the goals of a namespace ask for anything.
+/// Removes a namespace's quota.
 #[utoipa::path(delete, path = "/v1/quotas/{namespace}", params(("namespace" = String, Path)),
     operation_id = "remove_quota",
     responses((status = 200, body = Changed)))]

@@ -25,7 +25,7 @@ use crate::idempotency::Key;
 /// Maximum number of names in a hint.
 const NAMES: usize = 10;
 
-/// How far an application is from what its owner wants, and what each slot that is not there waits for.
+/// An application's rollout progress, with the reason why each unfinished slot waits.
 #[utoipa::path(get, path = "/v1/rollouts/{namespace}/{application}",
     params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
     responses((status = 200, body = Rollout), (status = 404, body = Problem)))]
@@ -59,7 +59,7 @@ pub(super) async fn show(
     Ok(Json(rollout))
 }
 
-/// Has new instances take the place of all that run, one after another.
+/// Starts a rolling restart of a service's instances.
 #[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/restart",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
@@ -74,7 +74,7 @@ pub(super) async fn restart(
     change(&lead, &request, Command::Restart { service }).await
 }
 
-/// Gives a service another number of replicas, until a goal file that says otherwise is applied.
+/// Scales a service, until a goal file with a different number of replicas is applied.
 #[utoipa::path(post, path = "/v1/services/{namespace}/{application}/{service}/scale",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
     request_body = ScaleRequest,
@@ -88,11 +88,7 @@ pub(super) async fn scale(
 ) -> Answer<Changed> {
     let Json(ScaleRequest { replicas }) =
         wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    check_level(
-        &lead,
-        "other numbers of replicas",
-        Feature::Restarts.level(),
-    )?;
+    check_level(&lead, "scaling", Feature::Restarts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(replicas.to_string().as_bytes());
     change(&lead, &request, Command::Scale { service, replicas }).await
@@ -128,7 +124,7 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
         (!names.is_empty()).then_some(names)
     });
     let hint = match found {
-        None => "no service is there: weft apply".to_owned(),
+        None => "there are no services: create one with weft apply".to_owned(),
         Some(names) if names.len() > NAMES => {
             format!(
                 "there are {} and more: weft get services",

@@ -47,7 +47,7 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Se
     list(&lead, query, show).await
 }
 
-/// Gives a secret a value, which is the body: instances that start from now on are given it.
+/// Sets a secret to the request body. Instances that start afterwards get the new value.
 #[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     operation_id = "set_secret",
@@ -73,7 +73,7 @@ pub(super) async fn set(
     change(&lead, &request, command).await
 }
 
-/// Deletes a secret: instances that run keep what they were given, and none that names it starts.
+/// Deletes a secret. Running instances keep its value, and new instances that reference it cannot start.
 #[utoipa::path(delete, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
     operation_id = "remove_secret",
     responses((status = 200, body = Changed)))]

@@ -31,7 +31,7 @@ fn name(text: &str) -> Result<Name, Refusal> {
         .map_err(|error| Refusal::name("name", text, &error))
 }
 
-/// The tokens that count.
+/// The valid API tokens.
 #[utoipa::path(get, path = "/v1/tokens", params(ReadQuery),
     responses((status = 200, body = List<Token>)))]
 pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Token>> {
@@ -50,7 +50,7 @@ pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Toke
     list(&lead, query, show).await
 }
 
-/// Makes a token; its secret stays with who asks, only its hash is sent.
+/// Creates an API token. The client keeps the secret and sends only its hash.
 #[utoipa::path(post, path = "/v1/tokens", request_body = TokenRequest,
     responses((status = 200, body = Changed)))]
 pub(super) async fn create_token(
@@ -64,7 +64,7 @@ pub(super) async fn create_token(
         .parse()
         .map_err(|error| Refusal::field("access", &wish.access, error))?;
     if !(1..=DAYS).contains(&wish.days) {
-        let rule = format!("a token lasts 1 to {DAYS} days");
+        let rule = format!("a token's lifetime must be 1 to {DAYS} days");
         return Err(Refusal::field("days", &wish.days.to_string(), rule));
     }
     check_hash("hash", &wish.hash)?;
@@ -79,7 +79,7 @@ pub(super) async fn create_token(
     change(&lead, &request, command).await
 }
 
-/// Takes a token back.
+/// Revokes an API token.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", params(("name" = String, Path)),
     responses((status = 200, body = Changed)))]
 pub(super) async fn revoke_token(
@@ -95,7 +95,7 @@ pub(super) async fn revoke_token(
     change(&lead, &request, command).await
 }
 
-/// What is revoked.
+/// The certificate revocations.
 #[utoipa::path(get, path = "/v1/revocations", params(ReadQuery),
     responses((status = 200, body = List<Revocation>)))]
 pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List<Revocation>> {
@@ -120,7 +120,7 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
     list(&lead, query, show).await
 }
 
-/// Revokes certificates: every one of a holder that was issued until now, or one.
+/// Revokes one certificate, or all that were issued to a holder until now.
 #[utoipa::path(post, path = "/v1/revocations", request_body = RevocationRequest,
     responses((status = 200, body = Changed)))]
 pub(super) async fn revoke(
@@ -141,7 +141,7 @@ pub(super) async fn revoke(
         .replica
         .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));
     if mesh.is_some_and(|mesh| mesh != holder.mesh) {
-        let rule = "is of another mesh";
+        let rule = "belongs to another mesh";
         return Err(Refusal::field("holder", &wish.holder, rule));
     }
     let is_member = |name: &str| lead.members().iter().any(|member| member.name == name);
@@ -150,8 +150,7 @@ pub(super) async fn revoke(
         && is_member(name)
     {
         let rule = format!(
-            "{name} is a lead of the group, which would not hear it any more: remove it first (weft lead remove), or \
-             give it a new certificate and revoke the old one by its file"
+            "{name} is a member of the Raft group, and would be locked out: remove it first (weft lead remove), or give it a new certificate and revoke the old one by its file"
         );
         return Err(Refusal::field("holder", &wish.holder, rule));
     }
@@ -163,7 +162,7 @@ pub(super) async fn revoke(
     change(&lead, &request, command).await
 }
 
-/// Who changed what: the last changes, newest first.
+/// The audit log of recent changes, newest first.
 #[utoipa::path(get, path = "/v1/audit", params(AuditQuery),
     responses((status = 200, body = List<AuditEntry>)))]
 pub(super) async fn audit(

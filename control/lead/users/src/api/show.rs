@@ -213,16 +213,19 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
                 let target = lives.and_then(|lives| lives.get(&it.target));
                 let reason = target.map_or("", |target| &*target.reason);
                 let seconds = base.log_time_ms.saturating_sub(it.since_ms) / 1_000;
-                let text = format!("its new version starts in {} since {seconds} s", it.to);
+                let text = format!(
+                    "its new version has been starting in {} for {seconds} s",
+                    it.to
+                );
                 match reason {
                     "" => text,
                     reason => format!("{text}: {reason}"),
                 }
             }
             Some(it) if it.state == State::RolledBack && !it.is_undone() => {
-                format!("its new version was given up: {}", it.failure)
+                format!("its update was abandoned: {}", it.failure)
             }
-            _ => "its new version waits: weft explain says for what".to_owned(),
+            _ => "its update is waiting: weft explain shows why".to_owned(),
         };
         Some(format!("{slot}: {what}"))
     };

@@ -55,7 +55,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     }
 }
 
-/// Deletes volumes that their slot does not use, with their data. Of a `hostPath` only the record goes.
+/// Deletes unused volumes with their data. For a `hostPath`, only the record is deleted.
 #[utoipa::path(delete, path = "/v1/volumes/{namespace}/{application}/{service}/{instance}",
     operation_id = "remove_volume",
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),

@@ -35,11 +35,11 @@ use crate::watches::{self, CutOff, Line, Watcher, Watches};
 /// Idle time after which a bookmark is sent as a keep-alive.
 const QUIET: Duration = Duration::from_secs(5);
 /// Interval at which the watcher's token is revalidated.
-const LOOK: Duration = Duration::from_secs(1);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Chunk size of the initial listing, bytes.
 const CHUNK: usize = 64 << 10;
 
-/// Tells what there is of a kind and how it changes, an event a line, until it is ended.
+/// Streams the objects of a kind and their changes, one event per line.
 #[utoipa::path(get, path = "/v1/watch/{kind}", params(("kind" = inline(Kind), Path), WatchQuery),
     responses((status = 200, body = WatchEvent<Item>, content_type = "application/x-ndjson"), (status = 410, body = Problem)))]
 pub(super) async fn watch(
@@ -155,7 +155,7 @@ impl WatchStream {
             tokio::select! {
                 () = self.watcher.news() => {}
                 () = self.lead.out_of_touch() => {}
-                () = sleep(LOOK) => {}
+                () = sleep(TOKEN_CHECK_INTERVAL) => {}
                 () = sleep_until(quiet) => {}
             }
         }

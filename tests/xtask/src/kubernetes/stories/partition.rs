@@ -71,7 +71,7 @@ impl Partition {
         bed.berlin
             .kubectl("-n shop delete meshapplication french --wait=false")?;
         bed.soon("a deletion waits for the instance there", || {
-            goals::shows(&bed.berlin, "french", &["ending in cluster paris"])
+            goals::shows(&bed.berlin, "french", &["terminating in cluster paris"])
         })?;
         bed.check("the wait can be abandoned", || {
             bed.berlin

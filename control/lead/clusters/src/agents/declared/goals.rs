@@ -106,7 +106,7 @@ fn parse(name: &AppName, document: &str) -> Result<Application, String> {
             .join("; ")
     })?;
     let spec = specs.into_iter().find(|spec| spec.name == *name);
-    spec.ok_or_else(|| format!("metadata.name: the document is not of {name}"))
+    spec.ok_or_else(|| format!("metadata.name: does not match {name}"))
 }
 
 /// Has a goal applied; `None` where the Knowledge Base has it already.
@@ -129,7 +129,7 @@ fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase,
     round.propose(Declaration::Apply(spec.clone()))?;
     Ok(Some((
         GoalPhase::Progressing,
-        "the leads are taking it".to_owned(),
+        "the leads are applying the application".to_owned(),
     )))
 }
 
@@ -140,7 +140,7 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
         round.propose(Declaration::Delete(name.clone()))?;
         return Ok((
             GoalPhase::Progressing,
-            "the leads are deleting it".to_owned(),
+            "the leads are deleting the application".to_owned(),
         ));
     }
     // An application of that name is somebody else's.
@@ -156,7 +156,7 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
         Some(cluster) => (
             GoalPhase::Deleting,
             format!(
-                "instances are still ending in cluster {cluster}; annotate weft.dev/abandon=true to stop waiting"
+                "instances are still terminating in cluster {cluster}; annotate weft.dev/abandon=true to stop waiting"
             ),
         ),
         None => (GoalPhase::Deleted, String::new()),
