@@ -14,6 +14,10 @@ use ebpf_common::{
 };
 use netmanager_api::{stream::CallerTraffic, table::PolicyName};
 
+pub(crate) use self::destinations::{DestinationMeter, DestinationTotals};
+
+mod destinations;
+
 /// Readings in a window: five seconds, at one a second.
 const READINGS: usize = 6;
 

@@ -12,7 +12,9 @@ use std::{
 
 use control_core::{
     report::InstanceId,
-    usage::{EnteringUsage, InstanceUsage, LinkUsage, Rate, Usage},
+    usage::{
+        EnteringUsage, InstanceUsage, LinkUsage, PeerUsage, Rate, RefusalCause, RefusedUsage, Usage,
+    },
 };
 use netmanager_api::{
     stream::{Endpoint, NodeTraffic},
@@ -67,6 +69,9 @@ impl CpuMeter {
 struct TrafficSums<'a> {
     links: BTreeMap<(&'a str, &'a str, PolicyName), Rate>,
     entering: BTreeMap<&'a str, Rate>,
+    refused: BTreeMap<(&'a str, RefusalCause), u64>,
+    /// Bytes per second, by the backends' cluster.
+    peers: BTreeMap<&'a str, u64>,
 }
 
 impl<'a> TrafficSums<'a> {
@@ -90,6 +95,26 @@ impl<'a> TrafficSums<'a> {
                 milli_calls_s: row.milli_calls_s,
                 bytes_s: row.bytes_s,
             };
+        }
+        for row in &traffic.refused {
+            let callee = services.get(&row.service).copied();
+            if let Some(key) = callee.zip(RefusalCause::of(&row.reason)) {
+                let sum = self.refused.entry(key).or_default();
+                *sum = sum.saturating_add(row.milli_packets_s);
+            }
+        }
+        let by_node: BTreeMap<_, _> = traffic
+            .peers
+            .iter()
+            .map(|it| (it.node, it.bytes_s))
+            .collect();
+        for peer in &table.peers {
+            if let Some(bytes_s) = by_node.get(&peer.number)
+                && let Some((cluster, _)) = peer.name.split_once('/')
+            {
+                let sum = self.peers.entry(cluster).or_default();
+                *sum = sum.saturating_add(*bytes_s);
+            }
         }
     }
 }
@@ -123,10 +148,24 @@ pub(crate) fn usage<'a>(
         let service = service.parse().ok()?;
         Some(EnteringUsage { service, rate })
     });
+    let refused = sums.refused.into_iter();
+    let refused = refused.filter_map(|((service, cause), milli_packets_s)| {
+        Some(RefusedUsage {
+            service: service.parse().ok()?,
+            cause,
+            milli_packets_s,
+        })
+    });
+    let peers = sums.peers.into_iter().filter_map(|(cluster, bytes_s)| {
+        let cluster = cluster.parse().ok()?;
+        Some(PeerUsage { cluster, bytes_s })
+    });
     let usage = Usage {
         links: links.collect(),
         entering: entering.collect(),
         instances: cpu.instances(),
+        refused: refused.collect(),
+        peers: peers.collect(),
         counts_traffic,
     };
     usage.bounded()

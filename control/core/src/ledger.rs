@@ -3,7 +3,12 @@
 //! The leader adds to it, and the other leads copy it hour by hour. It is not in the log. Each hour records the spans of
 //! time that it covers, so a report can name the parts of its period that no leader saw.
 
-use std::{collections::BTreeMap, ops::AddAssign, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
+    ops::AddAssign,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -113,6 +118,27 @@ pub struct Report {
     pub applications: BTreeMap<AppName, Account>,
 }
 
+/// The limit on the steps of a series: a month in hours.
+pub const MAX_STEPS: u64 = 750;
+
+/// A request for the sums of some applications over time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeriesQuery {
+    /// The period of a [`Report`].
+    pub period: Span,
+    pub step_hours: NonZeroU64,
+    pub applications: BTreeSet<AppName>,
+}
+
+/// The sums of one step of a series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    pub span: Span,
+    /// The time for which there is data.
+    pub covered_ms: u64,
+    pub account: Account,
+}
+
 /// Clones share their hours.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
@@ -208,6 +234,32 @@ impl Ledger {
             to_ms,
         });
         report
+    }
+
+    /// Splits a period into at most [`MAX_STEPS`] steps. The last may be shorter.
+    #[must_use]
+    pub fn series(&self, query: &SeriesQuery) -> Vec<Step> {
+        let step_ms = query.step_hours.get().saturating_mul(HOUR_MS);
+        let (mut steps, mut from_ms) = (Vec::new(), query.period.from_ms);
+        while from_ms < query.period.to_ms && (steps.len() as u64) < MAX_STEPS {
+            let to_ms = from_ms.saturating_add(step_ms).min(query.period.to_ms);
+            let (mut account, mut covered_ms) = (Account::default(), 0);
+            for (_, hour) in self.hours.range(from_ms / HOUR_MS..to_ms.div_ceil(HOUR_MS)) {
+                covered_ms += hour.covered_ms();
+                for (app, part) in &hour.accounts {
+                    if query.applications.contains(app) {
+                        account += *part;
+                    }
+                }
+            }
+            steps.push(Step {
+                span: Span { from_ms, to_ms },
+                covered_ms: covered_ms.min(to_ms - from_ms),
+                account,
+            });
+            from_ms = to_ms;
+        }
+        steps
     }
 
     #[must_use]

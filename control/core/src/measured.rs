@@ -21,6 +21,7 @@ pub use self::{
     demand::Demands,
     inventory::Inventory,
     load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
+    network::NetworkLoad,
     readings::Readings,
     smoother::Smoother,
 };
@@ -36,6 +37,7 @@ pub(crate) mod fixture;
 mod gauge;
 mod inventory;
 mod load;
+mod network;
 mod readings;
 mod smoother;
 #[cfg(test)]

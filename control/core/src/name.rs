@@ -117,7 +117,8 @@ pub struct ServiceName {
 }
 
 impl ServiceName {
-    pub(crate) fn is_of(&self, app: &AppName) -> bool {
+    #[must_use]
+    pub fn is_of(&self, app: &AppName) -> bool {
         self.namespace == app.namespace && self.application == app.name
     }
 

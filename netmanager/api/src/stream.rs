@@ -123,6 +123,30 @@ pub struct NodeTraffic {
     /// True if the kernel's map is full, so that some are missing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedTraffic>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<PeerTraffic>,
+}
+
+/// The packets to one VIP of the table that the node refused for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedTraffic {
+    /// The service's number in the table.
+    pub service: u32,
+    /// The drop reason, as metrics name it.
+    pub reason: String,
+    /// Thousandths of a packet per second.
+    pub milli_packets_s: u64,
+}
+
+/// The traffic between the node's callers and the backends on one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerTraffic {
+    /// The peer's number.
+    pub node: u32,
+    /// Bytes per second, in both directions together.
+    pub bytes_s: u64,
 }
 
 /// The traffic between one endpoint and one VIP.
@@ -247,6 +271,7 @@ mod tests {
                     bytes_s: 300,
                 }],
                 is_partial: true,
+                ..NodeTraffic::default()
             }),
             ..Measured::default()
         };

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     attachments::{AttachError, Attachments},
     datapath::{
-        BpfDatapath, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts,
+        BpfDatapath, Counts, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts,
     },
     follow::{Outbox, chain},
     guard,
@@ -40,7 +40,7 @@ use crate::{
     routes::Collision,
     store::{Store, StoreError},
     tickle::DeadBackends,
-    traffic::TrafficMeter,
+    traffic::{DestinationMeter, TrafficMeter},
     tunnel::mtu_over,
 };
 
@@ -113,6 +113,8 @@ pub(super) struct Node {
     pub(super) census: Option<Census>,
     pub(super) traffic_counts: TrafficCounts,
     pub(super) meter: TrafficMeter,
+    pub(super) counts: Counts,
+    pub(super) destinations: DestinationMeter,
     /// The rates at the last tick.
     pub(super) traffic: Option<NodeTraffic>,
     pub(super) ticks: u64,
@@ -201,6 +203,8 @@ impl Node {
             census: None,
             traffic_counts: parts.datapath.traffic_counts()?,
             meter: TrafficMeter::default(),
+            counts: parts.datapath.counts()?,
+            destinations: DestinationMeter::default(),
             traffic: None,
             ticks: 0,
             table_since: None,

@@ -1,9 +1,12 @@
 //! Reads the traffic counters for the agent, and evicts the idle ones.
 
-use netmanager_api::stream::NodeTraffic;
+use std::collections::{BTreeMap, BTreeSet};
+
+use ebpf_common::layout::Addr;
+use netmanager_api::stream::{CallerTraffic, NodeTraffic};
 
 use super::{monotonic, node::Node};
-use crate::{datapath::DatapathError, follow::chain};
+use crate::{datapath::DatapathError, follow::chain, traffic::DestinationTotals};
 
 impl Node {
     /// Takes one reading. After an error the node reports no traffic rather than old rates.
@@ -30,9 +33,53 @@ impl Node {
             self.meter.forget(key);
         }
         let callers = self.meter.rates(&self.planner.have().vips);
+        if self.destinations.is_due(monotonic()) {
+            let totals = self.read_destinations(callers.as_deref().unwrap_or_default())?;
+            self.destinations.record(totals, monotonic());
+        }
         Ok(callers.map(|callers| NodeTraffic {
             callers,
             is_partial,
+            refused: self.destinations.refused.clone(),
+            peers: self.destinations.peers.clone(),
         }))
+    }
+
+    fn read_destinations(
+        &self,
+        callers: &[CallerTraffic],
+    ) -> Result<DestinationTotals, DatapathError> {
+        let (mut totals, have) = (DestinationTotals::default(), self.planner.have());
+        let refused = self.counts.refused()?;
+        if !refused.is_empty() {
+            let services: BTreeMap<_, _> = have
+                .vips
+                .values()
+                .map(|it| (it.counter, it.service))
+                .collect();
+            for (key, packets) in refused {
+                if let Some(service) = services.get(&key.counter) {
+                    totals.refused.insert((*service, key), packets);
+                }
+            }
+        }
+        if let Some(table) = self.table.as_ref().filter(|_| !callers.is_empty()) {
+            let called: BTreeSet<_> = callers.iter().map(|it| it.service).collect();
+            let called = table
+                .services
+                .iter()
+                .filter(|it| called.contains(&it.number));
+            let backends = called.flat_map(|it| &it.backends);
+            let addresses: BTreeSet<_> = backends
+                .map(|it| Addr::from_v6(it.addr6.to_bits()))
+                .collect();
+            for (index, backend) in &have.backends {
+                if backend.node != table.node.number && addresses.contains(&backend.addr6) {
+                    let bytes = self.counts.backend(*index)?.bytes.iter().sum();
+                    totals.backends.insert((backend.node, *index), bytes);
+                }
+            }
+        }
+        Ok(totals)
     }
 }

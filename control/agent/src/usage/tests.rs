@@ -1,6 +1,6 @@
 use control_core::goal::Requests;
 use netmanager_api::{
-    stream::{CallerTraffic, FromNode, Hello, InstanceRef, Measured},
+    stream::{CallerTraffic, FromNode, Hello, InstanceRef, Measured, PeerTraffic, RefusedTraffic},
     table::{self, Mesh, Revision, Service},
 };
 
@@ -37,7 +37,7 @@ fn traffic(rows: &[(u32, u32, &str, u64)]) -> NodeTraffic {
         });
     NodeTraffic {
         callers: callers.collect(),
-        is_partial: false,
+        ..NodeTraffic::default()
     }
 }
 
@@ -89,7 +89,16 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             blocks4: Vec::new(),
             carbon_g_kwh: None,
         },
-        peers: Vec::new(),
+        peers: [(7, "fog/a"), (8, "fog/b")]
+            .map(|(number, name)| table::Peer {
+                number,
+                name: name.to_owned(),
+                public_key: String::new(),
+                endpoint: None,
+                blocks4: Vec::new(),
+                carbon_g_kwh: None,
+            })
+            .into(),
         services: vec![Service {
             name: DETAILS.to_owned(),
             number: 5,
@@ -130,8 +139,8 @@ fn instances_calls_add_up_by_link_and_policy_and_all_others_enter() {
             service: DETAILS.parse().unwrap(),
             rate: rate(300),
         }],
-        instances: Vec::new(),
         counts_traffic: true,
+        ..Usage::default()
     };
     let nodes = [first, second].map(|it| node(Some(it), now));
     assert_eq!(usage_of(nodes, now), want);
@@ -193,4 +202,34 @@ fn cpu_use_follows_within_two_samples_and_a_restart_is_no_reading() {
     }
     meter.record(&BTreeMap::new(), start + Duration::from_secs(20));
     assert_eq!(meter.instances(), []);
+}
+
+#[test]
+fn refusals_add_up_by_callee_and_bytes_by_the_peer_s_cluster() {
+    let now = Instant::now();
+    let refused = [(5, "not_linked"), (5, "too_big"), (6, "not_linked")];
+    let refused = refused.map(|(service, reason)| RefusedTraffic {
+        service,
+        reason: reason.to_owned(),
+        milli_packets_s: 400,
+    });
+    let traffic = NodeTraffic {
+        refused: refused.into(),
+        peers: [7, 8, 9]
+            .map(|node| PeerTraffic { node, bytes_s: 10 })
+            .into(),
+        ..NodeTraffic::default()
+    };
+    let usage = usage_of(vec![node(Some(traffic), now); 2], now);
+    let want = RefusedUsage {
+        service: DETAILS.parse().unwrap(),
+        cause: RefusalCause::NotLinked,
+        milli_packets_s: 800,
+    };
+    assert_eq!(usage.refused, [want]);
+    let want = PeerUsage {
+        cluster: "fog".parse().unwrap(),
+        bytes_s: 40,
+    };
+    assert_eq!(usage.peers, [want]);
 }

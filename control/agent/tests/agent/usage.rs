@@ -50,7 +50,7 @@ async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
     let measured = Measured {
         traffic: Some(NodeTraffic {
             callers: vec![calls],
-            is_partial: false,
+            ..NodeTraffic::default()
         }),
         ..Measured::default()
     };

@@ -185,3 +185,27 @@ proptest! {
         prop_assert_eq!(booked + missing, report.to_ms - report.from_ms);
     }
 }
+
+#[test]
+fn a_series_sums_the_chosen_applications_step_by_step() {
+    let mut ledger = Ledger::default();
+    run(&mut ledger, 150, 270);
+    let mut query = SeriesQuery {
+        period: span(0, 270 * MINUTE_MS),
+        step_hours: NonZeroU64::new(2).unwrap(),
+        applications: [app()].into(),
+    };
+    let figures = |query: &SeriesQuery| -> Vec<_> {
+        let steps = ledger.series(query).into_iter();
+        steps
+            .map(|it| {
+                [it.span.to_ms, it.covered_ms, it.account.actual.cost_ueur].map(|ms| ms / MINUTE_MS)
+            })
+            .collect()
+    };
+    assert_eq!(figures(&query), [[120, 0, 0], [240, 90, 90], [270, 30, 30]]);
+    query.applications.clear();
+    assert_eq!(figures(&query)[1], [240, 90, 0]);
+    query.period.to_ms = u64::MAX;
+    assert_eq!(figures(&query).len() as u64, MAX_STEPS);
+}

@@ -46,6 +46,8 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(usage::FORWARD, post(hear_usage))
         .route(usage::LIVE, post(live))
         .route(usage::REPORT, post(report))
+        .route(usage::SERIES, post(series))
+        .route(usage::TRAFFIC, post(traffic))
         .route(usage::FETCH, post(records))
         .layer(DefaultBodyLimit::max(LIMIT))
         .with_state(lead)
@@ -204,6 +206,24 @@ async fn report(
 ) -> Reply {
     admit_member(&lead, &identity)?;
     write(&lead.own_report(read(&body)?).await)
+}
+
+async fn series(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    write(&lead.own_series(read(&body)?).await)
+}
+
+async fn traffic(
+    State(lead): State<Arc<Lead>>,
+    Extension(identity): Extension<Identity>,
+    body: Bytes,
+) -> Reply {
+    admit_member(&lead, &identity)?;
+    write(&lead.usage.traffic(&read(&body)?))
 }
 
 async fn records(

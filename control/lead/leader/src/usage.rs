@@ -13,7 +13,7 @@ mod monitor;
 mod records;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -22,13 +22,14 @@ use std::{
 use axum::http::StatusCode;
 use control_core::{
     autoscale::Status,
-    ledger::{Account, Report, Span},
-    measured::{Loads, Measurements},
+    ledger::{Account, Report, SeriesQuery, Span, Step},
+    measured::{Loads, Measurements, NetworkLoad},
     name::{AppName, Name, ServiceName},
+    paths::ClusterPairs,
     usage::{INTERVAL, Usage},
 };
 use control_raft::{Member, PostError, Storage};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep},
@@ -41,11 +42,13 @@ use crate::{Lead, ask::AskError};
 pub(crate) const FORWARD: &str = "/raft/v1/usage";
 pub(crate) const LIVE: &str = "/raft/v1/usage/live";
 pub(crate) const REPORT: &str = "/raft/v1/usage/report";
+pub(crate) const SERIES: &str = "/raft/v1/usage/series";
+pub(crate) const TRAFFIC: &str = "/raft/v1/usage/traffic";
 /// A cluster's usage is missing once it is this old.
 const STALE: Duration = INTERVAL.saturating_mul(3);
 /// Reports that arrive within this time are forwarded together, however many clusters there are.
 const GATHER: Duration = Duration::from_millis(500);
-/// A batch is closed at this many links, entrances and instances, which keeps it within a lead's largest message.
+/// A batch is closed at this many rows, which keeps it within a lead's largest message.
 const BATCH_ROWS: usize = 20_000;
 /// Timeout of a request to another lead.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,28 +59,35 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Live {
     pub loads: Loads,
     pub autoscalers: BTreeMap<ServiceName, Status>,
+    pub network: NetworkLoad,
 }
 
 impl Live {
-    /// The part about an application's services and the links that they call.
+    /// The part about an application's services, and the links of these and of their callers.
     fn of(&self, app: &AppName) -> Self {
         fn only<T: Clone>(
             all: &BTreeMap<ServiceName, T>,
-            app: &AppName,
+            keep: impl Fn(&ServiceName, &T) -> bool,
         ) -> BTreeMap<ServiceName, T> {
-            let own = all
-                .iter()
-                .filter(|(it, _)| it.namespace == app.namespace && it.application == app.name);
-            own.map(|(service, it)| (service.clone(), it.clone()))
+            let kept = all.iter().filter(|(service, it)| keep(service, it));
+            kept.map(|(service, it)| (service.clone(), it.clone()))
                 .collect()
         }
         Self {
             loads: Loads {
-                services: only(&self.loads.services, app),
-                links: only(&self.loads.links, app),
-                callers: only(&self.loads.callers, app),
+                services: only(&self.loads.services, |it, _| it.is_of(app)),
+                links: only(&self.loads.links, |from, links| {
+                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
+                }),
+                callers: only(&self.loads.callers, |from, it| {
+                    from.is_of(app) || it.called.iter().any(|to| to.is_of(app))
+                }),
             },
-            autoscalers: only(&self.autoscalers, app),
+            autoscalers: only(&self.autoscalers, |it, _| it.is_of(app)),
+            network: NetworkLoad {
+                refused: only(&self.network.refused, |it, _| it.is_of(app)),
+                bytes_s: ClusterPairs::default(),
+            },
         }
     }
 }
@@ -102,7 +112,7 @@ impl Inbox {
 fn batches(reports: Batch) -> Vec<Batch> {
     let (mut batches, mut rows) = (Vec::<Batch>::new(), 0);
     for (cluster, usage) in reports {
-        let size = usage.links.len() + usage.entering.len() + usage.instances.len();
+        let size = usage.rows();
         match batches.last_mut() {
             Some(open) if rows < BATCH_ROWS => {
                 open.push((cluster, usage));
@@ -146,6 +156,16 @@ impl UsageState {
             None => live,
         }
     }
+
+    pub(crate) fn traffic(&self, clusters: &BTreeSet<Name>) -> ClusterPairs<u64> {
+        let (live, mut among) = (self.live(None), ClusterPairs::default());
+        for (a, b, bytes_s) in live.network.bytes_s.iter() {
+            if clusters.contains(a) && clusters.contains(b) {
+                among.set(a, b, Some(*bytes_s));
+            }
+        }
+        among
+    }
 }
 
 impl Lead {
@@ -170,15 +190,32 @@ impl Lead {
 
     /// The leader's view of one application, or of all. It is empty if the leader is too old to measure.
     pub async fn live(&self, app: Option<AppName>) -> Result<Arc<Live>, AskError> {
+        self.ask_monitor(LIVE, &app, || self.usage.live(app.as_ref()))
+            .await
+    }
+
+    /// The measured bytes per second among some clusters.
+    pub async fn traffic(&self, clusters: &BTreeSet<Name>) -> Result<ClusterPairs<u64>, AskError> {
+        self.ask_monitor(TRAFFIC, clusters, || self.usage.traffic(clusters))
+            .await
+    }
+
+    /// Posts to the leader, or calls `own` if this lead leads.
+    async fn ask_monitor<Q: Serialize + Sync, T: DeserializeOwned + Default>(
+        &self,
+        path: &'static str,
+        query: &Q,
+        own: impl FnOnce() -> T,
+    ) -> Result<T, AskError> {
         let no_leader = || AskError::NoLeader(self.member_list());
         let (id, leader) = self.leader().ok_or_else(no_leader)?;
         if id == self.id {
-            return Ok(self.usage.live(app.as_ref()));
+            return Ok(own());
         }
-        match self.network.post(&leader, LIVE, &app, TIMEOUT).await {
+        match self.network.post(&leader, path, query, TIMEOUT).await {
             Ok(live) => Ok(live),
             Err(PostError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => {
-                Ok(Arc::default())
+                Ok(T::default())
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to fetch the loads from the leader");
@@ -197,6 +234,25 @@ impl Lead {
             }
         }
         self.own_report(period).await
+    }
+
+    /// The ledger's sums over time, from the same source as [`Self::report`].
+    pub async fn series(&self, query: SeriesQuery) -> Vec<Step> {
+        if let Some((_, leader)) = self.leader().filter(|(id, _)| *id != self.id) {
+            match self.network.post(&leader, SERIES, &query, TIMEOUT).await {
+                Ok(steps) => return steps,
+                Err(error) => {
+                    tracing::debug!(%error, "failed to fetch a report's time series from the leader")
+                }
+            }
+        }
+        self.own_series(query).await
+    }
+
+    pub(crate) async fn own_series(&self, query: SeriesQuery) -> Vec<Step> {
+        let ledger = lock(&self.usage.records).ledger.clone();
+        let steps = self.workers.work(move || ledger.series(&query));
+        steps.await.unwrap_or_default()
     }
 
     pub(crate) async fn own_report(&self, period: Span) -> Report {

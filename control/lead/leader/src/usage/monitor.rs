@@ -6,7 +6,7 @@ use control_core::{
     autoscale::{Autoscaler, Now},
     command::Command,
     ledger::{Account, Rates},
-    measured::{Demands, Inventory, Readings, Smoother},
+    measured::{Demands, Inventory, NetworkLoad, Readings, Smoother},
     name::AppName,
     usage::INTERVAL,
 };
@@ -46,10 +46,8 @@ impl Monitor {
     }
 
     fn step(&mut self, inventory: &Inventory, reports: &Batch, now: Now) -> (Vec<Command>, Rates) {
-        let readings = Readings::of(
-            inventory,
-            reports.iter().map(|(cluster, usage)| (cluster, &**usage)),
-        );
+        let reports = reports.iter().map(|(cluster, usage)| (cluster, &**usage));
+        let readings = Readings::of(inventory, reports.clone());
         self.demands = self.demands.next(inventory, &readings);
         let mut loads = self.live.loads.next(inventory, &readings, &self.demands);
         let decisions = self.autoscaler.step(inventory, &self.demands, now);
@@ -70,6 +68,7 @@ impl Monitor {
         self.live = Arc::new(Live {
             loads,
             autoscalers: decisions.statuses,
+            network: NetworkLoad::of(inventory, &readings, reports),
         });
         (decisions.commands, rates)
     }

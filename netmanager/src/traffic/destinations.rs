@@ -1,0 +1,109 @@
+//! Rates of refused packets by VIP, and of bytes by peer. Each counter costs a system call, so they are read once per window.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ebpf_common::{layout::RefusedKey, reason::Reason};
+use netmanager_api::stream::{PeerTraffic, RefusedTraffic};
+
+/// Just under five ticks, the interval of the agent's reports.
+const WINDOW: Duration = Duration::from_millis(4_500);
+
+#[derive(Debug, Default)]
+pub(crate) struct DestinationTotals {
+    /// Packets, by service number and key. An entry starts from zero.
+    pub(crate) refused: BTreeMap<(u32, RefusedKey), u64>,
+    /// Bytes of the remote backends of services in use, by node number and backend index. An entry starts from any total.
+    pub(crate) backends: BTreeMap<(u32, u32), u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct DestinationMeter {
+    last: Option<(Duration, DestinationTotals)>,
+    pub(crate) refused: Vec<RefusedTraffic>,
+    pub(crate) peers: Vec<PeerTraffic>,
+}
+
+impl DestinationMeter {
+    pub(crate) fn is_due(&self, now: Duration) -> bool {
+        self.last.as_ref().is_none_or(|(at, _)| now >= *at + WINDOW)
+    }
+
+    pub(crate) fn record(&mut self, totals: DestinationTotals, now: Duration) {
+        if let Some((since, before)) = &self.last {
+            let seconds = now.saturating_sub(*since).as_secs_f64();
+            let per_second = |amount: u64| (amount as f64 / seconds).round() as u64;
+            let refused = totals.refused.iter().filter_map(|(key, total)| {
+                let packets = total.saturating_sub(before.refused.get(key).copied().unwrap_or(0));
+                let reason = Reason::ALL.get(key.1.reason as usize)?;
+                (packets > 0).then(|| RefusedTraffic {
+                    service: key.0,
+                    reason: reason.name().to_owned(),
+                    milli_packets_s: per_second(packets.saturating_mul(1_000)),
+                })
+            });
+            self.refused = refused.collect();
+            let mut by_node = BTreeMap::<u32, u64>::new();
+            for (key, total) in &totals.backends {
+                if let Some(earlier) = before.backends.get(key).filter(|it| *it < total) {
+                    *by_node.entry(key.0).or_default() += total - earlier;
+                }
+            }
+            let peers = by_node.into_iter().map(|(node, bytes)| PeerTraffic {
+                node,
+                bytes_s: per_second(bytes),
+            });
+            self.peers = peers.collect();
+        }
+        self.last = Some((now, totals));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Records a total of refused packets, and of bytes for backends on node 7.
+    fn record(meter: &mut DestinationMeter, second: u64, packets: u64, bytes: &[u64]) {
+        let key = RefusedKey {
+            counter: 3,
+            reason: Reason::NotLinked as u32,
+        };
+        let totals = DestinationTotals {
+            refused: [((5, key), packets)].into(),
+            backends: (0..)
+                .zip(bytes)
+                .map(|(index, it)| ((7, index), *it))
+                .collect(),
+        };
+        meter.record(totals, Duration::from_secs(second));
+    }
+
+    #[test]
+    fn only_the_rise_of_a_counter_is_traffic() {
+        let mut meter = DestinationMeter::default();
+        record(&mut meter, 10, 900, &[1_000, 2_000]);
+        assert!(meter.refused.is_empty() && meter.peers.is_empty());
+        assert_eq!(
+            [14, 15].map(|it| meter.is_due(Duration::from_secs(it))),
+            [false, true]
+        );
+
+        record(&mut meter, 15, 902, &[1_100, 2_400, 1_000_000]);
+        let want = RefusedTraffic {
+            service: 5,
+            reason: "not_linked".to_owned(),
+            milli_packets_s: 400,
+        };
+        assert_eq!(meter.refused, [want]);
+        assert_eq!(
+            meter.peers,
+            [PeerTraffic {
+                node: 7,
+                bytes_s: 100
+            }]
+        );
+
+        record(&mut meter, 20, 902, &[0, 2_400]);
+        assert!(meter.refused.is_empty() && meter.peers.is_empty());
+    }
+}
