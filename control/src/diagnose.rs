@@ -8,17 +8,13 @@
 //! It only reads, and a viewer's credentials are enough.
 
 mod bundle;
-mod checks;
-mod failure;
 mod gather;
-mod print;
-mod report;
-mod snapshot;
 
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use weft_explain::diagnose::{checks, failure, print, report, snapshot};
 
 use self::{
     bundle::Workloads,

@@ -4,20 +4,16 @@ mod access;
 mod applications;
 mod apply;
 mod clusters;
-mod explain;
-mod footprint;
-mod grounds;
 mod leads;
 mod load;
 mod paths;
 mod placement;
 mod plan;
-mod refusals;
 mod report;
-mod scores;
 mod suggest;
 mod table;
-mod units;
+
+use weft_explain::show::{explain, footprint, refusals, scores, units};
 
 pub(crate) use self::{
     apply::applied,

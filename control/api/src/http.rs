@@ -11,7 +11,7 @@ use std::{
 };
 
 use control_core::{
-    placement::{Decision, Explanation, Footprint, Grounds},
+    placement::{Decision, Footprint},
     report::Tier,
 };
 use serde::{Deserialize, Serialize};
@@ -19,21 +19,44 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::publish::PublishedPort;
 
+pub use self::application_status::{
+    ApplicationStatus, ApplicationStatusQuery, GoalWeights, RefusedCalls,
+};
+pub use self::caller::{Caller, CallerRole};
+pub use self::convert::{
+    ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
+    SourceFormat,
+};
+pub use self::diagnosis::{Diagnosis, Finding};
+pub use self::explain::{ClusterScore, ExplainQuery, Explained};
+pub use self::filter::{PageQuery, SearchQuery, WorkloadQuery};
 pub use self::load::{
     Autoscaler, Cause, ClusterFigure, DeclaredLink, Forecast, Link, ServiceLoad, Traffic,
 };
 pub use self::nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance};
+pub use self::overview::{
+    ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary,
+};
 pub use self::paths::{NodePath, PathBreak, PathSummary, RelayedPair};
 pub use self::placement::{Move, Partition, PartitionQuery, PartitionSource};
 pub use self::plan::{
     FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest, PlannedApplication,
     Totals,
 };
-pub use self::report::{Account, Consumption, Period, Report, ReportQuery};
+pub use self::report::{
+    Account, Consumption, Period, Report, ReportDetailQuery, ReportQuery, ReportStep,
+};
 use crate::watch::Revision;
 
+mod application_status;
+mod caller;
+mod convert;
+mod diagnosis;
+mod explain;
+mod filter;
 mod load;
 mod nodes;
+mod overview;
 mod paths;
 mod placement;
 mod plan;
@@ -111,6 +134,9 @@ pub struct ForgetQuery {
 pub struct List<T> {
     /// The objects, by name.
     pub items: Vec<T>,
+    /// The number of matches before paging; only if the request filters or pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<u32>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
     /// The revision of this list, from which a watch can resume; the list of leads has none.
@@ -409,34 +435,6 @@ pub struct Changed {
     pub changed: bool,
     /// Index of the log entry.
     pub index: u64,
-}
-
-/// The explanation of the placement of a service or an application.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Explained {
-    /// `namespace/application/service`, or `namespace/application`.
-    pub service: String,
-    /// One per slot. Past the limits of a response, `is_skipped` is true, `now` is empty and `decision` may be null.
-    #[schema(value_type = Vec<schema::Explanation>)]
-    pub slots: Vec<Explanation>,
-    /// The inputs of the decisions, by hash; null if no lead still stores them. A long list is truncated. A deployer gets
-    /// them without the measurements and partitions of other namespaces.
-    #[serde(default)]
-    #[schema(value_type = Object)]
-    pub grounds: BTreeMap<String, Option<Grounds>>,
-    /// The time at which the slots were evaluated; left out by an older lead.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub now_ms: Option<u64>,
-    /// A sentence for each thing that the answer lacks, such as the leader's measurements.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-    /// Index of the last log entry that the answer shows.
-    pub index: u64,
-    /// Whether newer changes may be missing.
-    pub stale: bool,
-    /// The answer's maximum age, milliseconds: 0 unless it is stale, `None` if unknown.
-    #[serde(default)]
-    pub age_ms: Option<u64>,
 }
 
 /// The status of a lead and its group.

@@ -1,7 +1,6 @@
 //! Takes the snapshot. Each lead is asked on its own and at the same time, so a silent one delays no other.
 
 use std::{
-    collections::BTreeSet,
     path::Path,
     time::{Duration, UNIX_EPOCH},
 };
@@ -12,6 +11,7 @@ use control_api::{
     rollout::Rollout,
 };
 use futures::future::join_all;
+use http::StatusCode;
 use netmanager_api::{dial::HostPort, identity::fingerprint};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::de::DeserializeOwned;
@@ -24,15 +24,13 @@ use super::{
     failure::{Failure, FailureKind},
     snapshot::{
         Certificate, Fetched, LocalCredentials, MeshView, Origin, Probe, Reply, Snapshot,
-        takes_no_images,
+        waiting_applications,
     },
 };
-use crate::client::{ApiRequest, Leads, RequestAuth};
+use crate::client::{ApiRequest, Leads, RequestAuth, explain};
 
 /// Limit on the addresses that are taken from the membership; far above the size of any group.
 const MAX_MEMBERS: usize = 32;
-/// Limit on the rollouts that are read; each costs the lead a view of the whole mesh.
-const MAX_ROLLOUTS: usize = 16;
 /// A rejected certificate shows its TLS alert in about half of the attempts, and a bare close in the others.
 const RETRIES_AFTER_CLOSE: usize = 4;
 
@@ -55,7 +53,7 @@ impl LeadClient<'_> {
             .map_err(|_| Failure::new(FailureKind::Timeout, &late))?
             .map_err(|error| Failure::of_error(&*error))?;
         if !status.is_success() {
-            return Err(Failure::of_response(status, &body));
+            return Err(failure_of(status, &body));
         }
         serde_json::from_slice(&body).map_err(|error| {
             let detail =
@@ -76,19 +74,9 @@ impl LeadClient<'_> {
 
     /// The rollouts that may wait for a container runtime.
     async fn rollouts(&self, nodes: &Fetched<Node>, services: &Fetched<Service>) -> Vec<Rollout> {
-        let mut nodes = nodes.iter().flat_map(|it| &it.items);
-        if !nodes.any(takes_no_images) {
-            return Vec::new();
-        }
-        let services = services.iter().flat_map(|it| &it.items);
-        let waiting = services.filter(|it| it.ready < it.wanted.saturating_sub(it.completed));
-        let paths: BTreeSet<_> = waiting
-            .filter_map(|it| Some(format!("/v1/rollouts/{}", it.name.rsplit_once('/')?.0)))
-            .collect();
-        let reads = paths
-            .iter()
-            .take(MAX_ROLLOUTS)
-            .map(|path| self.read::<Rollout>(path));
+        let waiting = waiting_applications(nodes, services).into_iter();
+        let paths: Vec<_> = waiting.map(|it| format!("/v1/rollouts/{it}")).collect();
+        let reads = paths.iter().map(|path| self.read::<Rollout>(path));
         join_all(reads).await.into_iter().flatten().collect()
     }
 
@@ -122,6 +110,15 @@ impl LeadClient<'_> {
             outcome,
         }
     }
+}
+
+/// Classifies a response other than 2xx.
+fn failure_of(status: StatusCode, body: &[u8]) -> Failure {
+    let kind = match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => FailureKind::Denied,
+        _ => FailureKind::Other,
+    };
+    Failure::new(kind, &format!("{} {}", status.as_u16(), explain(body)))
 }
 
 fn now_ms() -> u64 {

@@ -119,6 +119,8 @@ mod tests {
         );
         let until = |to_ms| Period { from_ms: 0, to_ms };
         Report {
+            total: None,
+            series: None,
             period: until(86_400_000),
             gaps: vec![until(3_600_000)],
             applications: vec![Account {

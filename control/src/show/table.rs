@@ -1,11 +1,7 @@
 //! Lays out lists as tables.
 
-use comfy_table::{Table, presets};
 use control_api::http::List;
-use control_core::text::shortened;
-
-/// Bytes of one line of a cell; `-o json` has all of it.
-const CELL_BYTES: usize = 500;
+pub(crate) use weft_explain::show::table::{age, or_dash, table};
 
 /// A kind of thing that can be listed.
 pub(crate) trait Rows {
@@ -37,18 +33,6 @@ pub(crate) trait Rows {
     {
         Vec::new()
     }
-}
-
-pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
-    table.set_header(header);
-    let cell = |text: String| {
-        let lines = text.lines().map(|line| shortened(line, CELL_BYTES));
-        lines.collect::<Vec<_>>().join("\n")
-    };
-    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(cell)));
-    table.trim_fmt()
 }
 
 /// A list, and whether it may be stale.
@@ -91,27 +75,4 @@ fn with_caveats<T>(mut text: String, list: &List<T>) -> String {
         text += &format!("\n({}: newer changes may be missing)", age(list.age_ms));
     }
     text
-}
-
-/// Formats a response's staleness.
-pub(super) fn age(age_ms: Option<u64>) -> String {
-    match age_ms {
-        Some(ms) => format!("as of {}.{} s ago", ms / 1_000, ms % 1_000 / 100),
-        None => "of unknown age".to_owned(),
-    }
-}
-
-pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_cell_is_cut_short() {
-        let text = table(&["REASON"], [vec![format!("a{}z", "x".repeat(100_000))]]);
-        assert!(text.len() < 2 * CELL_BYTES && text.ends_with('z'), "{text}");
-    }
 }

@@ -14,6 +14,8 @@ use super::ApplyResult;
 pub struct PlanQuery {
     /// The time that the lead may compute, milliseconds: 1,000 by default, and at most 8,000.
     pub limit_ms: u64,
+    /// List at most this many applications, those with changes first, and 200 instances of each. The sums cover all.
+    pub limit: Option<u32>,
 }
 
 impl PlanQuery {
@@ -22,7 +24,10 @@ impl PlanQuery {
 
 impl Default for PlanQuery {
     fn default() -> Self {
-        Self { limit_ms: 1_000 }
+        Self {
+            limit_ms: 1_000,
+            limit: None,
+        }
     }
 }
 

@@ -23,11 +23,43 @@ pub struct Report {
     pub period: Period,
     /// The intervals without data, which the sums exclude.
     pub gaps: Vec<Period>,
-    /// By name, deleted applications too. A deployer sees its namespaces only.
+    /// By name, or the most expensive first if paged; deleted applications too. A deployer sees its namespaces only.
     pub applications: Vec<Account>,
     /// The sum of their `actual`.
     pub actual: Consumption,
     /// The sum of their `staying_put`.
+    pub staying_put: Consumption,
+    /// The number of applications before paging; only with `application`, `offset` or `limit`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<u32>,
+    /// The sums over time; only with `step_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<Vec<ReportStep>>,
+}
+
+/// The contents of a report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct ReportDetailQuery {
+    /// Only this one, as `namespace/application`.
+    pub application: Option<String>,
+    /// Add a series with steps of this length: whole hours, and at most 750 steps.
+    pub step_ms: Option<u64>,
+}
+
+/// The sums of one step of a report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportStep {
+    /// Its start.
+    pub from_ms: u64,
+    /// Its end.
+    pub to_ms: u64,
+    /// The time for which there is data, milliseconds.
+    pub covered_ms: u64,
+    /// The instances where they ran.
+    pub actual: Consumption,
+    /// The same instances, had none been moved to improve its placement.
     pub staying_put: Consumption,
 }
 

@@ -1,10 +1,13 @@
 //! The control API's handlers: parse, ask the lead, answer. `routes.rs` lists them.
 
+mod application_status;
 mod applications;
 mod backup;
 mod calls;
 mod clusters;
+mod convert;
 mod description;
+mod diagnosis;
 mod explain;
 mod history;
 mod leads;
@@ -14,11 +17,15 @@ mod migrations;
 mod node_invitations;
 mod nodes;
 mod outlook;
+mod overview;
+mod page;
 mod partitions;
 mod paths;
 mod plan;
 mod publish;
 mod quotas;
+mod readiness;
+mod report;
 mod rollouts;
 mod routes;
 mod scope;
@@ -60,7 +67,8 @@ const PREVIEWS: usize = 2;
 
 type Answer<T> = Result<Json<T>, Refusal>;
 type Shared = State<Arc<Lead>>;
-type Read = Result<Query<ReadQuery>, QueryRejection>;
+type Params<T> = Result<Query<T>, QueryRejection>;
+type Read = Params<ReadQuery>;
 
 /// The state of the control API's handlers.
 #[derive(Clone, Debug)]
@@ -71,6 +79,8 @@ pub struct Users {
     pub(crate) keys: Arc<Keys>,
     jobs: Jobs,
     previews: Jobs,
+    readiness: Arc<readiness::ReadinessCache>,
+    diagnosis: Arc<diagnosis::DiagnosisCache>,
 }
 
 impl Users {
@@ -84,6 +94,8 @@ impl Users {
             clusters: Arc::new(clusters),
             watches,
             keys,
+            readiness: Arc::default(),
+            diagnosis: Arc::default(),
         }
     }
 
@@ -126,6 +138,18 @@ struct Freshness {
 }
 
 impl Freshness {
+    fn list<T>(self, base: &KnowledgeBase, items: Vec<T>) -> List<T> {
+        List {
+            items,
+            total: None,
+            index: base.index,
+            revision: Some(watches::revision(base)),
+            stale: self.stale,
+            age_ms: self.age_ms,
+            warnings: Vec::new(),
+        }
+    }
+
     /// Catches up, unless a stale answer is asked for.
     async fn of(lead: &Lead, query: ReadQuery) -> Result<Self, Refusal> {
         if query.consistent {
@@ -152,20 +176,20 @@ fn bad_query(error: &QueryRejection) -> Refusal {
     Refusal::field("query", "", error.body_text())
 }
 
+fn params<T>(query: Params<T>) -> Result<T, Refusal> {
+    query.map(|it| it.0).map_err(|error| bad_query(&error))
+}
+
+fn count(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
+
 async fn list<T>(
     lead: &Lead,
     query: Read,
     items: impl FnOnce(&KnowledgeBase) -> Vec<T>,
 ) -> Answer<List<T>> {
-    let list = |base: &KnowledgeBase, fresh: Freshness| List {
-        items: items(base),
-        index: base.index,
-        revision: Some(watches::revision(base)),
-        stale: fresh.stale,
-        age_ms: fresh.age_ms,
-        warnings: Vec::new(),
-    };
-    read(lead, query, list).await
+    read(lead, query, |base, fresh| fresh.list(base, items(base))).await
 }
 
 /// Refuses `what` unless the mesh has reached feature level `wanted`.

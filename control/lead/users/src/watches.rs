@@ -7,7 +7,7 @@
 //! Without watchers an entry costs one flag check. Watchers have no queues: one that falls behind the retained steps is
 //! cut off, and resumes from the keys of the changed objects.
 
-mod feed;
+pub(crate) mod feed;
 
 use std::{
     collections::BTreeMap,

@@ -12,8 +12,14 @@ use weft_lead_access::roles::Permission;
 
 use super::routes;
 
-/// Posts that take no idempotency key: membership changes, interactive streams, and plans, which change nothing.
-const WITHOUT_KEY: [&str; 4] = ["/v1/leads", "/v1/exec", "/v1/port-forward", "/v1/plan"];
+/// Posts that take no idempotency key: membership changes, interactive streams, and plans and conversions, which change nothing.
+const WITHOUT_KEY: [&str; 5] = [
+    "/v1/convert",
+    "/v1/leads",
+    "/v1/exec",
+    "/v1/port-forward",
+    "/v1/plan",
+];
 /// The operation's field that names the least access that it takes.
 const ACCESS: &str = "x-weft-access";
 

@@ -19,7 +19,7 @@ use weft_lead_leader::{
 use super::{Answer, Freshness, Read, Shared, bad_query};
 use crate::idempotency::note;
 
-fn show(seat: &Seat, all: &[Seat]) -> Shown {
+pub(super) fn show(seat: &Seat, all: &[Seat]) -> Shown {
     let role = match (seat.leads, seat.is_voter) {
         (true, _) => "leader",
         (false, true) => "voter",
@@ -109,6 +109,7 @@ pub(super) async fn list(State(lead): Shared, query: Read) -> Answer<List<Shown>
     };
     Ok(Json(List {
         items: seats.iter().map(|seat| show(seat, &seats)).collect(),
+        total: None,
         index: lead.replica.applied(),
         revision: None,
         stale: fresh.stale,

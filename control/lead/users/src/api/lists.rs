@@ -1,22 +1,116 @@
 //! Routes that show the mesh as it is.
 
+use std::collections::BTreeSet;
+
 use axum::{Json, extract::State};
-use control_api::http::{Application, Binding, List, Node, ReadQuery, Service, Status};
+use control_api::http::{
+    Application, Binding, List, Node, PageQuery, ReadQuery, SearchQuery, Service, Status,
+    WorkloadQuery,
+};
+use control_core::{
+    base::KnowledgeBase,
+    name::{Name, ServiceName},
+};
 
-use super::{Answer, Read, Shared, list, show};
+use super::{
+    Answer, Params, Read, Shared, Users, count, list,
+    page::{Page, optional_name},
+    params, read,
+    readiness::Readiness,
+    scope::Scope,
+    show,
+};
 
-/// The applications.
-#[utoipa::path(get, path = "/v1/applications", params(ReadQuery),
+/// The applications. If it filters or pages, a deployer gets those of its namespaces.
+#[utoipa::path(get, path = "/v1/applications", params(ReadQuery, SearchQuery, WorkloadQuery, PageQuery),
     responses((status = 200, body = List<Application>)))]
-pub(super) async fn applications(State(lead): Shared, query: Read) -> Answer<List<Application>> {
-    list(&lead, query, show::applications).await
+pub(super) async fn applications(
+    State(users): State<Users>,
+    scope: Scope,
+    page: Page,
+    filter: Params<WorkloadQuery>,
+    query: Read,
+) -> Answer<List<Application>> {
+    let filter = params(filter)?;
+    if !page.is_requested() && filter == WorkloadQuery::default() {
+        return list(&users.lead, query, show::applications).await;
+    }
+    let cluster = optional_name("cluster", filter.cluster.as_deref())?;
+    let answer = read(&users.lead, query, |base, fresh| {
+        let mut matches = Vec::from_iter(&base.applications);
+        matches.retain(|(name, _)| scope.sees(&name.namespace) && page.matches(name));
+        if let Some(cluster) = &cluster {
+            let there: BTreeSet<_> = hosted(base, cluster).iter().map(ServiceName::app).collect();
+            matches.retain(|(name, _)| there.contains(name));
+        }
+        if filter.unready == Some(true) {
+            let counts = users.readiness.current(base);
+            matches.retain(|(name, _)| counts.get(name).is_some_and(|it| it.lacks_instances()));
+        }
+        let items = page
+            .of(&matches)
+            .iter()
+            .map(|(name, it)| show::application(base, name, it));
+        List {
+            total: Some(count(matches.len())),
+            ..fresh.list(base, items.collect())
+        }
+    });
+    answer.await
 }
 
-/// The services, with their semantic service IPs.
-#[utoipa::path(get, path = "/v1/services", params(ReadQuery),
+/// The services, with their semantic service IPs. If it filters or pages, a deployer gets those of its namespaces.
+#[utoipa::path(get, path = "/v1/services", params(ReadQuery, SearchQuery, WorkloadQuery, PageQuery),
     responses((status = 200, body = List<Service>)))]
-pub(super) async fn services(State(lead): Shared, query: Read) -> Answer<List<Service>> {
-    list(&lead, query, show::services).await
+pub(super) async fn services(
+    State(users): State<Users>,
+    scope: Scope,
+    page: Page,
+    filter: Params<WorkloadQuery>,
+    query: Read,
+) -> Answer<List<Service>> {
+    let filter = params(filter)?;
+    if !page.is_requested() && filter == WorkloadQuery::default() {
+        return list(&users.lead, query, show::services).await;
+    }
+    let cluster = optional_name("cluster", filter.cluster.as_deref())?;
+    let answer = read(&users.lead, query, |base, fresh| {
+        let mut matches = match &cluster {
+            Some(cluster) => hosted(base, cluster)
+                .iter()
+                .filter_map(|it| base.services.get_key_value(it))
+                .collect(),
+            None => Vec::from_iter(&base.services),
+        };
+        matches.retain(|(name, _)| scope.sees(&name.namespace) && page.matches(name));
+        if filter.unready == Some(true) {
+            let counts = users.readiness.current(base);
+            matches.retain(|(name, _)| {
+                counts
+                    .get(&name.app())
+                    .is_some_and(|it| it.lacks_instances())
+                    && Readiness::of(base, name).lacks_instances()
+            });
+        }
+        let items = page
+            .of(&matches)
+            .iter()
+            .map(|(name, it)| show::service(base, name, it));
+        List {
+            total: Some(count(matches.len())),
+            ..fresh.list(base, items.collect())
+        }
+    });
+    answer.await
+}
+
+/// The services with instances or exported pods in a cluster.
+fn hosted(base: &KnowledgeBase, cluster: &Name) -> BTreeSet<ServiceName> {
+    let mut services = base.services_in(cluster);
+    let exported = base.declared.exports.keys();
+    let exported = exported.filter(|it| base.declared.pods(it).any(|(at, _)| at == cluster));
+    services.extend(exported.cloned());
+    services
 }
 
 /// The bindings of all slots.

@@ -69,6 +69,7 @@ pub(super) async fn partitions(
         }
         List {
             items,
+            total: None,
             index: names.index,
             revision: names.revision,
             stale: names.stale,

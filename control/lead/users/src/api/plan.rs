@@ -27,7 +27,7 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
 
 use super::{
-    Answer, Freshness, Read, Users, bad_query, check_level, measured::missing, scope::Scope,
+    Answer, Freshness, Read, Users, bad_query, check_level, count, measured::missing, scope::Scope,
 };
 use crate::jobs::Cancellation;
 
@@ -35,6 +35,8 @@ use crate::jobs::Cancellation;
 pub(super) const MAX_REQUEST_BYTES: usize = 2 * goal::size::MAX_FILE_BYTES;
 /// Instances listed in one response, and likewise changed fields.
 const MAX_ROWS: usize = 10_000;
+/// Instances listed per application if the request has a `limit`.
+const LIMITED_INSTANCES: usize = 200;
 /// Slots named in the warning about later moves.
 const NAMED: usize = 16;
 
@@ -49,7 +51,7 @@ pub(super) async fn plan(
     body: Result<Bytes, BytesRejection>,
 ) -> Answer<Plan> {
     let Query(read) = read.map_err(|error| bad_query(&error))?;
-    let Query(PlanQuery { limit_ms }) = query.map_err(|error| bad_query(&error))?;
+    let Query(PlanQuery { limit_ms, limit }) = query.map_err(|error| bad_query(&error))?;
     let hint = "plan its applications as several files";
     let body = body.map_err(|error| Refusal::bytes(&error, MAX_REQUEST_BYTES, hint))?;
     if !(1..=PlanQuery::MAX_LIMIT_MS).contains(&limit_ms) {
@@ -87,7 +89,7 @@ pub(super) async fn plan(
             let refusals = refusals.into_iter().map(Refusal::from).collect();
             Refusal::all(refusals).expect("a what-if fails only with a refusal")
         })?;
-        let mut plan = show(outcome, &scenario.goals, index);
+        let mut plan = show(outcome, &scenario.goals, index, limit);
         let lack = missing(&lead, fresh);
         plan.lacks_measurements = lack.is_some();
         plan.warnings.extend(lack);
@@ -167,17 +169,25 @@ fn weighted_by_default(base: &KnowledgeBase, scope: &Scope, goals: &[Goal]) -> B
     stored.map(|(name, _)| name.clone()).collect()
 }
 
-fn show(outcome: Outcome, goals: &[Goal], index: u64) -> Plan {
-    let warnings = warnings(&outcome);
+fn show(outcome: Outcome, goals: &[Goal], index: u64, limit: Option<u32>) -> Plan {
+    let mut warnings = warnings(&outcome);
     let [mut before, mut after] = [whatif::Totals::default(); 2];
     let mut room = Room {
         fields: MAX_ROWS,
         instances: MAX_ROWS,
+        instances_each: limit.map_or(MAX_ROWS, |_| LIMITED_INSTANCES),
     };
-    let mut applications = Vec::new();
-    for (name, it) in outcome.applications {
+    let mut outcomes = Vec::from_iter(outcome.applications);
+    for (_, it) in &outcomes {
         before += it.before;
         after += it.after;
+    }
+    if let Some(limit) = limit {
+        outcomes.sort_by_key(|(_, it)| (!it.is_new && it.instances.is_empty(), !it.is_changed));
+        warnings.extend(cut(&mut outcomes, &mut (limit as usize), "applications"));
+    }
+    let mut applications = Vec::new();
+    for (name, it) in outcomes {
         let goal = goals.iter().find(|goal| goal.name == name);
         applications.push(application(&name, it, goal, &mut room));
     }
@@ -238,6 +248,7 @@ fn warnings(outcome: &Outcome) -> Vec<String> {
 struct Room {
     fields: usize,
     instances: usize,
+    instances_each: usize,
 }
 
 /// Cuts `rows` to `room` and takes them from it. Returns a warning if any are cut.
@@ -263,7 +274,9 @@ fn application(
         warnings.push(format!("the update of {service} would stall: {reason}"));
     }
     warnings.extend(cut(&mut it.diff, &mut room.fields, "changed fields"));
-    warnings.extend(cut(&mut it.instances, &mut room.instances, "instances"));
+    let mut share = room.instances.min(room.instances_each);
+    warnings.extend(cut(&mut it.instances, &mut share, "instances"));
+    room.instances -= it.instances.len();
     let field = |it: whatif::FieldChange| FieldChange {
         path: it.path,
         before: it.before,
@@ -313,8 +326,4 @@ fn totals(it: whatif::Totals) -> Totals {
         power_mw: it.power_mw,
         rtt_us: it.rtt_us(),
     }
-}
-
-fn count(number: usize) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -20,9 +20,9 @@ use weft_lead_access::{
 };
 
 use super::{
-    Users, applications, backup, calls, clusters, description, explain, history, leads, lists,
-    measured, migrations, nodes, partitions, plan, publish, quotas, rollouts, secrets, security,
-    volumes, watch,
+    Users, application_status, applications, backup, calls, clusters, convert, description,
+    diagnosis, explain, history, leads, lists, measured, migrations, nodes, overview, partitions,
+    plan, publish, quotas, report, rollouts, scope, secrets, security, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -32,6 +32,11 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (DeployingByBody, routes!(applications::apply)),
         (Deploying, routes!(applications::remove)),
         (Deploying, routes!(applications::stored)),
+        (Reading, routes!(application_status::application_status)),
+        (DeployingByBody, routes!(convert::convert).layer(DefaultBodyLimit::max(plan::MAX_REQUEST_BYTES))),
+        (Reading, routes!(overview::overview)),
+        (Reading, routes!(diagnosis::diagnosis)),
+        (Reading, routes!(scope::whoami)),
         (Reading, routes!(lists::services)),
         (Reading, routes!(lists::bindings)),
         (Reading, routes!(lists::nodes)),
@@ -60,7 +65,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(partitions::partitions)),
         (Reading, routes!(measured::links)),
         (Reading, routes!(measured::loads)),
-        (Reading, routes!(measured::report)),
+        (Reading, routes!(report::report)),
         (Reading, routes!(rollouts::show)),
         (Deploying, routes!(rollouts::restart)),
         (Deploying, routes!(rollouts::scale)),

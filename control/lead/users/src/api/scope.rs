@@ -1,6 +1,7 @@
 //! The namespaces that a caller sees in plans, measurements, moves, partitions and reports.
 
-use axum::{extract::FromRequestParts, http::request::Parts};
+use axum::{Json, extract::FromRequestParts, http::request::Parts};
+use control_api::http::{self, CallerRole};
 use control_core::name::{AppName, Name};
 use netmanager_api::identity::Access;
 use weft_lead_access::{
@@ -46,4 +47,20 @@ impl<S: Send + Sync> FromRequestParts<S> for Scope {
         let asking = Authorisation::from_request_parts(parts, state).await?;
         Ok(Self(asking.caller))
     }
+}
+
+/// The caller's name and role.
+#[utoipa::path(get, path = "/v1/whoami", responses((status = 200, body = http::Caller)))]
+pub(super) async fn whoami(scope: Scope) -> Json<http::Caller> {
+    let Caller { name, access } = scope.0;
+    let (role, namespaces) = match access {
+        Access::Viewer => (CallerRole::Viewer, Vec::new()),
+        Access::Deployer { namespaces } => (CallerRole::Deployer, Vec::from_iter(namespaces)),
+        Access::Admin => (CallerRole::Admin, Vec::new()),
+    };
+    Json(http::Caller {
+        name,
+        role,
+        namespaces,
+    })
 }

@@ -118,7 +118,7 @@ pub(super) fn applications(base: &KnowledgeBase) -> Vec<Application> {
         .collect()
 }
 
-fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
+pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
     let services = app.spec.services.keys();
     let services: Vec<ServiceName> = services.map(|it| app.spec.name.service(it)).collect();
     Application {
@@ -137,7 +137,7 @@ fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Applicat
 }
 
 /// The instances of a job that have succeeded.
-fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
+pub(super) fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
     let service = base.services.get(name);
     let completed = service.into_iter().flat_map(|it| it.completed.values());
     u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
@@ -233,13 +233,13 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
 }
 
 /// The slots of a service, or the pods of an exported one.
-fn wanted(base: &KnowledgeBase, service: &ServiceName) -> u32 {
+pub(super) fn wanted(base: &KnowledgeBase, service: &ServiceName) -> u32 {
     let pods = u32::try_from(base.declared.pods(service).count()).unwrap_or(u32::MAX);
     base.goal(service).map_or(0, |goal| goal.replicas.max(pods))
 }
 
 /// The ready ones among them.
-fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
+pub(super) fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
     let replicas = base.goal(service).map_or(0, |goal| goal.replicas);
     let is_ready = |instance: &u32| {
         base.live(&service.slot(*instance))
@@ -256,7 +256,11 @@ pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
     services.map(|(name, it)| service(base, name, it)).collect()
 }
 
-fn service(base: &KnowledgeBase, name: &ServiceName, service: &base::Service) -> Service {
+pub(super) fn service(
+    base: &KnowledgeBase,
+    name: &ServiceName,
+    service: &base::Service,
+) -> Service {
     let goal = base.goal(name);
     let wanted = wanted(base, name);
     let clusters: BTreeSet<String> = (0..wanted)
@@ -320,7 +324,12 @@ pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Bind
         .collect()
 }
 
-fn binding(base: &KnowledgeBase, slot: &Slot, epoch: u64, life: &base::Binding) -> Binding {
+pub(super) fn binding(
+    base: &KnowledgeBase,
+    slot: &Slot,
+    epoch: u64,
+    life: &base::Binding,
+) -> Binding {
     let is_unknown = base.is_lost(&life.cluster) && !life.has_ended();
     let (phase, reason) = if is_unknown {
         let lost = || format!("cluster {} is lost", life.cluster);
@@ -417,7 +426,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
     }
 }
 
-fn is_ready(node: &base::Node) -> bool {
+pub(super) fn is_ready(node: &base::Node) -> bool {
     node.report.ready && node.absent_since_ms.is_none()
 }
 
@@ -463,7 +472,7 @@ pub(super) fn migrations(base: &KnowledgeBase) -> Vec<Migration> {
     migrations.map(|(slot, it)| migration(slot, it)).collect()
 }
 
-fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
+pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
     Migration {
         slot: slot.to_string(),
         from: migration.from.to_string(),

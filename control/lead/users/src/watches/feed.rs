@@ -169,7 +169,11 @@ fn show(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Arc<KeyedItem>> {
 }
 
 /// The objects of `kind` that may have changed after entry `seen`; `None` if that is no longer known.
-fn concerned(base: &KnowledgeBase, kind: Kind, seen: u64) -> Option<BTreeSet<ObjectKey>> {
+pub(crate) fn concerned(
+    base: &KnowledgeBase,
+    kind: Kind,
+    seen: u64,
+) -> Option<BTreeSet<ObjectKey>> {
     let mut concerned = BTreeSet::new();
     for thing in base.changed_since(seen)? {
         match (kind, thing) {

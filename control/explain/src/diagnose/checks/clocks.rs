@@ -71,7 +71,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
         }
     }
     let local = Offset::default();
-    for (name, offset) in &offsets {
+    for (name, offset) in offsets.iter().filter(|_| !snapshot.is_from_lead()) {
         let before = found.len();
         let (ahead, behind) = (offset.ahead_of(local), local.ahead_of(*offset));
         report(
@@ -108,8 +108,12 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
     } else if found.is_empty() {
         let bounds = offsets.iter().map(|(_, it)| it.most.max(-it.least));
         let bound = bounds.max().unwrap_or_default();
+        let reference = match snapshot.is_from_lead() {
+            true => format!("lead {}", mesh.status.lead),
+            false => "this machine".to_owned(),
+        };
         found.ok(format!(
-            "every lead's clock is within {bound} ms of this machine's"
+            "every lead's clock is within {bound} ms of {reference}'s"
         ));
     }
 }

@@ -89,6 +89,7 @@ impl Mesh {
 
     fn list<T: Clone>(&self, items: &[T]) -> Fetched<T> {
         Ok(List {
+            total: None,
             items: items.to_vec(),
             index: 1,
             revision: None,

@@ -28,7 +28,7 @@ use super::{
 
 const NEEDS_ANSWER: &str = "only running leads of version 0.2.0 or later report this";
 
-pub(super) fn run(snapshot: &Snapshot) -> Report {
+pub fn run(snapshot: &Snapshot) -> Report {
     let mut findings = Vec::new();
     let inventory = snapshot.mesh.as_ref().and_then(Inventory::of);
     let inventory = inventory.as_ref();

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// EUR per hour, grams per hour and milliseconds.
-pub(super) fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
+pub fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
     [
         footprint.map(|it| eur(it.cost_ueur_h)),
         footprint.map(|it| exact(it.carbon_mg_h, 3)),
@@ -17,17 +17,17 @@ pub(super) fn footprint(footprint: Option<&Footprint>) -> [String; 3] {
     .map(or_dash)
 }
 
-pub(super) fn term_names(separator: &str) -> String {
+pub fn term_names(separator: &str) -> String {
     let names = Parts::default().terms().map(|(name, _)| name);
     names.join(separator)
 }
 
-pub(super) fn parts(parts: &Parts) -> String {
+pub fn parts(parts: &Parts) -> String {
     let terms = parts.terms().map(|(_, term)| term.to_string());
     format!("{}: {}", parts.total(), terms.join(" "))
 }
 
-pub(super) fn others(decision: &Decision) -> String {
+pub fn others(decision: &Decision) -> String {
     let lost = decision.others.iter().map(|(cluster, lost)| match lost {
         Lost::Refused(reasons) => format!("{cluster}: {}", reasons.join(", ")),
         Lost::Dearer { by, .. } => format!("{cluster}: score +{by}"),

@@ -8,7 +8,7 @@ use crate::{
         report::{Verdict, counted},
         snapshot::takes_no_images,
     },
-    show::moment,
+    show::units::moment,
 };
 
 pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {

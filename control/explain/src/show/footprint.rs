@@ -7,7 +7,7 @@ use control_core::placement::{Footprint, Gain};
 use super::units::{rounded, series};
 
 /// As in `0.021 EUR/h, 2.05 gCO2e/h, 2.5 W and 31.4 ms a call`.
-pub(super) fn amounts(it: &Footprint) -> String {
+pub fn amounts(it: &Footprint) -> String {
     let mut parts = vec![
         format!("{} EUR/h", rounded(it.cost_ueur_h, 6)),
         format!("{} gCO2e/h", rounded(it.carbon_mg_h, 3)),
@@ -18,7 +18,7 @@ pub(super) fn amounts(it: &Footprint) -> String {
 }
 
 /// As in `saves 0.7 gCO2e/h; adds 0.002 EUR/h`.
-pub(super) fn gain(Gain { before, after }: &Gain) -> String {
+pub fn gain(Gain { before, after }: &Gain) -> String {
     let figures = [
         (6, "EUR/h", Some((before.cost_ueur_h, after.cost_ueur_h))),
         (3, "gCO2e/h", Some((before.carbon_mg_h, after.carbon_mg_h))),
@@ -46,14 +46,14 @@ pub(super) fn gain(Gain { before, after }: &Gain) -> String {
 
 /// The differences between two clusters, each as a predicate such as `cost 0.01 EUR/h less`.
 #[derive(Debug, Default)]
-pub(super) struct Differences {
-    pub(super) better: Vec<String>,
-    pub(super) worse: Vec<String>,
+pub struct Differences {
+    pub better: Vec<String>,
+    pub worse: Vec<String>,
 }
 
 impl Differences {
     /// The effect of going from `here` to `there`. Power counts only through its carbon.
-    pub(super) fn between(here: &Footprint, there: &Footprint) -> Self {
+    pub fn between(here: &Footprint, there: &Footprint) -> Self {
         let mut found = Self::default();
         for ((verb, places, unit), (less, more), figures) in [
             (

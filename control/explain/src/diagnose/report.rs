@@ -4,34 +4,34 @@ use netmanager_api::table::PathState;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Report {
+pub struct Report {
     /// Ordered by check, the worst first.
-    pub(super) findings: Vec<Finding>,
-    pub(super) clusters: Vec<String>,
+    pub findings: Vec<Finding>,
+    pub clusters: Vec<String>,
     /// The pairs of clusters that are measured.
-    pub(super) pairs: Vec<Pair>,
+    pub pairs: Vec<Pair>,
 }
 
 impl Report {
-    pub(super) fn count(&self, verdict: Verdict) -> usize {
+    pub fn count(&self, verdict: Verdict) -> usize {
         let all = self.findings.iter();
         all.filter(|it| it.verdict == verdict).count()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Finding {
-    pub(super) check: Check,
-    pub(super) verdict: Verdict,
-    pub(super) message: String,
+pub struct Finding {
+    pub check: Check,
+    pub verdict: Verdict,
+    pub message: String,
     /// The way out; empty if there is nothing to do.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) remedy: String,
+    pub remedy: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Check {
+pub enum Check {
     Leads,
     Certificates,
     Clocks,
@@ -43,7 +43,7 @@ pub(super) enum Check {
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 8] = [
+    pub const ALL: [Self; 8] = [
         Self::Leads,
         Self::Certificates,
         Self::Clocks,
@@ -54,7 +54,7 @@ impl Check {
         Self::Prefixes,
     ];
 
-    pub(super) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Leads => "leads",
             Self::Certificates => "certificates",
@@ -71,7 +71,7 @@ impl Check {
 /// From worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Verdict {
+pub enum Verdict {
     Fault,
     Warning,
     /// The data is missing or stale.
@@ -80,7 +80,7 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
-    pub(super) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Fault => "FAULT",
             Self::Warning => "warning",
@@ -92,27 +92,27 @@ impl Verdict {
 
 /// The paths between the ready nodes of two clusters, or inside one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Pair {
+pub struct Pair {
     /// The smaller name first; the same name twice for the paths inside a cluster.
-    pub(super) clusters: [String; 2],
+    pub clusters: [String; 2],
     /// The worst state among the pairs of nodes.
-    pub(super) state: PathState,
+    pub state: PathState,
     /// The longest round trip among the paths in that state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) rtt_us: Option<u32>,
+    pub rtt_us: Option<u32>,
     /// The number of measured pairs of nodes.
-    pub(super) measured: usize,
+    pub measured: usize,
     /// The number of those that are in `state`.
-    pub(super) in_state: usize,
+    pub in_state: usize,
 }
 
 /// A count with its noun, as in `1 node` and `2 nodes`.
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A round trip, as in `0.3 ms`.
-pub(super) fn milliseconds(us: u32) -> String {
+pub fn milliseconds(us: u32) -> String {
     let tenths = us.div_ceil(100);
     format!("{}.{} ms", tenths / 10, tenths % 10)
 }

@@ -53,7 +53,7 @@ fn addresses(snapshot: &Snapshot, found: &mut Findings) {
             Some(lead) => {
                 let verdict = match probe.origin {
                     Origin::User => Verdict::Warning,
-                    Origin::Membership => Verdict::NotChecked,
+                    Origin::Membership | Origin::Own => Verdict::NotChecked,
                 };
                 let name = &lead.name;
                 let message = format!(

@@ -3,23 +3,20 @@
 use std::{error::Error, fmt, io, iter::successors};
 
 use control_core::text::shortened;
-use http::StatusCode;
 use serde::Serialize;
-
-use crate::client::explain;
 
 /// Bytes of an error's text. The other side chooses it.
 const DETAIL_BYTES: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Failure {
-    pub(super) kind: FailureKind,
-    pub(super) detail: String,
+pub struct Failure {
+    pub kind: FailureKind,
+    pub detail: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum FailureKind {
+pub enum FailureKind {
     Refused,
     Timeout,
     Name,
@@ -36,13 +33,13 @@ pub(super) enum FailureKind {
 }
 
 impl Failure {
-    pub(super) fn new(kind: FailureKind, detail: &str) -> Self {
+    pub fn new(kind: FailureKind, detail: &str) -> Self {
         let detail = shortened(detail, DETAIL_BYTES).into_owned();
         Self { kind, detail }
     }
 
     /// Classifies an error of the connection.
-    pub(super) fn of_error(error: &(dyn Error + 'static)) -> Self {
+    pub fn of_error(error: &(dyn Error + 'static)) -> Self {
         let chain: Vec<_> = successors(Some(error), |&it| it.source()).collect();
         let detail = chain.last().unwrap_or(&error).to_string();
         let is_kind = |kind| {
@@ -78,16 +75,7 @@ impl Failure {
         Self::new(kind, &detail)
     }
 
-    /// Classifies a response other than 2xx.
-    pub(super) fn of_response(status: StatusCode, body: &[u8]) -> Self {
-        let kind = match status {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => FailureKind::Denied,
-            _ => FailureKind::Other,
-        };
-        Self::new(kind, &format!("{} {}", status.as_u16(), explain(body)))
-    }
-
-    pub(super) fn remedy(&self) -> &'static str {
+    pub fn remedy(&self) -> &'static str {
         match self.kind {
             FailureKind::Refused => "start the lead, or correct the address and port",
             FailureKind::Timeout => {

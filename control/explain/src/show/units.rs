@@ -4,7 +4,7 @@
 const DIGITS: u32 = 3;
 
 /// A moment, in UTC.
-pub(crate) fn moment(ms: u64) -> String {
+pub fn moment(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
     match time::OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => format!(
@@ -19,7 +19,7 @@ pub(crate) fn moment(ms: u64) -> String {
 }
 
 /// A time in its two largest units, as in `1 h 5 min`.
-pub(super) fn span(ms: u64) -> String {
+pub fn span(ms: u64) -> String {
     let seconds = ms.div_ceil(1_000);
     let two = |(large, large_s): (&str, u64), (small, small_s): (&str, u64)| match seconds % large_s
         / small_s
@@ -36,7 +36,7 @@ pub(super) fn span(ms: u64) -> String {
 }
 
 /// `value` divided by 10 to the power of `places`, with all its digits.
-pub(super) fn exact(value: impl Into<i128>, places: u32) -> String {
+pub fn exact(value: impl Into<i128>, places: u32) -> String {
     let value: i128 = value.into();
     let sign = if value < 0 { "-" } else { "" };
     let (size, one) = (value.unsigned_abs(), 10_u128.pow(places));
@@ -47,7 +47,7 @@ pub(super) fn exact(value: impl Into<i128>, places: u32) -> String {
 }
 
 /// Like [`exact`], rounded to [`DIGITS`]. Digits before the point all stay, and only zero reads `0`.
-pub(super) fn rounded(value: impl Into<i128>, places: u32) -> String {
+pub fn rounded(value: impl Into<i128>, places: u32) -> String {
     let value: i128 = value.into();
     let digits = value.unsigned_abs().checked_ilog10().map_or(0, |it| it + 1);
     let dropped = digits.saturating_sub(DIGITS).min(places);
@@ -63,23 +63,23 @@ pub(super) fn rounded(value: impl Into<i128>, places: u32) -> String {
 }
 
 /// Like [`rounded`], with a plus sign for a rise.
-pub(super) fn signed(value: impl Into<i128>, places: u32) -> String {
+pub fn signed(value: impl Into<i128>, places: u32) -> String {
     let value: i128 = value.into();
     let plus = if value > 0 { "+" } else { "" };
     format!("{plus}{}", rounded(value, places))
 }
 
 /// Micro-EUR as EUR, with all digits.
-pub(super) fn eur(micro: u64) -> String {
+pub fn eur(micro: u64) -> String {
     exact(micro, 6)
 }
 
-pub(super) fn rtt(us: u64) -> String {
+pub fn rtt(us: u64) -> String {
     format!("{}.{} ms", us / 1_000, us % 1_000 / 100)
 }
 
 /// Bits per second, in the units of goal files.
-pub(super) fn bandwidth(bps: u64) -> String {
+pub fn bandwidth(bps: u64) -> String {
     let (places, unit) = match bps {
         0..1_000 => (0, "bps"),
         1_000..1_000_000 => (3, "kbps"),
@@ -90,7 +90,7 @@ pub(super) fn bandwidth(bps: u64) -> String {
 }
 
 /// As in `1 instance` and `2 instances`.
-pub(crate) fn counted(count: usize, thing: &str) -> String {
+pub fn counted(count: usize, thing: &str) -> String {
     match count {
         1 => format!("1 {thing}"),
         _ => format!("{count} {thing}s"),
@@ -98,7 +98,7 @@ pub(crate) fn counted(count: usize, thing: &str) -> String {
 }
 
 /// As in `a, b and c`.
-pub(super) fn series(items: &[String]) -> String {
+pub fn series(items: &[String]) -> String {
     match items {
         [] => String::new(),
         [only] => only.clone(),

@@ -1,5 +1,7 @@
 //! The input of the checks: the local certificates, and the answers of the leads.
 
+use std::collections::BTreeSet;
+
 use control_api::{
     http::{Cluster, Lead, List, Node, Service, Status},
     rollout::Rollout,
@@ -8,23 +10,31 @@ use serde::Serialize;
 
 use super::failure::Failure;
 
+/// Limit on the rollouts that are read; each costs the lead a view of the whole mesh.
+const MAX_ROLLOUTS: usize = 16;
+
 /// A list, or the reason why the lead that was asked did not give it.
-pub(super) type Fetched<T> = Result<List<T>, Failure>;
+pub type Fetched<T> = Result<List<T>, Failure>;
 
 #[derive(Clone, Debug)]
-pub(super) struct Snapshot {
+pub struct Snapshot {
     /// This machine's clock, milliseconds since the Unix epoch.
-    pub(super) now_ms: u64,
-    pub(super) local: LocalCredentials,
+    pub now_ms: u64,
+    pub local: LocalCredentials,
     /// One per address; none if the credentials cannot be loaded.
-    pub(super) probes: Vec<Probe>,
+    pub probes: Vec<Probe>,
     /// `None` if no lead answers.
-    pub(super) mesh: Option<MeshView>,
+    pub mesh: Option<MeshView>,
 }
 
 impl Snapshot {
+    /// True if a lead took it. It then says nothing about a user's machine and credentials.
+    pub(super) fn is_from_lead(&self) -> bool {
+        self.probes.iter().any(|it| it.origin == Origin::Own)
+    }
+
     /// One reply per lead, although several addresses may lead to it.
-    pub(super) fn replies(&self) -> Vec<&Reply> {
+    pub fn replies(&self) -> Vec<&Reply> {
         let replies = self.probes.iter().filter_map(|it| it.outcome.as_ref().ok());
         let mut replies: Vec<_> = replies.collect();
         replies.sort_by_key(|it| &it.status.lead);
@@ -33,7 +43,7 @@ impl Snapshot {
     }
 
     /// Every lead's entry for the member `name`.
-    pub(super) fn entries(&self, name: &str) -> impl Iterator<Item = (&Reply, &Lead)> {
+    pub fn entries(&self, name: &str) -> impl Iterator<Item = (&Reply, &Lead)> {
         let replies = self.probes.iter().filter_map(|it| it.outcome.as_ref().ok());
         replies
             .filter_map(move |reply| Some((reply, reply.leads.iter().find(|it| it.name == name)?)))
@@ -42,74 +52,93 @@ impl Snapshot {
 
 /// The public facts of the credentials that this command runs with.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct LocalCredentials {
+pub struct LocalCredentials {
     /// `None` with a token.
-    pub(super) certificate: Option<Certificate>,
-    pub(super) authorities: Vec<Certificate>,
+    pub certificate: Option<Certificate>,
+    pub authorities: Vec<Certificate>,
     /// The reason why the credentials cannot be used.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error: Option<String>,
+    pub error: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Certificate {
-    pub(super) subject: String,
+pub struct Certificate {
+    pub subject: String,
     /// SHA-256, hexadecimal digits.
-    pub(super) fingerprint: String,
-    pub(super) starts_ms: u64,
-    pub(super) ends_ms: u64,
+    pub fingerprint: String,
+    pub starts_ms: u64,
+    pub ends_ms: u64,
 }
 
 /// The request for the status at one address.
 #[derive(Clone, Debug)]
-pub(super) struct Probe {
-    pub(super) address: String,
-    pub(super) origin: Origin,
-    pub(super) outcome: Result<Reply, Failure>,
+pub struct Probe {
+    pub address: String,
+    pub origin: Origin,
+    pub outcome: Result<Reply, Failure>,
 }
 
 /// The source of a lead's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Origin {
+pub enum Origin {
     /// `--lead`, its variable or a context.
     User,
     /// The group's membership. Only the other leads need to reach this address.
     Membership,
+    /// The lead that takes the snapshot.
+    Own,
 }
 
 /// A lead's status and its own view of the group.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Reply {
-    pub(super) status: Status,
+pub struct Reply {
+    pub status: Status,
     /// Empty if that request failed.
-    pub(super) leads: Vec<Lead>,
+    pub leads: Vec<Lead>,
     /// This machine's clock before the request for `leads`.
-    pub(super) sent_ms: u64,
+    pub sent_ms: u64,
     /// This machine's clock after its response.
-    pub(super) received_ms: u64,
+    pub received_ms: u64,
 }
 
 /// The mesh according to the best-informed lead.
 #[derive(Clone, Debug)]
-pub(super) struct MeshView {
-    pub(super) status: Status,
-    pub(super) leads: Fetched<Lead>,
-    pub(super) clusters: Fetched<Cluster>,
-    pub(super) nodes: Fetched<Node>,
-    pub(super) services: Fetched<Service>,
+pub struct MeshView {
+    pub status: Status,
+    pub leads: Fetched<Lead>,
+    pub clusters: Fetched<Cluster>,
+    pub nodes: Fetched<Node>,
+    pub services: Fetched<Service>,
     /// Some of the applications that lack instances; none while every node has a container runtime.
-    pub(super) rollouts: Vec<Rollout>,
+    pub rollouts: Vec<Rollout>,
 }
 
 /// True for a ready node that is known to have no container runtime.
-pub(super) fn takes_no_images(node: &Node) -> bool {
+pub fn takes_no_images(node: &Node) -> bool {
     node.ready && node.arch.is_some() && node.runtime.is_none()
+}
+
+/// The applications for [`MeshView::rollouts`].
+pub fn waiting_applications<'a>(
+    nodes: &Fetched<Node>,
+    services: &'a Fetched<Service>,
+) -> Vec<&'a str> {
+    let mut nodes = nodes.iter().flat_map(|it| &it.items);
+    if !nodes.any(takes_no_images) {
+        return Vec::new();
+    }
+    let services = services.iter().flat_map(|it| &it.items);
+    let waiting = services.filter(|it| it.ready < it.wanted.saturating_sub(it.completed));
+    let names: BTreeSet<_> = waiting
+        .filter_map(|it| Some(it.name.rsplit_once('/')?.0))
+        .collect();
+    names.into_iter().take(MAX_ROLLOUTS).collect()
 }
 
 impl MeshView {
     /// The group's members; none if the list is missing.
-    pub(super) fn members(&self) -> &[Lead] {
+    pub fn members(&self) -> &[Lead] {
         self.leads.as_ref().map_or(&[], |list| &list.items)
     }
 }

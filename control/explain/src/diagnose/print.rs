@@ -5,14 +5,14 @@ use std::iter::once;
 use netmanager_api::table::PathState;
 
 use super::report::{Check, Finding, Report, Verdict, counted, milliseconds};
-use crate::show::table;
+use crate::show::table::table;
 
 /// The matrix of more clusters would not fit a terminal.
 const MATRIX_CLUSTERS: usize = 8;
 /// Findings that are shown per check and verdict.
 const SHOWN: usize = 15;
 
-pub(super) fn text(report: &Report) -> String {
+pub fn text(report: &Report) -> String {
     let mut lines = Vec::new();
     for findings in report.findings.chunk_by(|a, b| a.check == b.check) {
         let check = findings[0].check;

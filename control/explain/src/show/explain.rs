@@ -16,13 +16,13 @@ use control_core::{
 use super::{footprint::amounts, refusals, table::age, units::counted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Detail {
+pub enum Detail {
     Sentences,
     /// Also each cluster's score, now and at the time of the decision.
     Scores,
 }
 
-pub(crate) fn explained(answer: &Explained, detail: Detail) -> String {
+pub fn explained(answer: &Explained, detail: Detail) -> String {
     let mut blocks = Vec::from_iter(overview(answer));
     // The first slot of a service with a given text, which its other replicas refer to.
     let mut first = BTreeMap::new();
@@ -97,7 +97,8 @@ fn overview(answer: &Explained) -> Option<String> {
     ))
 }
 
-fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
+/// The lines about one slot. Sub-items begin with two spaces.
+pub fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
     let mut lines = Vec::from_iter(slot.status.clone());
     match (&slot.bound, &slot.rationale, answer.now_ms) {
         (Some(cluster), Some(it), Some(now_ms)) => {

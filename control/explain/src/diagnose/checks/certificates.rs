@@ -7,7 +7,7 @@ use control_api::http::Lead;
 use super::{Findings, Inventory, NEEDS_ANSWER, missing, names};
 use crate::{
     diagnose::snapshot::{LocalCredentials, MeshView, Snapshot},
-    show::moment,
+    show::units::moment,
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -119,7 +119,9 @@ fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
     } else if let Some(valid) = valid {
         found.ok(format!("the leads' certificates are {valid}"));
     }
-    trust(&snapshot.local, mesh.members(), found);
+    if !snapshot.is_from_lead() {
+        trust(&snapshot.local, mesh.members(), found);
+    }
 }
 
 /// Compares the sets of trusted CAs, which differ only in the middle of a rotation.

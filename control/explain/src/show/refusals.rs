@@ -8,7 +8,7 @@ use control_core::text::listed;
 const MAX_LINES: usize = 10;
 
 /// One line for the clusters that fail the same constraints, as in `edge, fog: tier is not cloud`.
-pub(super) fn lines<'a>(clusters: impl Iterator<Item = (&'a str, &'a [String])>) -> Vec<String> {
+pub fn lines<'a>(clusters: impl Iterator<Item = (&'a str, &'a [String])>) -> Vec<String> {
     let mut groups: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();
     for (cluster, reasons) in clusters {
         groups.entry(reasons).or_default().push(cluster);

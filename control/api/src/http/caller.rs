@@ -1,0 +1,24 @@
+//! The identity of a request.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The authenticated user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Caller {
+    /// The name in the certificate, `token:NAME` or `oidc:NAME`.
+    pub name: String,
+    /// The user's role.
+    pub role: CallerRole,
+    /// A deployer's namespaces; empty for other roles.
+    pub namespaces: Vec<String>,
+}
+
+/// A user's role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CallerRole {
+    Viewer,
+    Deployer,
+    Admin,
+}

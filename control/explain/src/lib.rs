@@ -1,0 +1,5 @@
+//! Puts the control API's answers into words, so that the CLI and the console say the same. No I/O and no clock.
+#![forbid(unsafe_code)]
+
+pub mod diagnose;
+pub mod show;

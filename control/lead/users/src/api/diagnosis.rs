@@ -1,0 +1,125 @@
+//! The route that runs the checks of `weft diagnose` on this lead's view.
+
+use std::time::Duration;
+
+use axum::{Json, extract::State};
+use control_api::http::{Diagnosis, Finding};
+use control_core::base::KnowledgeBase;
+use tokio::{sync::Mutex, time::Instant};
+use weft_explain::diagnose::{
+    checks,
+    snapshot::{LocalCredentials, MeshView, Origin, Probe, Reply, Snapshot, waiting_applications},
+};
+use weft_lead_access::problem::Refusal;
+use weft_lead_clusters::rollout::rollout;
+use weft_lead_leader::Lead;
+
+use super::{Answer, Freshness, Users, count, leads, show};
+
+const MAX_AGE: Duration = Duration::from_secs(3);
+const MAX_FINDINGS: usize = 100;
+
+/// The last result. Callers queue on the lock while the checks run, and so share one run.
+#[derive(Debug, Default)]
+pub(super) struct DiagnosisCache(Mutex<Option<(Instant, Diagnosis)>>);
+
+/// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 s.
+#[utoipa::path(get, path = "/v1/diagnosis", responses((status = 200, body = Diagnosis)))]
+pub(super) async fn diagnosis(State(users): State<Users>) -> Answer<Diagnosis> {
+    let mut cached = users.diagnosis.0.lock().await;
+    if let Some((at, last)) = cached.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+        let age_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        return Ok(Json(Diagnosis {
+            age_ms,
+            ..last.clone()
+        }));
+    }
+    let new = diagnose(users.clone()).await?;
+    *cached = Some((Instant::now(), new.clone()));
+    Ok(Json(new))
+}
+
+async fn diagnose(users: Users) -> Result<Diagnosis, Refusal> {
+    let (reply, jobs) = (own_reply(&users.lead).await, users.jobs.clone());
+    let job = move |_| {
+        let now_ms = users.lead.clock.now_ms();
+        let snapshot = Snapshot {
+            now_ms: reply.received_ms,
+            local: LocalCredentials::default(),
+            mesh: Some(
+                users
+                    .lead
+                    .replica
+                    .read(|base| view(&users, base, &reply, now_ms)),
+            ),
+            probes: vec![Probe {
+                address: users.lead.name.clone(),
+                origin: Origin::Own,
+                outcome: Ok(reply),
+            }],
+        };
+        checks::run(&snapshot).findings
+    };
+    let mut findings = jobs.run(job).await?;
+    findings.sort_by_key(|it| it.verdict);
+    let listed = findings.iter().take(MAX_FINDINGS).map(|it| Finding {
+        check: it.check.name().to_owned(),
+        verdict: show::word(it.verdict),
+        message: it.message.clone(),
+        remedy: show::known(&it.remedy),
+    });
+    Ok(Diagnosis {
+        findings: listed.collect(),
+        total: count(findings.len()),
+        age_ms: 0,
+    })
+}
+
+async fn own_reply(lead: &Lead) -> Reply {
+    let status = show::status(lead).await;
+    let sent_ms = lead.time_of_day.now_ms();
+    let seats = lead.seats().await;
+    Reply {
+        status,
+        leads: seats.iter().map(|it| leads::show(it, &seats)).collect(),
+        sent_ms,
+        received_ms: lead.time_of_day.now_ms(),
+    }
+}
+
+/// The checks' input. They look only at services that publish a port or lack instances, so the others are not converted.
+fn view(users: &Users, base: &KnowledgeBase, reply: &Reply, now_ms: u64) -> MeshView {
+    let fresh = Freshness {
+        stale: reply.status.stale,
+        age_ms: reply.status.age_ms,
+    };
+    let (counts, mut services) = (users.readiness.current(base), Vec::new());
+    for (app, state) in &base.applications {
+        let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
+        for (name, goal) in &state.spec.services {
+            if is_waiting || !goal.published.is_empty() {
+                let name = app.service(name);
+                services.extend(
+                    base.services
+                        .get(&name)
+                        .map(|it| show::service(base, &name, it)),
+                );
+            }
+        }
+    }
+    let (nodes, services) = (
+        Ok(fresh.list(base, show::nodes(base))),
+        Ok(fresh.list(base, services)),
+    );
+    let waiting = waiting_applications(&nodes, &services).into_iter();
+    MeshView {
+        rollouts: waiting
+            .filter_map(|it| rollout(base, &it.parse().ok()?, now_ms))
+            .collect(),
+        status: reply.status.clone(),
+        leads: Ok(fresh.list(base, reply.leads.clone())),
+        clusters: Ok(fresh.list(base, show::clusters(base, now_ms))),
+        nodes,
+        services,
+    }
+}

@@ -1,0 +1,86 @@
+//! The instance counts of every application. A poll recounts only the applications that changed since the last one.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use control_api::watch::Kind;
+use control_core::{
+    base::KnowledgeBase,
+    index::ObjectKey,
+    name::{AppName, ServiceName},
+};
+
+use super::show;
+use crate::watches::feed::concerned;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Readiness {
+    pub(super) services: u32,
+    pub(super) wanted: u32,
+    pub(super) ready: u32,
+    pub(super) completed: u32,
+}
+
+impl Readiness {
+    pub(super) fn of(base: &KnowledgeBase, service: &ServiceName) -> Self {
+        Self {
+            services: 1,
+            wanted: show::wanted(base, service),
+            ready: show::ready(base, service),
+            completed: show::completed(base, service),
+        }
+    }
+
+    pub(super) fn sum(parts: impl Iterator<Item = Self>) -> Self {
+        parts.fold(Self::default(), |a, b| Self {
+            services: a.services + b.services,
+            wanted: a.wanted + b.wanted,
+            ready: a.ready + b.ready,
+            completed: a.completed + b.completed,
+        })
+    }
+
+    pub(super) fn lacks_instances(self) -> bool {
+        self.ready + self.completed < self.wanted
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ReadinessCache(Mutex<Counted>);
+
+#[derive(Debug, Default)]
+struct Counted {
+    /// Incarnation and log index.
+    at: Option<(u64, u64)>,
+    applications: Arc<BTreeMap<AppName, Readiness>>,
+}
+
+impl ReadinessCache {
+    /// `base` must be the replica, which records its changes.
+    pub(super) fn current(&self, base: &KnowledgeBase) -> Arc<BTreeMap<AppName, Readiness>> {
+        let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let incarnation = base.mesh.as_ref().map_or(0, |it| it.incarnation);
+        let before = counted.at.take().filter(|(it, _)| *it == incarnation);
+        let changed = before.and_then(|(_, index)| concerned(base, Kind::Applications, index));
+        let changed = changed.unwrap_or_else(|| {
+            counted.applications = Arc::default();
+            show::things(base, Kind::Applications).into_iter().collect()
+        });
+        for key in &changed {
+            let ObjectKey::Application(name) = key else {
+                continue;
+            };
+            let applications = Arc::make_mut(&mut counted.applications);
+            applications.remove(name);
+            if let Some(state) = base.applications.get(name) {
+                let services = state.spec.services.keys();
+                let each = services.map(|it| Readiness::of(base, &name.service(it)));
+                applications.insert(name.clone(), Readiness::sum(each));
+            }
+        }
+        counted.at = Some((incarnation, base.index));
+        counted.applications.clone()
+    }
+}
