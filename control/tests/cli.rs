@@ -17,6 +17,8 @@ mod nodes;
 mod placement;
 #[path = "cli/spellings.rs"]
 mod spellings;
+#[path = "cli/ui.rs"]
+mod ui;
 
 use std::{
     fs::File,

@@ -1,11 +1,17 @@
 //! An issuer of identity tokens: publishes its keys on the loopback over TLS, as an identity provider does.
 
 use std::{
+    collections::BTreeMap,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use axum::{Json, Router, routing::get};
+use axum::{
+    Json, Router,
+    extract::State,
+    routing::{get, post},
+};
+use http::{HeaderMap, StatusCode};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
@@ -22,11 +28,20 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{mesh::TestMesh, signer::Signer};
 
+pub(crate) const CLIENT_SECRET: &str = "a:b";
+/// `weft:a%3Ab` in base64.
+const CLIENT_CREDENTIALS: &str = "Basic d2VmdDphJTNBYg==";
+
+type Parameters = BTreeMap<String, String>;
+/// The authorization request and the identity token of each unused code.
+type Grants = Arc<Mutex<BTreeMap<String, (Parameters, String)>>>;
+
 pub(crate) struct TestIssuer {
     pub(crate) name: String,
     /// The certificate that its own is checked against.
     pub(crate) ca: PathBuf,
     keys: Arc<Mutex<Vec<Value>>>,
+    grants: Grants,
     serving: JoinHandle<()>,
 }
 
@@ -47,7 +62,11 @@ impl TestIssuer {
             .with_single_cert(vec![certified.cert.der().clone()], key)
             .unwrap();
         let keys = Arc::new(Mutex::new(vec![signer.published()]));
-        let discovery = json!({ "issuer": name, "jwks_uri": format!("{name}/keys") });
+        let discovery = json!({
+            "issuer": name, "jwks_uri": format!("{name}/keys"),
+            "authorization_endpoint": format!("{name}/authorize"), "token_endpoint": format!("{name}/token"),
+        });
+        let grants = Grants::default();
         let published = keys.clone();
         let publish = async move || {
             let keys = published.lock().unwrap_or_else(PoisonError::into_inner);
@@ -58,14 +77,24 @@ impl TestIssuer {
                 "/staff/.well-known/openid-configuration",
                 get(async || Json(discovery)),
             )
+            .route("/staff/token", post(redeem).with_state(grants.clone()))
             .route("/staff/keys", get(publish));
         let serving = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), routes));
         Self {
             name,
             ca,
             keys,
+            grants,
             serving,
         }
+    }
+
+    /// Approves an authorization request, and returns the code for `token`.
+    pub(crate) fn grant(&self, request: &Parameters, token: String) -> String {
+        let code = weft_console::random_secret();
+        let mut grants = self.grants.lock().unwrap();
+        grants.insert(code.clone(), (request.clone(), token));
+        code
     }
 
     /// From now on it signs with `signer` only.
@@ -78,6 +107,34 @@ impl TestIssuer {
     pub(crate) async fn stop(self) {
         self.serving.abort();
         assert!(self.serving.await.unwrap_err().is_cancelled());
+    }
+}
+
+pub(crate) fn parameters(query: &str) -> Parameters {
+    form_urlencoded::parse(query.as_bytes())
+        .into_owned()
+        .collect()
+}
+
+async fn redeem(
+    State(grants): State<Grants>,
+    headers: HeaderMap,
+    body: String,
+) -> (StatusCode, Json<Value>) {
+    let form = parameters(&body);
+    let grant = grants.lock().unwrap().remove(&form["code"]);
+    let grant = grant.filter(|(request, _)| {
+        headers["authorization"] == CLIENT_CREDENTIALS
+            && form["grant_type"] == "authorization_code"
+            && form["redirect_uri"] == request["redirect_uri"]
+            && weft_console::digest(&form["code_verifier"]) == request["code_challenge"]
+    });
+    match grant {
+        Some((_, token)) => (StatusCode::OK, Json(json!({ "id_token": token }))),
+        None => (
+            StatusCode::BAD_REQUEST,
+            Json(json!({ "error": "invalid_grant" })),
+        ),
     }
 }
 

@@ -6,6 +6,7 @@ mod backup;
 mod calls;
 mod choices;
 mod clusters;
+mod console;
 mod declared;
 mod description;
 mod disk;

@@ -21,7 +21,7 @@ const READ: (&str, &str) = ("GET", "/v1/applications");
 const APPLY: (&str, &str) = ("POST", "/v1/applications");
 
 /// Claims for a member of `group`, valid for `lasts_s` from now.
-fn claims(issuer: &TestIssuer, group: &str, lasts_s: i64) -> Value {
+pub(crate) fn claims(issuer: &TestIssuer, group: &str, lasts_s: i64) -> Value {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let now_s = i64::try_from(now.as_secs()).unwrap();
     json!({
@@ -30,7 +30,7 @@ fn claims(issuer: &TestIssuer, group: &str, lasts_s: i64) -> Value {
     })
 }
 
-async fn ask(mesh: &TestMesh, token: &str, ask: (&str, &str)) -> (StatusCode, String) {
+pub(crate) async fn ask(mesh: &TestMesh, token: &str, ask: (&str, &str)) -> (StatusCode, String) {
     let ca = mesh.path().join("ca/ca.crt");
     let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
     let tls = client_without_certificate(&ca, &[b"h2"], is_lead).unwrap();
