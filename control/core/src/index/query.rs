@@ -64,26 +64,6 @@ impl Index {
         self.calls.callers_of(to).chain(earlier)
     }
 
-    /// The capacity that is reserved for a cluster's instances.
-    #[must_use]
-    pub fn requested_in(&self, cluster: &Name) -> Load {
-        let index = self.index();
-        let loads = index.promised(cluster).map(|(_, load)| load);
-        loads.fold(Load::default(), Load::plus)
-    }
-
-    /// The smallest measured round-trip time between two clusters, microseconds.
-    #[must_use]
-    pub fn rtt_between(&self, a: &Name, b: &Name) -> Option<u32> {
-        self.index().rtt_us(a, b)
-    }
-
-    /// The services with bindings in a cluster.
-    #[must_use]
-    pub fn services_in(&self, cluster: &Name) -> BTreeSet<ServiceName> {
-        self.index().within(cluster).into_iter().cloned().collect()
-    }
-
     /// The services of its namespace whose goals link to `to`.
     pub(crate) fn callers_of(&self, to: &ServiceName) -> impl Iterator<Item = &ServiceName> {
         self.calls.callers_of(to)
@@ -282,6 +262,26 @@ impl KnowledgeBase {
     #[must_use]
     pub fn callers_of(&self, service: &ServiceName) -> Vec<ServiceName> {
         self.index().callers_of(service).cloned().collect()
+    }
+
+    /// The capacity that is reserved for a cluster's instances.
+    #[must_use]
+    pub fn requested_in(&self, cluster: &Name) -> Load {
+        let index = self.index();
+        let loads = index.promised(cluster).map(|(_, load)| load);
+        loads.fold(Load::default(), Load::plus)
+    }
+
+    /// The smallest measured round-trip time between two clusters, microseconds.
+    #[must_use]
+    pub fn rtt_between(&self, a: &Name, b: &Name) -> Option<u32> {
+        self.index().rtt_us(a, b)
+    }
+
+    /// The services with bindings in a cluster.
+    #[must_use]
+    pub fn services_in(&self, cluster: &Name) -> BTreeSet<ServiceName> {
+        self.index().within(cluster).into_iter().cloned().collect()
     }
 
     /// The index, rebuilt if changes are pending.
