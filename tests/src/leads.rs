@@ -131,6 +131,12 @@ impl Leads {
         Ok(leads)
     }
 
+    /// The credentials of an admin.
+    #[must_use]
+    pub fn admin(&self) -> PathBuf {
+        self.dir.join("user-ann")
+    }
+
     /// The credentials of a cluster's agent.
     pub fn agent(&self, cluster: &str) -> Result<PathBuf> {
         let out = format!("agent-{cluster}");

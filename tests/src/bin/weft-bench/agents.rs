@@ -13,6 +13,7 @@
 pub(crate) mod agent;
 mod change;
 mod cluster;
+pub(crate) mod console;
 pub(crate) mod shape;
 
 use std::{
@@ -38,6 +39,7 @@ use weft_tests::leads::{
 use self::{
     agent::{Agent, Common, Welcomes},
     change::Changes,
+    cluster::Profile,
     shape::{Shape, cluster_name},
 };
 use crate::{
@@ -138,7 +140,8 @@ impl Agents {
     ) -> Result<()> {
         // No IPv4: its address space suffices for only about 4,000 full nodes.
         let mut leads = Leads::start(binaries, data, &["--no-ipv4"], LeadHosts::here()?).await?;
-        let mut fleet = Fleet::start(shape, &leads).await?;
+        let mut fleet =
+            Fleet::start((shape.clusters, shape.nodes), Profile::Uniform, &leads).await?;
         let filling = Instant::now();
         let limit = Duration::from_secs(self.fill);
         timeout(limit, fill(shape, &leads, &fleet.agents))
@@ -194,14 +197,19 @@ impl Agents {
 
 impl Fleet {
     /// Starts the agents and waits until each is welcomed.
-    async fn start(shape: &Shape, leads: &Leads) -> Result<Self> {
+    async fn start(
+        (clusters, nodes): (usize, usize),
+        profile: Profile,
+        leads: &Leads,
+    ) -> Result<Self> {
         let shutdown = CancellationToken::new();
-        let (common, changes) = Common::new(leads, shutdown.clone());
+        let (mut common, changes) = Common::new(leads, shutdown.clone());
+        common.profile = profile;
         let mut tasks = JoinSet::new();
         let mut agents = Vec::new();
-        for number in 0..shape.clusters {
+        for number in 0..clusters {
             let credentials = leads.agent(&cluster_name(number))?;
-            let size = (number, shape.nodes);
+            let size = (number, nodes);
             agents.push(Agent::start(
                 size,
                 &credentials,
@@ -216,7 +224,7 @@ impl Fleet {
             _end: shutdown.drop_guard(),
         };
         all_up(&fleet.agents).await?;
-        eprintln!("{} agents are connected", shape.clusters);
+        eprintln!("{clusters} agents are connected");
         Ok(fleet)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
+    process::ExitCode,
     time::Duration,
 };
 
@@ -10,7 +11,7 @@ use clap::{Parser, Subcommand};
 use weft_tests::steal::CpuTime;
 
 use crate::{
-    agents::Agents,
+    agents::{Agents, console::Console},
     awake::IdleLoops,
     case::{self, Case},
     control::{self, Control},
@@ -88,6 +89,8 @@ enum Name {
     Loss(Loss),
     /// An hour of constant load on three leads, to detect resource growth.
     Soak(Soak),
+    /// Runs a command as an admin of a large simulated mesh, after timing the routes that the console polls.
+    Console(Console),
 }
 
 impl Name {
@@ -95,7 +98,11 @@ impl Name {
     fn is_pinned(&self) -> bool {
         match self {
             Self::Vip | Self::Datapath | Self::Tunnel { .. } | Self::Table => true,
-            Self::Control(_) | Self::Agents(_) | Self::Loss(_) | Self::Soak(_) => false,
+            Self::Control(_)
+            | Self::Agents(_)
+            | Self::Loss(_)
+            | Self::Soak(_)
+            | Self::Console(_) => false,
         }
     }
 }
@@ -122,7 +129,7 @@ impl BenchResult {
 }
 
 impl Bench {
-    pub(crate) fn run(self) -> Result<()> {
+    pub(crate) fn run(self) -> Result<ExitCode> {
         ensure!(
             self.rounds >= FEWEST,
             "--rounds {}: an interval needs at least {FEWEST}",
@@ -139,6 +146,7 @@ impl Bench {
             Name::Agents(agents) => self.agents(agents)?,
             Name::Loss(loss) => self.loss(loss)?,
             Name::Soak(soak) => self.soak(soak)?,
+            Name::Console(console) => return console.run(&self.binaries),
         };
         let report = Report {
             bench: match self.name {
@@ -150,6 +158,7 @@ impl Bench {
                 Name::Agents(_) => "agents",
                 Name::Loss(_) => "loss",
                 Name::Soak(_) => "soak",
+                Name::Console(_) => "console",
             },
             machine: format!(
                 "{}{}, load average {load} before, {:.1} % of the time stolen by its host",
@@ -172,7 +181,7 @@ impl Bench {
             "{missed} of {} gates are missed",
             report.gates.len()
         );
-        Ok(())
+        Ok(ExitCode::SUCCESS)
     }
 
     /// The subset of `all` selected on the command line.

@@ -25,7 +25,7 @@ use clap::Parser;
 
 fn main() -> ExitCode {
     match bench::Bench::parse().run() {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE

@@ -24,7 +24,11 @@ use weft_agent::{
 };
 use weft_tests::leads::Leads;
 
-use super::{change::Changes, cluster::Cluster, shape::cluster_name};
+use super::{
+    change::Changes,
+    cluster::{Cluster, Profile},
+    shape::cluster_name,
+};
 
 /// How many messages of a stream wait for its cluster.
 const EVENTS: usize = 64;
@@ -68,6 +72,7 @@ pub(crate) struct Common {
     pub(super) leads: Vec<SocketAddr>,
     pub(super) change: watch::Receiver<Option<Arc<Change>>>,
     pub(super) news: mpsc::UnboundedSender<News>,
+    pub(super) profile: Profile,
     pub(super) shutdown: CancellationToken,
 }
 
@@ -80,6 +85,7 @@ impl Common {
             leads: leads.doors().iter().map(|door| door.address).collect(),
             change: changes,
             news,
+            profile: Profile::Uniform,
             shutdown,
         };
         let news = heard;
@@ -109,14 +115,14 @@ impl Agent {
                 revoked: RevokedList::default(),
             }),
             cluster: cluster_name(number),
-            facts: watch::channel(Cluster::facts(number)).1,
+            facts: watch::channel(Cluster::facts(number, common.profile)).1,
             outbox: said,
             conditions,
             events,
             calls: None,
         };
         let agent = Self {
-            cluster: Arc::new(Mutex::new(Cluster::new(number, nodes))),
+            cluster: Arc::new(Mutex::new(Cluster::new(number, nodes, common.profile))),
             outbox: Arc::new(outbox),
             welcomes,
             end: common.shutdown.child_token(),

@@ -18,8 +18,19 @@ use super::shape::cluster_name;
 /// Each node reports round-trip times to this many nodes of its cluster.
 const MEASURED: usize = 8;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Profile {
+    /// Equal edge clusters, with round trips only inside each.
+    Uniform,
+    /// Three tiers with different figures, and a round trip to every peer.
+    Varied,
+}
+
 #[derive(Debug)]
 pub(super) struct Cluster {
+    profile: Profile,
+    /// The round trips of a varied cluster, by peer number.
+    peer_rtt_us: BTreeMap<u32, u32>,
     model: model::Cluster,
     /// Instances started so far.
     started: usize,
@@ -28,19 +39,21 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(number: usize, nodes: usize) -> Self {
+    pub(super) fn new(number: usize, nodes: usize, profile: Profile) -> Self {
         let mut node = Node::default();
         node.report.underlay = vec![Ipv4Addr::LOCALHOST.into()];
         let names = (0..nodes).map(|node| format!("n{node:03}"));
         Self {
             model: model::Cluster::new(&cluster_name(number), names, &node),
             started: 0,
+            profile,
+            peer_rtt_us: BTreeMap::new(),
             revision: None,
         }
     }
 
-    pub(super) fn facts(number: usize) -> ClusterFacts {
-        ClusterFacts {
+    pub(super) fn facts(number: usize, profile: Profile) -> ClusterFacts {
+        let mut facts = ClusterFacts {
             labels: BTreeMap::from([("cluster".to_owned(), cluster_name(number))]),
             cpu_price_ueur_h: 20_000,
             memory_price_ueur_h: 2_000,
@@ -48,7 +61,14 @@ impl Cluster {
             cpu_power_mw: 5_000,
             carbon_g_kwh: 300,
             ..ClusterFacts::new(Tier::Edge, "de")
+        };
+        if profile == Profile::Varied {
+            facts.tier = [Tier::Cloud, Tier::Fog, Tier::Edge, Tier::Edge, Tier::Edge][number % 5];
+            ["de", "fr", "pl", "se"][number % 4].clone_into(&mut facts.region);
+            facts.cpu_price_ueur_h += number as u64 * 7_300 % 60_000;
+            facts.carbon_g_kwh = 30 + number as u64 * 137 % 700;
         }
+        facts
     }
 
     pub(super) fn order(&mut self, orders: &Assignments) {
@@ -69,6 +89,12 @@ impl Cluster {
                 && node.report.applied <= (table.revision.incarnation, table.revision.index)
             {
                 node.apply(table);
+                if self.profile == Profile::Varied {
+                    let peers = table.peers.iter().map(|it| it.number);
+                    self.peer_rtt_us = peers
+                        .map(|it| (it, 2_000 + it.abs_diff(table.node.number) * 300))
+                        .collect();
+                }
             }
         }
     }
@@ -101,6 +127,7 @@ impl Cluster {
         let mut report = self.model.report();
         for node in report.nodes.values_mut() {
             node.rtt_us = numbers.clone().take(MEASURED).map(|it| (it, 300)).collect();
+            node.rtt_us.extend(&self.peer_rtt_us);
         }
         report
     }
@@ -125,7 +152,7 @@ mod tests {
 
     #[test]
     fn what_is_not_ordered_any_more_is_gone_and_what_is_to_stop_says_that_it_did() {
-        let mut cluster = Cluster::new(0, 2);
+        let mut cluster = Cluster::new(0, 2, Profile::Uniform);
         let orders = |index, list: &[u32]| Assignments {
             revision: (0, index),
             list: list
