@@ -248,9 +248,23 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
             api.ok(&format!("GET /v1/{route}/shop/{name}"), "").await;
         }
     }
-    for route in ["links", "loads", "partitions", "report"] {
+    for route in [
+        "links",
+        "loads",
+        "partitions",
+        "report",
+        "report?limit=1&step_ms=3600000",
+        "whoami",
+        "overview",
+        "diagnosis",
+        "services?limit=1",
+        "applications/shop/one/status",
+        "explain/shop/one/web?sentences=true",
+    ] {
         api.ok(&format!("GET /v1/{route}"), "").await;
     }
+    let files = crate::convert::request(&crate::convert::PROJECT);
+    api.ok("POST /v1/convert", &files).await;
     let plan = json!({ "goals": goal("three"), "lose": ["fog"], "set": { "edge.carbon": "450" } });
     api.ok("POST /v1/plan", &plan.to_string()).await;
     let plan = json!({ "goals": unplaceable, "weights": { "energy": "3" } });

@@ -27,15 +27,15 @@ use crate::{
     stopwatch::undisturbed,
 };
 
-const CALLER: &str = "    - { name: client, command: [/bin/true], ports: [{ name: http, port: 80 }], autoscale: { max: 2, callsPerInstance: 50 } }
+pub(crate) const CALLER: &str = "    - { name: client, command: [/bin/true], ports: [{ name: http, port: 80 }], autoscale: { max: 2, callsPerInstance: 50 } }
   links: [{ from: client, to: web, rate: 7 }]
 ";
 /// More often than an agent reports, so that no step of the leader lacks a report.
-const USAGE_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const USAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// A loaded machine may need more than the default time.
 const PLAN: (&str, &str) = ("POST", "/v1/plan?limit_ms=8000");
 
-async fn start(leads: &[&str]) -> TestMesh {
+pub(crate) async fn start(leads: &[&str]) -> TestMesh {
     let mesh = TestMesh::start(leads).await;
     mesh.leader().await;
     for lead in leads {
@@ -44,7 +44,7 @@ async fn start(leads: &[&str]) -> TestMesh {
     mesh
 }
 
-async fn apply(mesh: &TestMesh, yaml: &str) -> ApplyResponse {
+pub(crate) async fn apply(mesh: &TestMesh, yaml: &str) -> ApplyResponse {
     let (status, answer) = mesh.post("a", "/v1/applications", yaml).await;
     assert_eq!(status, StatusCode::OK);
     answer
@@ -101,7 +101,7 @@ async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_plan_or_period_is_refused_by_field_and_value() {
+async fn a_bad_plan_period_or_page_is_refused_by_field_and_value() {
     let mesh = start(&["a"]).await;
     for (method, path, body, field, value) in [
         (
@@ -135,6 +135,31 @@ async fn a_bad_plan_or_period_is_refused_by_field_and_value() {
         ("POST", "/v1/plan?limit_ms=0", "{}", "limit_ms", "0"),
         ("GET", "/v1/report?from_ms=9&to_ms=5", "", "from_ms", "9"),
         ("GET", "/v1/report?from_ms=9&last_ms=5", "", "last_ms", "5"),
+        ("GET", "/v1/report?step_ms=0", "", "step_ms", "0"),
+        (
+            "GET",
+            "/v1/report?step_ms=5400000",
+            "",
+            "step_ms",
+            "5400000",
+        ),
+        (
+            "GET",
+            "/v1/report?from_ms=0&step_ms=3600000",
+            "",
+            "step_ms",
+            "3600000",
+        ),
+        ("GET", "/v1/overview?limit=101", "", "limit", "101"),
+        ("GET", "/v1/services?cluster=A_", "", "cluster", "A_"),
+        (
+            "GET",
+            "/v1/applications/a/b/status?limit=201",
+            "",
+            "limit",
+            "201",
+        ),
+        ("GET", "/v1/services?offset=-1", "", "query", ""),
     ] {
         let (status, text) = mesh.ask("a", method, path, body).await;
         assert_eq!(status, StatusCode::BAD_REQUEST, "{path} {body}: {text}");
@@ -159,6 +184,8 @@ async fn a_deployer_sees_nothing_of_other_namespaces() {
             (("GET", "/v1/links"), ""),
             (("GET", "/v1/loads"), ""),
             (("GET", "/v1/partitions"), ""),
+            (("GET", "/v1/applications?limit=9"), ""),
+            (("GET", "/v1/services?q=web"), ""),
             (PLAN, weights),
         ] {
             for (who, sees_all) in [("viewer", true), ("deployer", false)] {
@@ -172,6 +199,8 @@ async fn a_deployer_sees_nothing_of_other_namespaces() {
         for (who, ask, body) in [
             ("deployer", ("GET", "/v1/explain/vault/one"), ""),
             ("deployer", ("GET", "/v1/moves/vault/none"), ""),
+            ("deployer", ("GET", "/v1/applications/vault/one/status"), ""),
+            ("deployer", ("GET", "/v1/report?application=vault/one"), ""),
             ("deployer", PLAN, named),
             ("deployer", PLAN, goals(&foreign).as_str()),
             ("viewer", PLAN, goals(&own).as_str()),
