@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State};
-use control_api::http::{Diagnosis, Finding};
+use control_api::http::{Diagnosis, Finding, Node};
 use control_core::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
 use weft_explain::diagnose::{
@@ -16,32 +16,42 @@ use weft_lead_leader::Lead;
 
 use super::{Answer, Freshness, Users, count, leads, show};
 
-const MAX_AGE: Duration = Duration::from_secs(3);
+/// A result is kept this many times as long as it took to compute, within the two limits below.
+const TTL_FACTOR: u32 = 20;
+const MIN_TTL: Duration = Duration::from_secs(3);
+const MAX_TTL: Duration = Duration::from_secs(20);
 const MAX_FINDINGS: usize = 100;
 
 /// The last result. Callers queue on the lock while the checks run, and so share one run.
 #[derive(Debug, Default)]
-pub(super) struct DiagnosisCache(Mutex<Option<(Instant, Diagnosis)>>);
+pub(super) struct DiagnosisCache(Mutex<Option<CachedDiagnosis>>);
 
-/// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 s.
+#[derive(Debug)]
+struct CachedDiagnosis {
+    diagnosis: Diagnosis,
+    made: Instant,
+    ttl: Duration,
+}
+
+/// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 to 20 s.
 #[utoipa::path(get, path = "/v1/diagnosis", responses((status = 200, body = Diagnosis)))]
 pub(super) async fn diagnosis(State(users): State<Users>) -> Answer<Diagnosis> {
     let mut cached = users.diagnosis.0.lock().await;
-    if let Some((at, last)) = cached.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
-        let age_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        return Ok(Json(Diagnosis {
-            age_ms,
-            ..last.clone()
-        }));
-    }
-    let new = diagnose(users.clone()).await?;
-    *cached = Some((Instant::now(), new.clone()));
-    Ok(Json(new))
+    let current = match cached.take().filter(|it| it.made.elapsed() < it.ttl) {
+        Some(current) => current,
+        None => diagnose(users.clone()).await?,
+    };
+    let current = cached.insert(current);
+    Ok(Json(Diagnosis {
+        age_ms: u64::try_from(current.made.elapsed().as_millis()).unwrap_or(u64::MAX),
+        ..current.diagnosis.clone()
+    }))
 }
 
-async fn diagnose(users: Users) -> Result<Diagnosis, Refusal> {
+async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let (reply, jobs) = (own_reply(&users.lead).await, users.jobs.clone());
     let job = move |_| {
+        let nodes = nodes(&users.lead);
         let now_ms = users.lead.clock.now_ms();
         let snapshot = Snapshot {
             now_ms: reply.received_ms,
@@ -50,7 +60,7 @@ async fn diagnose(users: Users) -> Result<Diagnosis, Refusal> {
                 users
                     .lead
                     .replica
-                    .read(|base| view(&users, base, &reply, now_ms)),
+                    .read(|base| view(&users, base, &reply, nodes, now_ms)),
             ),
             probes: vec![Probe {
                 address: users.lead.name.clone(),
@@ -60,6 +70,7 @@ async fn diagnose(users: Users) -> Result<Diagnosis, Refusal> {
         };
         checks::run(&snapshot).findings
     };
+    let made = Instant::now();
     let mut findings = jobs.run(job).await?;
     findings.sort_by_key(|it| it.verdict);
     let listed = findings.iter().take(MAX_FINDINGS).map(|it| Finding {
@@ -68,10 +79,14 @@ async fn diagnose(users: Users) -> Result<Diagnosis, Refusal> {
         message: it.message.clone(),
         remedy: show::known(&it.remedy),
     });
-    Ok(Diagnosis {
-        findings: listed.collect(),
-        total: count(findings.len()),
-        age_ms: 0,
+    Ok(CachedDiagnosis {
+        diagnosis: Diagnosis {
+            findings: listed.collect(),
+            total: count(findings.len()),
+            age_ms: 0,
+        },
+        made,
+        ttl: (made.elapsed() * TTL_FACTOR).clamp(MIN_TTL, MAX_TTL),
     })
 }
 
@@ -87,8 +102,33 @@ async fn own_reply(lead: &Lead) -> Reply {
     }
 }
 
+/// All nodes. Their paths grow with the square of the mesh, so the replica is locked for one cluster at a time.
+fn nodes(lead: &Lead) -> Vec<Node> {
+    let mut all = Vec::new();
+    for cluster in lead
+        .replica
+        .read(|base| Vec::from_iter(base.clusters.keys().cloned()))
+    {
+        lead.replica.read(|base| {
+            let nodes = base
+                .clusters
+                .get(&cluster)
+                .into_iter()
+                .flat_map(|it| &it.nodes);
+            all.extend(nodes.map(|(name, it)| show::node(base, &cluster, name, it)));
+        });
+    }
+    all
+}
+
 /// The checks' input. They look only at services that publish a port or lack instances, so the others are not converted.
-fn view(users: &Users, base: &KnowledgeBase, reply: &Reply, now_ms: u64) -> MeshView {
+fn view(
+    users: &Users,
+    base: &KnowledgeBase,
+    reply: &Reply,
+    nodes: Vec<Node>,
+    now_ms: u64,
+) -> MeshView {
     let fresh = Freshness {
         stale: reply.status.stale,
         age_ms: reply.status.age_ms,
@@ -107,10 +147,7 @@ fn view(users: &Users, base: &KnowledgeBase, reply: &Reply, now_ms: u64) -> Mesh
             }
         }
     }
-    let (nodes, services) = (
-        Ok(fresh.list(base, show::nodes(base))),
-        Ok(fresh.list(base, services)),
-    );
+    let (nodes, services) = (Ok(fresh.list(base, nodes)), Ok(fresh.list(base, services)));
     let waiting = waiting_applications(&nodes, &services).into_iter();
     MeshView {
         rollouts: waiting

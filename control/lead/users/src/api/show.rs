@@ -441,7 +441,7 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
         .collect()
 }
 
-fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
+pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
     let (host, drain) = (&node.report.host, base.node_drain(cluster, name));
     Node {
         cluster: cluster.to_string(),

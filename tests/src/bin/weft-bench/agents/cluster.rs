@@ -42,6 +42,10 @@ impl Cluster {
     pub(super) fn new(number: usize, nodes: usize, profile: Profile) -> Self {
         let mut node = Node::default();
         node.report.underlay = vec![Ipv4Addr::LOCALHOST.into()];
+        if profile == Profile::Varied {
+            env!("CARGO_PKG_VERSION").clone_into(&mut node.report.version);
+            node.report.tunnel_mtu = 1_420;
+        }
         let names = (0..nodes).map(|node| format!("n{node:03}"));
         Self {
             model: model::Cluster::new(&cluster_name(number), names, &node),
