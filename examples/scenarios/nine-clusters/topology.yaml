@@ -1,4 +1,4 @@
-# The three profiles of QONNECT's evaluation (arXiv 2510.09851) in each tier, with the leads in the cloud.
+# The three profiles of QONNECT's evaluation in each tier, with the leads in the cloud.
 #
 #   profile       vCPU   energy, kWh   EUR/h
 #   energy           6     0.0024042   16.3884
