@@ -50,7 +50,7 @@ pub(crate) struct BenchArgs {
     /// Duration of `soak`, minutes; 60 by default.
     #[arg(long)]
     minutes: Option<u32>,
-    /// Programs for `containers` to measure, instead of a release build.
+    /// Programs for `containers` or `console` to measure, instead of a release build.
     #[arg(long, value_name = "DIR")]
     pub(crate) binaries: Option<PathBuf>,
     /// Recorded series for `placement` to replay; docs/benchmarks.md names the files.
@@ -82,6 +82,31 @@ enum Bench {
     Containers,
     /// The planner against best fit and Borda ranking; a pass and a failover with 10,000 services on 1,000 clusters.
     Placement,
+    /// The console with 250 clusters and 10,000 services: first view, memory of the tab, time until a change shows.
+    Console,
+}
+
+fn console(args: &BenchArgs) -> Result<()> {
+    host::check(host::Needs::NETWORK)?;
+    let script = crate::console::in_a_browser("bench")?;
+    let binaries = match &args.binaries {
+        Some(dir) => dir.canonicalize()?,
+        None => build::executables(&["weft-tests"]).and_then(|_| build::release())?,
+    };
+    let status = Command::new(binaries.join("weft-bench"))
+        .args(["console", "--binaries"])
+        .arg(&binaries)
+        .arg("--")
+        .args(script)
+        .arg("--")
+        .arg(binaries.join("weft"))
+        .arg(args.rounds.to_string())
+        .args(args.gate.then_some("--gate"))
+        .args(args.json.then_some("--json"))
+        .status()
+        .context("failed to start weft-bench")?;
+    ensure!(status.success(), "weft-bench: {status}");
+    Ok(())
 }
 
 /// Builds the product and the benchmark, and runs it.
@@ -98,6 +123,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Kubernetes => return crate::kubernetes::bench(args),
         Bench::Containers => return crate::software::footprint::bench(args),
         Bench::Placement => return placement(args),
+        Bench::Console => return console(args),
     };
     host::check(match args.name {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,

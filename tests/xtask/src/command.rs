@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    bench, build, check, demo, ebpf, faults, fuzz, host, imports, kubernetes, lint, mixed, network,
-    package, sim, software, stories, suites, tally::Tally, upgrade, vm,
+    bench, build, check, console, demo, ebpf, faults, fuzz, host, imports, kubernetes, lint, mixed,
+    network, package, sim, software, stories, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -40,6 +40,9 @@ enum Command {
     Fuzz(fuzz::FuzzArgs),
     /// Rebuilds the kernel programs' object, and the toolchain for it where it is missing.
     Ebpf,
+    /// Builds or checks the console's TypeScript.
+    #[command(subcommand)]
+    Console(console::Console),
     /// Builds Weft and shows it whole on this machine, each claim checked.
     Demo(demo::DemoArgs),
     /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
@@ -95,6 +98,7 @@ impl Xtask {
             Command::Fix => check::fix(),
             Command::Fuzz(args) => fuzz::run(&args),
             Command::Ebpf => ebpf::rebuild(),
+            Command::Console(console) => console.run(),
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
             Command::Stories(args) => stories::run(&args),

@@ -85,6 +85,14 @@ impl Needs {
             ),
         ],
     };
+    /// Building the console.
+    pub(crate) const NODE: Self = Self {
+        programs: &[("node", "nodejs"), ("npm", "npm")],
+    };
+    /// Testing it.
+    pub(crate) const BROWSER: Self = Self {
+        programs: &[("/usr/bin/chromium", "chromium")],
+    };
     /// Running a Kubernetes cluster.
     pub(crate) const KUBERNETES: Self = Self {
         programs: &[

@@ -7,6 +7,7 @@ mod build;
 mod check;
 mod checkout;
 mod command;
+mod console;
 mod cross;
 mod debian;
 mod demo;

@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers` and `measured` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console` and `measured` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -14,6 +14,7 @@ mod busy;
 mod catalog;
 mod changes;
 mod client;
+mod console;
 mod ending;
 mod etcd;
 pub(crate) mod footprint;
@@ -76,6 +77,8 @@ enum Story {
     Hosts,
     /// Compose, Kubernetes, Oakestra, QONNECT and CODECO files run unchanged, also after a move.
     Imports,
+    /// In headless Chromium, a Compose file is deployed, watched and moved, and the leader is lost.
+    Console,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
     Trust,
     /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
@@ -111,7 +114,8 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     if args.has(Story::Images) || args.has(Story::Hosts) || args.has(Story::Imports) {
         result = result.and(image_lab::run(&args.lab, &binaries, |stage, registry| {
             if args.has(Story::Imports) {
-                stage.unless_failed("imports", imports::show(stage, registry));
+                image_lab::serve_openly(stage.mesh, registry)?;
+                stage.unless_failed("imports", imports::show(stage));
             }
             if args.has(Story::Hosts) {
                 stage.unless_failed("hosts", hosts::show(stage, registry));
@@ -121,6 +125,9 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
             }
             Ok(())
         }));
+    }
+    if args.has(Story::Console) {
+        result = result.and(image_lab::run(&args.lab, &binaries, console::show));
     }
     if args.has(Story::Measured) {
         result = result.and(demo::in_a_lab(

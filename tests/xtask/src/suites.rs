@@ -87,6 +87,8 @@ fn suites(args: &TestArgs, no_kubernetes: Option<String>) -> Vec<Suite> {
         special("netns", || check::netns(None)),
         plain("network", None),
         plain("scenario", None),
+        plain("console check", None),
+        plain("software --only console", None),
         plain("software --only images,hosts,imports", None),
         plain("software --only trust,postgres,etcd", None),
         special("package --test --page install", || {
@@ -172,12 +174,17 @@ mod tests {
     fn a_suite_that_is_not_run_counts_as_skipped() {
         let (demo, all) = (TestArgs { demo: true, ..CI }, TestArgs { all: true, ..CI });
         for (args, no_kubernetes, failing, want) in [
-            (&CI, None, "", "10 passed, 0 failed, 14 skipped"),
-            (&CI, Some("no cpuset"), "", "9 passed, 0 failed, 15 skipped"),
-            (&demo, None, "", "11 passed, 0 failed, 13 skipped"),
-            (&all, None, "", "24 passed, 0 failed, 0 skipped"),
-            (&all, None, "netns", "23 passed, 1 failed, 0 skipped"),
-            (&all, None, "golden", "0 passed, 1 failed, 23 skipped"),
+            (&CI, None, "", "12 passed, 0 failed, 14 skipped"),
+            (
+                &CI,
+                Some("no cpuset"),
+                "",
+                "11 passed, 0 failed, 15 skipped",
+            ),
+            (&demo, None, "", "13 passed, 0 failed, 13 skipped"),
+            (&all, None, "", "26 passed, 0 failed, 0 skipped"),
+            (&all, None, "netns", "25 passed, 1 failed, 0 skipped"),
+            (&all, None, "golden", "0 passed, 1 failed, 25 skipped"),
         ] {
             assert_eq!(last_line(args, no_kubernetes, failing), want);
         }

@@ -56,6 +56,14 @@ pub(super) fn run(
     })
 }
 
+/// Adds a proxy and Python, and serves all images at [`OPEN_REGISTRY`].
+pub(super) fn serve_openly(mesh: &Mesh, registry: &Registry) -> Result<()> {
+    host::check(host::Needs::IMPORTS)?;
+    registry.add("proxy", "1", &images::proxy()?)?;
+    registry.add("visits", "1", &images::visits()?)?;
+    serve(mesh, registry, OPEN_REGISTRY, Access::Open)
+}
+
 /// Starts the registry in the background. It ends with the lab.
 pub(super) fn serve(mesh: &Mesh, registry: &Registry, listen: &str, access: Access) -> Result<()> {
     let command = registry.command(listen, access)?;

@@ -12,7 +12,6 @@ use serde_json::Value;
 use super::{
     START,
     app::serves,
-    image_lab::{OPEN_REGISTRY, serve},
     stage::{Stage, eventually},
 };
 use crate::{
@@ -21,8 +20,6 @@ use crate::{
         mesh::{Mesh, find, text},
         report::seconds,
     },
-    host,
-    registry::{Access, Registry, images},
 };
 
 /// A machine that is no node. It is behind the edge's NAT, so it reaches the nodes of all clusters.
@@ -92,13 +89,9 @@ fn path(file: &str) -> String {
     format!("{}/tests/imports/{file}", build::root().display())
 }
 
-pub(super) fn show(stage: Stage<'_>, registry: &Registry) -> Result<()> {
+pub(super) fn show(stage: Stage<'_>) -> Result<()> {
     let Stage { mesh, report } = stage;
     report.step("applications in five foreign formats are applied and moved");
-    host::check(host::Needs::IMPORTS)?;
-    registry.add("proxy", "1", &images::proxy()?)?;
-    registry.add("visits", "1", &images::visits()?)?;
-    serve(mesh, registry, OPEN_REGISTRY, Access::Open)?;
     mesh.attempt(&["publish", "allow", "shop"])?.succeeded()?;
     thread::scope(|scope| {
         for fixture in &FIXTURES {

@@ -1,0 +1,56 @@
+// The steps of `weft plan -f` and `weft apply -f`, through the API.
+
+import { type Api, ApiError, api, body, idempotent, send } from "./client";
+
+export interface Review {
+  converted: Api["Converted"];
+  /** Absent if the files have mistakes. */
+  plan?: Api["Plan"];
+}
+
+export async function review(
+  files: { name: string; text: string }[],
+  name: string,
+  namespace: string,
+): Promise<Review> {
+  const request = { files, name: name || undefined, namespace: namespace || undefined };
+  const converted = await body(api.POST("/v1/convert", { body: request }));
+  if (converted.goal == null) return { converted };
+  const plan = await body(
+    api.POST("/v1/plan", { params: { query: { limit: 20, limit_ms: 5_000 } }, body: { goals: converted.goal } }),
+  );
+  const writable = await writableSecrets(converted);
+  const secrets = converted.secrets.map((it) =>
+    writable.includes(it)
+      ? `the secret ${it.namespace}/${it.name} will be set; running instances get a new value when they restart`
+      : `the secret ${it.namespace}/${it.name} keeps its value, because another application uses it too`,
+  );
+  return { converted, plan: { ...plan, warnings: [...(plan.warnings ?? []), ...secrets] } };
+}
+
+/** The secrets that no other application uses. Taking over another's secret is refused. */
+async function writableSecrets({ secrets, applications }: Api["Converted"]) {
+  if (secrets.length === 0) return [];
+  const stored = await body(api.GET("/v1/secrets"));
+  const isOwn = (service: string) => applications.some((it) => service.startsWith(`${it}/`));
+  return secrets.filter(({ namespace, name }) => {
+    const users = stored.items.find((it) => it.namespace === namespace && it.name === name)?.services ?? [];
+    if (users.length > 0 && !users.some(isOwn)) {
+      throw new ApiError(409, {
+        error: `the secret ${namespace}/${name} belongs to ${users[0]}`,
+        hint: "choose another name or namespace",
+      });
+    }
+    return users.every(isOwn);
+  });
+}
+
+export async function apply(converted: Api["Converted"]): Promise<void> {
+  const post = (path: string, type: string, body: BodyInit) =>
+    send(new Request(path, { method: "POST", headers: { ...idempotent(), "Content-Type": type }, body }));
+  for (const secret of await writableSecrets(converted)) {
+    const value = Uint8Array.from(atob(secret.value_base64), (it) => it.charCodeAt(0));
+    await post(`/v1/secrets/${secret.namespace}/${secret.name}`, "application/octet-stream", value);
+  }
+  await post("/v1/applications", "application/yaml", converted.goal ?? "");
+}

@@ -1,0 +1,196 @@
+import { useState } from "preact/hooks";
+import { useLocation } from "preact-iso/router";
+import { asApiError } from "../api/client";
+import { apply, type Review, review } from "../api/deploy";
+import { pageOf } from "../location";
+import { changeFailure } from "../parts/action";
+import { Badge, Card, Empty, Notice, Title } from "../parts/basics";
+import { Editor, toneOf } from "../parts/editor";
+import { Plan } from "../parts/plan";
+import { useCaller } from "../session";
+import { decode } from "../text";
+
+/** Above the lead's limit, which has the better message. It only keeps the tab alive. */
+const MAX_FILE_BYTES = 16 << 20;
+const SEVERITIES = ["error", "warning", "note"];
+const EMPTY = { files: [{ name: "pasted.yaml", text: "" }], name: "", namespace: "" };
+
+async function read(file: File) {
+  if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 16 MiB`);
+  try {
+    return { name: file.name, text: decode(new Uint8Array(await file.arrayBuffer())) };
+  } catch {
+    throw new Error(`${file.name} is not a text file in UTF-8 or UTF-16: save it as UTF-8, or use weft apply`);
+  }
+}
+
+export function Deploy() {
+  const { route } = useLocation();
+  const [draft, setDraft] = useState(EMPTY);
+  const [shown, show] = useState<{ file?: string; cursor?: { line: number } }>({});
+  const [last, setLast] = useState<{ draft: typeof EMPTY; review?: Review; failure?: string }>();
+  const [isBusy, setBusy] = useState(false);
+  if (useCaller().role === "viewer") return <Title text="Deploy">A viewer cannot deploy.</Title>;
+
+  const file = draft.files.find((it) => it.name === shown.file) ?? draft.files[0];
+  // Only the text that was planned can be applied.
+  const current = last?.draft === draft ? last.review : undefined;
+  const notes = [...(last?.review?.converted.notes ?? [])].sort(
+    (a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity),
+  );
+  const attempt = (work: Promise<unknown>, describe: (error: Error) => string) => {
+    setBusy(true);
+    void work.catch((error) => setLast({ draft, failure: describe(error) })).finally(() => setBusy(false));
+  };
+  const add = (list: FileList) =>
+    attempt(
+      Promise.all([...list].map(read)).then((added) => {
+        const kept = draft.files.filter((it) => it.text && !added.some(({ name }) => name === it.name));
+        setDraft({ ...draft, files: [...kept, ...added] });
+        setLast(undefined);
+      }),
+      (it) => it.message,
+    );
+  const drop = (event: DragEvent) => {
+    if (!event.dataTransfer?.files.length) return;
+    event.preventDefault();
+    add(event.dataTransfer.files);
+  };
+  const plan = (event: Event) => {
+    event.preventDefault();
+    attempt(
+      review(draft.files, draft.name.trim(), draft.namespace.trim()).then((review) => setLast({ draft, review })),
+      (it) => asApiError(it).message,
+    );
+  };
+  const commit = ({ converted }: Review) => {
+    const [only, second] = converted.applications;
+    attempt(
+      apply(converted).then(() => route(only && !second ? pageOf(only) : "/ui/applications")),
+      changeFailure,
+    );
+  };
+
+  return (
+    <>
+      <Title text="Deploy" above="A goal file, or files for Compose, Kubernetes, Oakestra, QONNECT or CODECO" />
+      <div class="halves">
+        <form class="card" onSubmit={plan} onDrop={drop} onDragOver={(it) => it.preventDefault()}>
+          <div class="title">
+            <div class="row">
+              {draft.files.map((it) => (
+                <button
+                  key={it.name}
+                  type="button"
+                  class="quiet"
+                  aria-pressed={it === file}
+                  onClick={() => show({ file: it.name })}
+                >
+                  {it.name}
+                </button>
+              ))}
+            </div>
+            <div class="row">
+              {draft.files.length > 1 && (
+                <button
+                  type="button"
+                  onClick={() => setDraft({ ...draft, files: draft.files.filter((it) => it !== file) })}
+                >
+                  Remove file
+                </button>
+              )}
+              <label class="button">
+                Add files
+                <input
+                  type="file"
+                  multiple
+                  class="hidden"
+                  onChange={({ currentTarget: input }) => {
+                    if (input.files?.length) add(input.files);
+                    input.value = "";
+                  }}
+                />
+              </label>
+            </div>
+          </div>
+          <Editor
+            text={file?.text ?? ""}
+            notes={notes.filter((it) => it.file === file?.name)}
+            cursor={shown.cursor}
+            onInput={(text) =>
+              setDraft({ ...draft, files: draft.files.map((it) => (it === file ? { ...it, text } : it)) })
+            }
+          />
+          <div class="row fields">
+            <label>
+              Name
+              <input
+                placeholder="from the file"
+                value={draft.name}
+                onInput={(it) => setDraft({ ...draft, name: it.currentTarget.value })}
+              />
+            </label>
+            <label>
+              Namespace
+              <input
+                placeholder="from the file, or default"
+                value={draft.namespace}
+                onInput={(it) => setDraft({ ...draft, namespace: it.currentTarget.value })}
+              />
+            </label>
+            <button
+              type="submit"
+              class={current?.plan ? "" : "primary"}
+              disabled={isBusy || draft.files.every((it) => !it.text.trim())}
+            >
+              Plan
+            </button>
+            <button
+              type="button"
+              class="primary"
+              disabled={isBusy || !current?.plan}
+              onClick={() => current && commit(current)}
+            >
+              Apply
+            </button>
+          </div>
+        </form>
+        <div class="stack" aria-busy={isBusy}>
+          {last?.failure && <Notice tone="bad">{last.failure}</Notice>}
+          {!current && (
+            <div class="card">
+              <Empty>The plan shows where each instance would run, and what that costs.</Empty>
+            </div>
+          )}
+          {current?.plan && <Plan plan={current.plan} />}
+          {notes.length > 0 && (
+            <Card title={notes[0]?.severity === "error" ? "Mistakes" : "Notes on the conversion"}>
+              <ul class="list" aria-live="polite">
+                {notes.map((it) => (
+                  <li key={`${it.file} ${it.line} ${it.message}`}>
+                    <Badge tone={toneOf(it)}>{it.severity}</Badge>{" "}
+                    <button
+                      type="button"
+                      class="link"
+                      onClick={() => show({ file: it.file, cursor: { line: it.line ?? 1 } })}
+                    >
+                      {it.file}
+                      {it.line != null && `, line ${it.line}`}
+                    </button>
+                    <p>{it.message}</p>
+                  </li>
+                ))}
+              </ul>
+            </Card>
+          )}
+          {current?.plan && current.converted.format !== "goal" && (
+            <details class="card">
+              <summary>As a goal file</summary>
+              <pre>{current.converted.goal}</pre>
+            </details>
+          )}
+        </div>
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,220 @@
+import { type Api, api, body } from "../api/client";
+import { LIVE_MS, SLOW_MS, usePoll } from "../api/poll";
+import { useQuery } from "../location";
+import { Badge, Card, Empty, Loaded, Pager, Search, Stat, Table, Title, Warnings } from "../parts/basics";
+import { MeshMap } from "../parts/mesh-map";
+import { bandwidth, counted, figure, roundTrip, sentence, words } from "../text";
+
+const PER_TIER = 4;
+const MAX_FINDINGS = 8;
+const STATES = ["unreachable", "relayed", "direct"];
+
+export function Mesh() {
+  const {
+    query: { q, cluster },
+    offset,
+  } = useQuery();
+  const overview = usePoll(
+    (signal, consistent) =>
+      body(api.GET("/v1/overview", { signal, params: { query: { q, cluster, offset, limit: PER_TIER, consistent } } })),
+    [q, cluster, offset],
+    LIVE_MS,
+  );
+  return (
+    <>
+      <Title text="Mesh" above={overview.data?.mesh ?? "…"} />
+      <Loaded from={overview}>
+        {(it) => <Overview mesh={it} chosen={it.clusters.find(({ name }) => name === cluster)} />}
+      </Loaded>
+    </>
+  );
+}
+
+function Overview({ mesh, chosen }: { mesh: Api["Overview"]; chosen?: Api["ClusterSummary"] }) {
+  const sum = (field: "clusters" | "lost") => mesh.tiers.reduce((sum, it) => sum + it[field], 0);
+  // By order of magnitude, so that rows do not swap with every reading.
+  const traffic = (path: Api["ClusterPath"]) => Math.floor(Math.log10(Math.max(path.bytes_s ?? 0, 1_000)));
+  const paths = mesh.paths
+    .filter((it) => !chosen || it.clusters.includes(chosen.name))
+    .sort((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state) || traffic(b) - traffic(a));
+  return (
+    <>
+      <Warnings of={mesh.warnings} />
+      <div class="stats">
+        <Stat label="Clusters" value={figure(sum("clusters"))}>
+          {sum("lost") > 0 ? <Badge tone="bad">{sum("lost")} lost</Badge> : "none lost"}
+        </Stat>
+        <Stat label="Applications" value={figure(mesh.applications)}>
+          <a href="/ui/applications">{counted(mesh.services, "service")}</a>
+        </Stat>
+        <Stat label="Instances ready" value={figure(mesh.ready)} unit={`of ${figure(mesh.instances)}`}>
+          {mesh.ready < mesh.instances ? (
+            <a href="/ui/applications?unready=true">show those that are not</a>
+          ) : (
+            "none waiting"
+          )}
+        </Stat>
+        <Stat label="Moving now" value={figure(mesh.moving)}>
+          <a href="/ui/footprint">savings of past moves</a>
+        </Stat>
+      </div>
+      <div class="split">
+        <div class="stack">
+          <Card title="Clusters" aside={<Search label="Name, region or label" />}>
+            {mesh.clusters.length > 0 ? (
+              <MeshMap overview={mesh} paths={paths} />
+            ) : (
+              <Empty>
+                {sum("clusters") > 0 ? (
+                  "No cluster matches."
+                ) : (
+                  <>
+                    No cluster has joined. Begin with <code>weft cluster join-string</code>.
+                  </>
+                )}
+              </Empty>
+            )}
+            <Pager total={Math.max(0, ...mesh.tiers.map((it) => it.matching))} limit={PER_TIER} of="per tier" />
+          </Card>
+          <Card title={chosen ? `Paths of ${chosen.name}` : "Paths"}>
+            {paths.length > 0 ? (
+              <Paths paths={paths} />
+            ) : (
+              <Empty>No path between these clusters has been measured.</Empty>
+            )}
+          </Card>
+        </div>
+        <div class="stack">
+          {chosen && <Details cluster={chosen} />}
+          <Attention />
+          <Leads leader={mesh.leader} />
+        </div>
+      </div>
+    </>
+  );
+}
+
+function Paths({ paths }: { paths: Api["ClusterPath"][] }) {
+  return (
+    <Table columns={["Between", "Path", "Round trip", "Traffic"]}>
+      {paths.map((it) => (
+        <tr key={String(it.clusters)}>
+          <td>{it.clusters.join(" and ")}</td>
+          <td>
+            {it.state === "unreachable" ? (
+              <Badge tone="bad">broken</Badge>
+            ) : (
+              <Badge tone={it.state === "direct" ? "good" : "warn"}>{it.state}</Badge>
+            )}{" "}
+            <span class="muted">{it.reason}</span>
+          </td>
+          <td>{it.rtt_us != null ? roundTrip(it.rtt_us) : "–"}</td>
+          <td>{it.bytes_s != null ? bandwidth(it.bytes_s) : "–"}</td>
+        </tr>
+      ))}
+    </Table>
+  );
+}
+
+function Details({ cluster: it }: { cluster: Api["ClusterSummary"] }) {
+  return (
+    <Card title={`Cluster ${it.name}`}>
+      <p>
+        {figure(it.cpu_milli / 1e3)} vCPUs, {figure(it.memory_bytes / 2 ** 30)} GiB, {counted(it.gpus, "GPU")}
+      </p>
+      <div class="row">
+        {Object.entries(it.labels).map(([key, value]) => (
+          <code key={key}>
+            {key}={value}
+          </code>
+        ))}
+      </div>
+      <div class="row">
+        <a class="button" href={`/ui/applications?cluster=${it.name}`}>
+          Its applications
+        </a>
+        {it.state !== "lost" && (
+          <a class="button" href={`/ui/what-if?lose=${it.name}`}>
+            What if it fails?
+          </a>
+        )}
+      </div>
+    </Card>
+  );
+}
+
+function Attention() {
+  const diagnosis = usePoll((signal) => body(api.GET("/v1/diagnosis", { signal })), [], SLOW_MS);
+  return (
+    <Card title="Needs attention">
+      <Loaded from={diagnosis}>
+        {({ findings }) => {
+          const open = findings.filter((it) => it.verdict === "fault" || it.verdict === "warning");
+          const skipped = findings.filter((it) => it.verdict === "not_checked");
+          return (
+            <>
+              {open.length > 0 ? <Findings of={open} /> : <p class="dot good">No fault or warning.</p>}
+              {skipped.length > 0 && (
+                <details>
+                  <summary>{skipped.length} not checked</summary>
+                  <Findings of={skipped} />
+                </details>
+              )}
+            </>
+          );
+        }}
+      </Loaded>
+    </Card>
+  );
+}
+
+function Findings({ of }: { of: Api["Finding"][] }) {
+  return (
+    <ul class="list">
+      {of.slice(0, MAX_FINDINGS).map((it) => (
+        <li key={it.message}>
+          <Badge tone={it.verdict === "fault" ? "bad" : it.verdict === "warning" ? "warn" : "plain"}>
+            {words(it.verdict)}
+          </Badge>{" "}
+          {it.message}
+          {it.remedy && <p class="muted">{sentence(it.remedy)}</p>}
+        </li>
+      ))}
+      {of.length > MAX_FINDINGS && (
+        <li class="muted">
+          <code>weft diagnose</code> lists the others.
+        </li>
+      )}
+    </ul>
+  );
+}
+
+function Leads({ leader }: { leader?: string | null }) {
+  const leads = usePoll(
+    (signal, consistent) => body(api.GET("/v1/leads", { signal, params: { query: { consistent } } })),
+    [leader],
+    SLOW_MS,
+  );
+  return (
+    <Card title="Leads">
+      <Loaded from={leads}>
+        {({ items }) => (
+          <ul class="list">
+            {items.map((it) => (
+              <li key={it.id} class="spread">
+                <span>
+                  <b>{it.name}</b> <span class="muted">{it.address}</span>
+                </span>
+                {it.answers ? (
+                  <Badge tone={it.role === "leader" ? "busy" : "plain"}>{it.role}</Badge>
+                ) : (
+                  <Badge tone="bad">unreachable</Badge>
+                )}
+              </li>
+            ))}
+          </ul>
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -1,0 +1,228 @@
+import { type Api, api, body, idempotent, parts } from "../api/client";
+import { LIVE_MS, usePoll } from "../api/poll";
+import { pageOf, useQuery } from "../location";
+import { Action } from "../parts/action";
+import { Badge, Card, Empty, Loaded, Readiness, Stat, Table, Tabs, Title, Warnings } from "../parts/basics";
+import { Calls } from "../parts/calls";
+import { Explanation } from "../parts/explanation";
+import { Logs } from "../parts/logs";
+import { isRunning, Migrations, Moves } from "../parts/migrations";
+import { ClusterPicker } from "../parts/pickers";
+import { condition } from "../parts/service-graph";
+import { Versions } from "../parts/versions";
+import { useRights } from "../session";
+import { counted, figure, short, span } from "../text";
+
+type Props = { status: Api["ApplicationStatus"]; service: Api["Service"] };
+
+export function Service({ name }: { name: string }) {
+  const path = parts(name);
+  const { view } = useQuery().query;
+  const { changes } = useRights(name);
+  const polled = usePoll(
+    (signal, consistent) =>
+      body(
+        api.GET("/v1/applications/{namespace}/{name}/status", {
+          signal,
+          params: { path, query: { service: path.service, consistent } },
+        }),
+      ),
+    [name],
+    LIVE_MS,
+  );
+  const service = polled.data?.services[0];
+  const application = `${path.namespace}/${path.application}`;
+  return (
+    <>
+      <Title
+        text={path.service}
+        above={
+          <>
+            <a href="/ui/applications">Applications</a> / <a href={pageOf(application)}>{application}</a>
+          </>
+        }
+      >
+        {service && <Readiness of={service} />}
+        {changes && polled.data && service && <Actions status={polled.data} service={service} />}
+      </Title>
+      <Tabs parameter="view" choices={["overview", "logs", "history"]} />
+      <Loaded from={polled}>
+        {(status) => {
+          if (!service)
+            return (
+              <Empty>
+                {application} has no service {path.service}.
+              </Empty>
+            );
+          if (view === "logs") return <Logs instances={status.instances} />;
+          if (view === "history")
+            return (
+              <>
+                <Versions name={name} generation={status.generation} />
+                <Moves name={name} />
+              </>
+            );
+          return (
+            <>
+              <Warnings of={[...status.warnings, ...(service.notes ?? [])]} />
+              <Load status={status} service={service} />
+              <Instances status={status} service={service} />
+              {service.wanted > 0 && !isExported({ status, service }) && <Explanation service={service} />}
+              <div class="halves">
+                <Addresses service={service} />
+                <Calls status={status} />
+              </div>
+            </>
+          );
+        }}
+      </Loaded>
+    </>
+  );
+}
+
+/** True for a Kubernetes Service, whose pods Weft does not place. */
+const isExported = ({ status, service }: Props) => status.instances.length === 0 && service.clusters.length > 0;
+
+function Actions({ status, service }: Props) {
+  const params = { path: parts(service.name) };
+  if (isExported({ status, service })) return null;
+  return (
+    <>
+      {!status.loads[0]?.autoscaler && (
+        <Action
+          verb="Scale"
+          subject={short(service.name)}
+          run={(form) =>
+            api.POST("/v1/services/{namespace}/{application}/{service}/scale", {
+              params,
+              headers: idempotent(),
+              body: { replicas: Number(form.get("replicas")) },
+            })
+          }
+        >
+          <label>
+            Replicas
+            <input name="replicas" type="number" min="0" required defaultValue={service.wanted} />
+          </label>
+          <p class="muted">The next apply sets the number in its file again.</p>
+        </Action>
+      )}
+      <Action
+        verb="Restart"
+        subject={short(service.name)}
+        run={() =>
+          api.POST("/v1/services/{namespace}/{application}/{service}/restart", { params, headers: idempotent() })
+        }
+      >
+        <p>This replaces {counted(service.wanted, "instance")}, at the pace of an update.</p>
+      </Action>
+    </>
+  );
+}
+
+function Load({ status, service }: Props) {
+  const load = status.loads[0];
+  const scaler = load?.autoscaler;
+  const thousandths = (value?: number | null) => (value != null ? figure(value / 1e3) : "–");
+  return (
+    <div class="stats">
+      <Stat label="Calls" value={thousandths(load?.milli_calls_s)} unit="per second">
+        to all instances
+      </Stat>
+      <Stat label="CPU per instance" value={thousandths(load?.cpu_milli)} unit="vCPU">
+        {load?.saturation ? (
+          <Badge tone="bad">{load.saturation.text}</Badge>
+        ) : (
+          load?.cpu_percent != null && `${load.cpu_percent}% of its request`
+        )}
+      </Stat>
+      <Stat label="Replicas" value={figure(service.wanted)}>
+        {scaler ? `autoscaled, ${scaler.min} to ${scaler.max}: ${scaler.reason?.text ?? "no decision yet"}` : "fixed"}
+      </Stat>
+    </div>
+  );
+}
+
+function Instances({ status, service }: Props) {
+  const { changes } = useRights(service.name);
+  const canMove = (it: Api["Binding"]) =>
+    it.state === "active" &&
+    it.phase !== "completed" &&
+    !status.migrations.some((move) => move.slot === it.slot && isRunning(move));
+  return (
+    <Card title="Instances">
+      {status.instances.length === 0 ? (
+        <Empty>Weft runs no instance of this service.</Empty>
+      ) : (
+        <Table columns={["Instance", "State", "Cluster", "Node", "Address", "Age", ...(changes ? ["Action"] : [])]}>
+          {status.instances.map((it) => (
+            <tr key={`${it.slot} ${it.epoch}`}>
+              <td>
+                <a href={`${pageOf(service.name)}?view=logs&instance=${parts(it.slot).instance}`}>{short(it.slot)}</a>
+              </td>
+              <td>
+                <Badge tone={condition(it)[0]}>{condition(it)[1]}</Badge> <span class="muted">{it.reason}</span>
+              </td>
+              <td>{it.cluster}</td>
+              <td>{it.node}</td>
+              <td>
+                <code>{it.addr4 ?? it.addr6 ?? "–"}</code>
+              </td>
+              <td>{span(status.now_ms - it.since_ms)}</td>
+              {changes && (
+                <td>
+                  {canMove(it) && (
+                    <Action
+                      verb="Move"
+                      subject={short(it.slot)}
+                      run={(form) =>
+                        api.POST("/v1/migrations", {
+                          headers: idempotent(),
+                          body: { slot: it.slot, to: String(form.get("to")).trim() },
+                        })
+                      }
+                    >
+                      <ClusterPicker name="to" except={it.cluster} />
+                      <p class="muted">It runs in {it.cluster} now. Its VIPs stay the same.</p>
+                    </Action>
+                  )}
+                </td>
+              )}
+            </tr>
+          ))}
+        </Table>
+      )}
+      <Migrations status={status} />
+    </Card>
+  );
+}
+
+function Addresses({ service }: { service: Api["Service"] }) {
+  return (
+    <Card
+      title="VIPs"
+      aside={<span class="muted">{service.ports.map((it) => `${it.port}/${it.protocol}`).join(", ")}</span>}
+    >
+      <Table columns={["Policy", "IPv4", "IPv6"]}>
+        {service.vips.map((it) => (
+          <tr key={it.addr6}>
+            <td>
+              {it.policy} {it.instance}
+            </td>
+            <td>
+              <code>{it.addr4 ?? "–"}</code>
+            </td>
+            <td>
+              <code>{it.addr6}</code>
+            </td>
+          </tr>
+        ))}
+      </Table>
+      {service.published?.map((it) => (
+        <p key={`${it.cluster} ${it.port} ${it.protocol}`} class="muted">
+          Published in {it.cluster}: {[...it.addresses, ...(it.errors ?? [])].join(", ") || "not open yet"}
+        </p>
+      ))}
+    </Card>
+  );
+}

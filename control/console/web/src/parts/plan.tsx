@@ -1,0 +1,128 @@
+// A plan: the totals before and after, and the instances that would change.
+
+import type { Api } from "../api/client";
+import { counted, figure, percent, short } from "../text";
+import { Badge, Card, Empty, Notice, Stat, Table, type Tone, Warnings } from "./basics";
+
+const TOTALS = [
+  ["cost_ueur_h", "Cost", 1e6, "EUR/h"],
+  ["carbon_mg_h", "Carbon", 1e3, "gCO2e/h"],
+  ["power_mw", "Power", 1e3, "W"],
+  ["rtt_us", "Round trip", 1e3, "ms"],
+] as const;
+const TONES: Record<Api["InstanceAction"], Tone> = {
+  start: "good",
+  move: "busy",
+  replace: "busy",
+  stop: "warn",
+  pending: "bad",
+};
+
+export function Plan({ plan }: { plan: Api["Plan"] }) {
+  const changed = plan.applications.filter(
+    (it) => it.instances.length + it.diff.length + (it.warnings?.length ?? 0) > 0,
+  );
+  return (
+    <>
+      <div class="stats">
+        {TOTALS.map(([field, label, scale, unit]) => {
+          const [before, after] = [plan.before[field], plan.after[field]];
+          return (
+            <Stat key={field} label={label} value={after != null ? figure(after / scale) : "–"} unit={unit}>
+              {before && after != null ? (
+                <Change before={before / scale} after={after / scale} isFair={plan.pending === 0} />
+              ) : undefined}
+            </Stat>
+          );
+        })}
+      </div>
+      {plan.pending > 0 && (
+        <Notice tone="bad">{counted(plan.pending, "instance")} would not run. The totals leave them out.</Notice>
+      )}
+      {Boolean(plan.failed_updates) && (
+        <Notice tone="bad">{counted(plan.failed_updates ?? 0, "update")} would fail.</Notice>
+      )}
+      <Warnings of={plan.warnings} />
+      {changed.length === 0 && (
+        <div class="card">
+          <Empty>
+            {plan.is_complete ? "Every instance would stay where it is." : "No change was found in the time allowed."}
+          </Empty>
+        </div>
+      )}
+      {changed.map((it) => (
+        <Changes key={it.name} application={it} />
+      ))}
+    </>
+  );
+}
+
+/** A fall is no saving if instances stop running, and then `isFair` is false. */
+function Change({ before, after, isFair }: { before: number; after: number; isFair: boolean }) {
+  const by = percent(after - before, before);
+  if (by === 0) return <>as now</>;
+  return (
+    <>
+      <Badge tone={!isFair ? "plain" : by < 0 ? "good" : "warn"}>
+        {by < 0 ? "−" : "+"}
+        {figure(Math.abs(by))}%
+      </Badge>{" "}
+      from {figure(before)}
+    </>
+  );
+}
+
+function Changes({ application }: { application: Api["PlannedApplication"] }) {
+  const { name, result, instances, diff, unchanged, warnings } = application;
+  return (
+    <Card
+      title={`Plan for ${name}`}
+      aside={
+        <span class="muted">
+          {result === "created" ? "new application" : `${counted(unchanged, "instance")} unchanged`}
+        </span>
+      }
+    >
+      <Warnings of={warnings} />
+      {instances.length > 0 && (
+        <Table columns={["Instance", "Would", "Cluster", "Why"]}>
+          {instances.map((it) => (
+            <tr key={it.slot}>
+              <td>{short(it.slot)}</td>
+              <td>
+                <Badge tone={TONES[it.action]}>{it.action === "pending" ? "not run" : it.action}</Badge>
+              </td>
+              <td class="nowrap">{[...new Set([it.from, it.to])].filter(Boolean).join(" → ")}</td>
+              <td class="muted">
+                {it.reason}
+                {Object.entries(it.refusals ?? {})
+                  .slice(0, 6)
+                  .map(([cluster, reasons]) => (
+                    <p key={cluster}>
+                      {cluster}: {reasons.join(", ")}
+                    </p>
+                  ))}
+              </td>
+            </tr>
+          ))}
+        </Table>
+      )}
+      {diff.length > 0 && (
+        <details open={result !== "created"}>
+          <summary>{counted(diff.length, "field")} of the goal</summary>
+          <Table columns={["Field", "Now", "Then"]}>
+            {diff.map((it) => (
+              <tr key={it.path}>
+                <td>
+                  <code>{it.path}</code>
+                </td>
+                <td>{it.before ?? "–"}</td>
+                <td>{it.after ?? "–"}</td>
+              </tr>
+            ))}
+          </Table>
+        </details>
+      )}
+    </Card>
+  );
+}

@@ -1,0 +1,36 @@
+# A web server, and a visitor that calls it ten times a second and also tries a service without instances.
+name: shop
+services:
+  web:
+    image: ${REGISTRY}/nginx:1.27
+    healthcheck:
+      test: grep -q ':0050 00000000:0000 0A' /proc/net/tcp
+      interval: 1s
+  visitor:
+    image: ${REGISTRY}/visits:1
+    depends_on:
+      web: { condition: service_healthy }
+    secrets: [greeting]
+    command:
+      - python3
+      - -uc
+      - |
+        import socket, time, urllib.request
+        print(open("/run/secrets/greeting").read())
+        served = failed = 0
+        for _ in range(6000):
+            try:
+                urllib.request.urlopen("http://web/", timeout=10).read()
+                served += 1
+            except OSError as error:
+                failed += served > 0
+                print(error)
+            if served % 10 == 0:
+                print("served", served, "failed", failed)
+                socket.socket().connect_ex(("absent", 80))
+            time.sleep(0.1)
+  absent:
+    image: ${REGISTRY}/nginx:1.27
+    deploy: { replicas: 0 }
+secrets:
+  greeting: { file: ./greeting.txt }

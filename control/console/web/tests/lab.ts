@@ -1,0 +1,321 @@
+// The console against a real lab. `cargo xtask software --only console` runs it on one of the lab's machines.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createServer, get } from "node:http";
+import type { AddressInfo } from "node:net";
+import { tmpdir } from "node:os";
+import axe from "axe-core";
+import type { Page } from "playwright-core";
+import { launch, serve } from "./browser";
+
+const [lab = "", registry = "", screenshots = ""] = process.argv.slice(2);
+const MARKUP = "<img src=x onerror=alert(1) class=injected><b class=injected>";
+const SHOP = "/ui/applications/default/shop";
+const DESKTOP = { width: 1360, height: 860 };
+const PHONE = { width: 375, height: 740 };
+
+const weft = (...args: string[]) => execFileSync("weft", args, { encoding: "utf8" });
+const leader = (): string => JSON.parse(weft("status", "-o", "json")).leader;
+const browser = await launch();
+const link = await serve("weft");
+/** Console errors, uncaught exceptions, dialogs, and requests to other origins. */
+const errors: string[] = [];
+
+async function open(url: string): Promise<Page> {
+  const context = await browser.newContext({ viewport: DESKTOP, ignoreHTTPSErrors: true, baseURL: url });
+  context.setDefaultTimeout(90_000);
+  const page = await context.newPage();
+  page.on("console", (it) => it.type() === "error" && errors.push(`${it.text()} ${it.location().url}`));
+  page.on("pageerror", (it) => errors.push(String(it)));
+  page.on("dialog", (it) => errors.push(`dialog: ${it.message()}`));
+  page.on("request", (it) => new URL(it.url()).origin === new URL(url).origin || errors.push(it.url()));
+  await page.goto(url);
+  return page;
+}
+
+let page = await open(link.href);
+const button = (name: string) => page.getByRole("button", { name, exact: true });
+const card = (name: string) => page.getByRole("region", { name, exact: true });
+const sees = (text: string | RegExp, within = page.locator("body")) => within.getByText(text).first().waitFor();
+const follow = (name: string | RegExp) => page.getByRole("link", { name, exact: true }).first().click();
+const confirm = async (verb: string) => {
+  await button(verb).click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+};
+
+/** `expected` matches the errors that the browser logs for requests which the claim makes fail. */
+async function claim(text: string, check: () => Promise<void>, expected?: RegExp) {
+  try {
+    await check();
+    assert.deepEqual(
+      errors.splice(0).filter((it) => !expected?.test(it)),
+      [],
+    );
+    console.log(`${process.uptime().toFixed(1).padStart(6)} s  held   console: ${text}`);
+  } catch (error) {
+    console.log(`FAILED console: ${text}`, error, errors, await page.locator("body").innerText());
+    await page.screenshot({ path: `${screenshots}/failure.png`, fullPage: true });
+    process.exit(1);
+  }
+}
+
+/** Checks the view with axe, dark at a phone's width and light at a desktop's. */
+async function audit(name: string) {
+  await page.getByText("Loading…").first().waitFor({ state: "detached" });
+  assert.equal(await page.locator(".injected").count(), 0);
+  if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
+  for (const [colorScheme, size] of [
+    ["dark", PHONE],
+    ["light", DESKTOP],
+  ] as const) {
+    await page.setViewportSize(size);
+    await page.emulateMedia({ colorScheme });
+    await page.waitForFunction(() => document.documentElement.scrollWidth <= innerWidth);
+    const violations = await page.evaluate<axe.Result[]>(
+      "axe.run({ resultTypes: ['violations'], preload: false }).then((it) => it.violations)",
+    );
+    const serious = violations.filter((it) => it.impact === "serious" || it.impact === "critical");
+    await page.screenshot({ path: `${screenshots}/${name}-${colorScheme}.png`, fullPage: true, caret: "initial" });
+    assert.deepEqual(
+      serious.flatMap((it) => it.nodes.map((node) => `${name}: ${node.html} ${node.failureSummary}`)),
+      [],
+    );
+  }
+}
+
+await claim("the link logs in, with a cookie that scripts cannot read", async () => {
+  await sees("cloud and edge", card("Paths"));
+  assert.equal(new URL(page.url()).hash, "");
+  assert.deepEqual(
+    (await page.context().cookies()).map((it) => [it.httpOnly, it.sameSite]),
+    [[true, "Strict"]],
+  );
+  await page.keyboard.press("Tab");
+  assert.equal(await page.locator(":focus").innerText(), "Skip to the content");
+});
+
+await claim("a mistake shows at its line, and a name full of markup stays text", async () => {
+  await follow("Deploy");
+  const editor = page.getByLabel("File", { exact: true });
+  await editor.fill(
+    `apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: shop }\nspec:\n  services:\n    - name: "${MARKUP}"\n      image: nginx\n`,
+  );
+  await button("Plan").click();
+  await sees(MARKUP.slice(0, 40), card("Mistakes"));
+  assert.deepEqual(await page.locator(".editor .bad").allInnerTexts(), ["6"]);
+  assert.ok(await button("Apply").isDisabled());
+  await audit("mistake");
+  await editor.fill("");
+});
+
+await claim("a dropped Compose file is planned, applied and ready", async () => {
+  const files = {
+    "compose.yaml": readFileSync("tests/compose.yaml", "utf8"),
+    ".env": `REGISTRY=${registry}`,
+    "greeting.txt": MARKUP,
+  };
+  const dataTransfer = await page.evaluateHandle((files) => {
+    const transfer = new DataTransfer();
+    for (const [name, text] of Object.entries(files)) transfer.items.add(new File([text], name));
+    return transfer;
+  }, files);
+  await page.locator("form").dispatchEvent("drop", { dataTransfer });
+  await button("Plan").click();
+  await sees("web#0", card("Plan for default/shop"));
+  assert.doesNotMatch(weft("get", "applications"), /shop/);
+  await audit("deploy");
+  await button("Apply").click();
+  await sees("2/2 ready");
+});
+
+await claim("the graph shows calls and refused calls", async () => {
+  await sees(/^[1-9][\d.]*\/s$/, card("Placement"));
+  await page.getByRole("link", { name: /^absent in .* refused$/ }).waitFor();
+});
+
+/** The visitor's last count of served and failed requests. */
+async function visits() {
+  const [, served, failed] =
+    [...(await page.getByRole("log").innerText()).matchAll(/served (\d+) failed (\d+)/g)].at(-1) ?? [];
+  return { served: Number(served), failed: Number(failed) };
+}
+
+await claim("a log line full of markup stays text", async () => {
+  await follow("visitor");
+  await follow("Logs");
+  await sees(MARKUP, page.getByRole("log"));
+  await audit("logs");
+});
+
+await claim("a move under load is seen step by step, and no request fails", async () => {
+  await page.goto(SHOP);
+  await page.getByRole("link", { name: "web in cloud: 1 ready" }).waitFor();
+  const watcher = page;
+  const steps = await page.evaluateHandle(() => {
+    const seen = new Set<string | null | undefined>();
+    new MutationObserver(() => {
+      if (document.querySelector(".wire.moving")) seen.add(document.querySelector("[aria-current=step]")?.textContent);
+    }).observe(document.body, { subtree: true, childList: true, attributes: true });
+    return seen;
+  });
+  page = await page.context().newPage();
+  await page.goto(`${SHOP}/web`);
+  await button("Move web#0").click();
+  await page.getByLabel("To cluster").fill("edge");
+  await confirm("Move");
+  await page.close();
+  page = watcher;
+  await sees("Done", page.locator("[aria-current=step]"));
+  await page.getByRole("link", { name: "web in edge: 1 ready" }).waitFor();
+  const seen = await steps.evaluate((it) => [...it]);
+  assert.ok(seen.length >= 2, `steps seen: ${seen}`);
+  await sees("cloud → edge", card("Past moves"));
+  await audit("application");
+  await page.goto(`${SHOP}/visitor?view=logs`);
+  await sees("served ");
+  await sees(`served ${(await visits()).served + 10} failed`);
+  assert.equal((await visits()).failed, 0);
+});
+
+await claim("a service explains its place, with a bar for each cluster", async () => {
+  await page.goto(`${SHOP}/web`);
+  await sees("There it takes", card("Why there?"));
+  assert.equal(await card("Why there?").getByRole("img").count(), 3);
+  await audit("service");
+});
+
+await claim("a what-if is drawn, has a URL, and changes nothing", async () => {
+  await follow("What if");
+  await page.getByRole("checkbox", { name: "edge" }).click();
+  await sees(/edge → /, card("Plan for default/shop"));
+  await page.getByRole("slider", { name: "Energy" }).press("End");
+  await page.getByLabel("Price of a vCPU in cloud").fill("5");
+  await sees("edge → fog", card("Plan for default/shop"));
+  await page.reload();
+  await sees("edge → fog", card("Plan for default/shop"));
+  await audit("what-if");
+  assert.match(weft("get", "bindings"), /web#0.*edge/);
+});
+
+await claim("a service is restarted and rolled back", async () => {
+  await page.goto(`${SHOP}/web?view=history`);
+  await button("Restart web").click();
+  await confirm("Restart");
+  await button("Roll back to revision 1").click();
+  await audit("history");
+  await confirm("Roll back");
+  await card("Versions")
+    .getByRole("row", { name: /^1 (current|updating)/ })
+    .waitFor();
+});
+
+await claim("the footprint, the lists and the mesh show the application", async () => {
+  await follow("Footprint");
+  await sees("default/shop", card("By application"));
+  await audit("footprint");
+  await follow("Applications");
+  await sees("default/shop");
+  await audit("applications");
+  await page.getByLabel("Filter by name").fill("other");
+  await sees("Nothing matches");
+  await follow("Mesh");
+  await sees("3 services");
+  await audit("mesh");
+});
+
+const admin = page;
+const tokenListener = `https://${process.env.WEFT_LEAD?.split(":")[0]}:7445`;
+
+await claim("a viewer logs in at a lead by token, and sees no button that changes anything", async () => {
+  const dir = mkdtempSync(`${tmpdir()}/weft-`);
+  weft("token", "create", "guest", "--access", "viewer", "--out", `${dir}/token`);
+  page = await open(`${tokenListener}${SHOP}/web`);
+  await page.getByLabel("Token").fill(readFileSync(`${dir}/token`, "utf8").trim());
+  rmSync(dir, { recursive: true });
+  await audit("login");
+  await button("Log in").click();
+  await sees("web#0", card("Instances"));
+  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+  await follow("History");
+  await sees("nginx", card("Versions"));
+  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+  assert.equal(await page.getByRole("link", { name: "Deploy" }).count(), 0);
+});
+
+await claim("another origin gets nothing from either server", async () => {
+  const server = createServer((_, response) => response.end("another site")).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const before = weft("get", "applications", "-o", "json").match(/"generation": *\d+/g);
+  assert.ok(before);
+  for (const victim of [admin, page]) {
+    const stranger = await victim.context().newPage();
+    await stranger.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`);
+    const outcomes = await stranger.evaluate(async (origin) => {
+      const all = await Promise.allSettled([
+        fetch(`${origin}/v1/services`, { credentials: "include" }),
+        fetch(`${origin}/v1/services`, { credentials: "include", headers: { "X-Weft-Console": "1" } }),
+        fetch(`${origin}/v1/services/default/shop/web/restart`, {
+          method: "POST",
+          credentials: "include",
+          mode: "no-cors",
+        }),
+      ]);
+      return all.slice(0, 2).map((it) => it.status);
+    }, new URL(victim.url()).origin);
+    assert.deepEqual(outcomes, ["rejected", "rejected"]);
+    await stranger.close();
+  }
+  assert.deepEqual(weft("get", "applications", "-o", "json").match(/"generation": *\d+/g), before);
+  const [rebound] = await once(get(link, { headers: { Host: `rebound.test:${link.port}` } }), "response");
+  assert.equal(rebound.statusCode, 403);
+});
+
+await claim(
+  "the lead refuses a viewer's change, and a revoked token ends the session",
+  async () => {
+    const status = await page.evaluate(
+      async () =>
+        (await fetch("/v1/applications/default/shop", { method: "DELETE", headers: { "X-Weft-Console": "1" } })).status,
+    );
+    assert.equal(status, 403);
+    weft("token", "revoke", "guest");
+    await sees("Log in to Weft");
+    await page.getByRole("alert").waitFor();
+    await page.close();
+    page = admin;
+  },
+  /status of 40[13]/,
+);
+
+const first = leader();
+await claim("it follows a new leader, and changes go on", async () => {
+  weft("lab", "kill", "--lab", lab, `lead-${first}`);
+  await sees("unreachable", card("Leads"));
+  await sees("leader", card("Leads"));
+  await sees(`lead ${first} at`, card("Needs attention"));
+  await page.goto(`${SHOP}/visitor`);
+  await button("Scale visitor").click();
+  await page.getByLabel("Replicas").fill("2");
+  await confirm("Scale");
+  await sees("visitor#1", card("Instances"));
+});
+
+await claim(
+  "without leads it keeps the data and shows its age, and then recovers",
+  async () => {
+    const leads = ["lead-a", "lead-b", "lead-c"];
+    weft("lab", "kill", "--lab", lab, ...leads.filter((it) => it !== `lead-${first}`));
+    await sees("Connection lost");
+    await sees(/Stale · [1-9]\d* s old/);
+    await sees("visitor#1", card("Instances"));
+    weft("lab", "start", "--lab", lab, ...leads);
+    await sees("Live ·");
+  },
+  /status of 503/,
+);
+
+await browser.close();
+process.exit(0);

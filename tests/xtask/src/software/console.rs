@@ -1,0 +1,30 @@
+//! The console in headless Chromium. The claims are in `control/console/web/tests/lab.ts`.
+
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{
+    image_lab::{OPEN_REGISTRY, serve_openly},
+    stage::Stage,
+};
+use crate::{build, console, registry::Registry};
+
+/// The browser runs here, so none of its packets leaves the lab.
+const MACHINE: &str = "wan";
+
+pub(super) fn show(Stage { mesh, report }: Stage<'_>, registry: &Registry) -> Result<()> {
+    serve_openly(mesh, registry)?;
+    report.step("the console in a browser");
+    let script = console::in_a_browser("test")?;
+    let screenshots = build::target().join("console");
+    report.check("every claim about the console holds", || {
+        let mut command = mesh.command(MACHINE, &[]);
+        command.args(&script).args(["--", mesh.id(), OPEN_REGISTRY]);
+        let status = command.arg(&screenshots).stdin(Stdio::null()).status();
+        let status = status.context("failed to start the browser test")?;
+        ensure!(status.success(), "{status}; see {}", screenshots.display());
+        Ok("")
+    });
+    Ok(())
+}
