@@ -189,13 +189,17 @@ impl Invite {
             "the join string is valid for one host and {} minutes; {usage}",
             request.minutes
         );
-        let mut fields = json!({ "cluster": self.name, "minutes": request.minutes });
         match &self.out {
-            Some(_) if self.common.output.is_text() => return Ok(()),
-            Some(out) => fields["file"] = out.display().to_string().into(),
-            None => fields["join_string"] = string.into(),
+            // Scripts take the bare string from standard output, whichever -o they pass.
+            None => crate::terminal::write(&format!("{string}\n")).map(drop),
+            Some(_) if self.common.output.is_text() => Ok(()),
+            Some(out) => {
+                let file = out.display().to_string();
+                let fields =
+                    json!({ "cluster": self.name, "minutes": request.minutes, "file": file });
+                self.common.output.print(&fields, "")
+            }
         }
-        self.common.output.print(&fields, string)
     }
 }
 

@@ -28,9 +28,16 @@ fn signing_leads() -> Leads {
     leads
 }
 
-fn join_string(leads: &Leads, arguments: &[&str]) -> String {
-    let answer = leads.answer(arguments);
-    answer["join_string"].as_str().unwrap().to_owned()
+pub(crate) fn join_string(leads: &Leads, arguments: &[&str]) -> String {
+    eventually(|| {
+        let output = leads.ask(arguments);
+        let string = text(&output.stdout).trim().to_owned();
+        output
+            .status
+            .success()
+            .then_some(string)
+            .ok_or(text(&output.stderr))
+    })
 }
 
 #[test]

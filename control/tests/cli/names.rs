@@ -3,9 +3,10 @@
 use std::{
     fs::{self, File},
     process::Command,
+    time::{Duration, Instant},
 };
 
-use crate::{Leads, done, refused, text};
+use crate::{LIMIT, Leads, done, refused, text};
 
 impl Leads {
     fn start_named(&mut self, name: &str, listen: usize, arguments: &str) {
@@ -37,10 +38,17 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let listed = leads.answer(&["lead", "list"]);
     assert_eq!(listed["items"][1]["advertised"], b);
 
+    let end = Instant::now() + LIMIT;
     // The feature level may not allow invitations yet.
-    let answer = leads.answer(&["cluster", "join-string", "edge"]);
-    let string = answer["join_string"].as_str().unwrap();
-    fs::write(dir.join("edge.join"), string).unwrap();
+    let string = loop {
+        let output = leads.ask(&["cluster", "join-string", "edge"]);
+        if output.status.success() {
+            break text(&output.stdout);
+        }
+        assert!(Instant::now() < end, "{}", text(&output.stderr));
+        std::thread::sleep(Duration::from_millis(50));
+    };
+    fs::write(dir.join("edge.join"), &string).unwrap();
     let want = format!("@{a},{}/", leads.addresses[0]);
     assert!(string.contains(&want), "{string}");
     let joined = Command::new(env!("CARGO_BIN_EXE_weft"))

@@ -40,7 +40,7 @@ for (let round = 0; round < Number(rounds); round++) {
   await follow("bench/c000");
   await sees("of 40 services");
   const replicas = round % 2 === 0 ? 2 : 1;
-  await promisify(execFile)(weft, ["scale", "bench/c000/s0", "--replicas", String(replicas)]);
+  await promisify(execFile)(weft, ["scale", "bench/c000/s0", String(replicas)]);
   start = performance.now();
   await sees(`/${39 + replicas} ready`);
   change.values.push(performance.now() - start);
