@@ -26,7 +26,8 @@ export function useRights(name: string) {
 export async function logOut(): Promise<void> {
   await send(new Request(PATH, { method: "DELETE" }));
   localStorage.removeItem(SESSION_KEY);
-  dispatchEvent(new Event(LOGGED_OUT));
+  // Nothing of the session stays in memory.
+  location.reload();
 }
 
 async function logIn(token: string): Promise<undefined> {
@@ -65,7 +66,7 @@ export function Authenticated({ children }: { children: ComponentChildren }) {
     };
     void refresh();
     addEventListener(LOGGED_OUT, refresh);
-    addEventListener("hashchange", refresh);
+    addEventListener("hashchange", () => location.hash.includes("login=") && refresh());
   }, []);
 
   if (session?.caller) return <Caller.Provider value={session.caller}>{children}</Caller.Provider>;

@@ -171,7 +171,7 @@ await claim("a move under load is seen step by step, and no request fails", asyn
   await sees("Done", page.locator("[aria-current=step]"));
   await page.getByRole("link", { name: "web in edge: 1 ready" }).waitFor();
   const seen = await steps.evaluate((it) => [...it]);
-  assert.ok(seen.length >= 2, `steps seen: ${seen}`);
+  assert.match(seen.join(), /Start the new instance.*Drain connections/);
   await sees("cloud → edge", card("Past moves"));
   await audit("application");
   await page.goto(`${SHOP}/visitor?view=logs`);

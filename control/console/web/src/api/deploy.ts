@@ -16,6 +16,10 @@ export async function review(
   const request = { files, name: name || undefined, namespace: namespace || undefined };
   const converted = await body(api.POST("/v1/convert", { body: request }));
   if (converted.goal == null) return { converted };
+  // Two nameless projects would replace each other.
+  if (!name && converted.format !== "goal" && converted.applications.some((it) => /\/(pasted|uploaded)$/.test(it))) {
+    throw new ApiError(400, { error: "These files do not name their application: fill in the field Name." });
+  }
   const plan = await body(
     api.POST("/v1/plan", { params: { query: { limit: 20, limit_ms: 5_000 } }, body: { goals: converted.goal } }),
   );
@@ -48,6 +52,9 @@ async function writableSecrets({ secrets, applications }: Api["Converted"]) {
 export async function apply(converted: Api["Converted"]): Promise<void> {
   const post = (path: string, type: string, body: BodyInit) =>
     send(new Request(path, { method: "POST", headers: { ...idempotent(), "Content-Type": type }, body }));
+  // A secret's old value cannot be had back, and the plan may be old.
+  if (converted.secrets.length > 0)
+    await post("/v1/applications?dry_run=true", "application/yaml", converted.goal ?? "");
   for (const secret of await writableSecrets(converted)) {
     const value = Uint8Array.from(atob(secret.value_base64), (it) => it.charCodeAt(0));
     await post(`/v1/secrets/${secret.namespace}/${secret.name}`, "application/octet-stream", value);

@@ -15,6 +15,10 @@ const MAX_FILE_BYTES = 16 << 20;
 const SEVERITIES = ["error", "warning", "note"];
 const EMPTY = { files: [{ name: "pasted.yaml", text: "" }], name: "", namespace: "" };
 
+/** The draft outlasts other pages and an expired session. It may hold secrets, so it is not stored. */
+let unapplied = EMPTY;
+addEventListener("beforeunload", (event) => unapplied.files.some((it) => it.text) && event.preventDefault());
+
 async function read(file: File) {
   if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 16 MiB`);
   try {
@@ -26,7 +30,11 @@ async function read(file: File) {
 
 export function Deploy() {
   const { route } = useLocation();
-  const [draft, setDraft] = useState(EMPTY);
+  const [draft, redraw] = useState(unapplied);
+  const setDraft = (next: typeof EMPTY) => {
+    unapplied = next;
+    redraw(next);
+  };
   const [shown, show] = useState<{ file?: string; cursor?: { line: number } }>({});
   const [last, setLast] = useState<{ draft: typeof EMPTY; review?: Review; failure?: string }>();
   const [isBusy, setBusy] = useState(false);
@@ -51,6 +59,12 @@ export function Deploy() {
       }),
       (it) => it.message,
     );
+  const rename = (name: string) => {
+    if (!name || draft.files.some((it) => it !== file && it.name === name))
+      return setLast({ draft, failure: "Each file needs a path of its own." });
+    setDraft({ ...draft, files: draft.files.map((it) => (it === file ? { ...it, name } : it)) });
+    show({ file: name });
+  };
   const drop = (event: DragEvent) => {
     if (!event.dataTransfer?.files.length) return;
     event.preventDefault();
@@ -66,7 +80,10 @@ export function Deploy() {
   const commit = ({ converted }: Review) => {
     const [only, second] = converted.applications;
     attempt(
-      apply(converted).then(() => route(only && !second ? pageOf(only) : "/ui/applications")),
+      apply(converted).then(() => {
+        unapplied = EMPTY;
+        route(only && !second ? pageOf(only) : "/ui/applications");
+      }),
       changeFailure,
     );
   };
@@ -113,6 +130,16 @@ export function Deploy() {
               </label>
             </div>
           </div>
+          {draft.files.length > 1 && (
+            <label>
+              Path of this file, as the others refer to it
+              <input
+                key={file?.name}
+                defaultValue={file?.name}
+                onChange={(it) => rename(it.currentTarget.value.trim())}
+              />
+            </label>
+          )}
           <Editor
             text={file?.text ?? ""}
             notes={notes.filter((it) => it.file === file?.name)}

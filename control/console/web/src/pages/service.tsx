@@ -88,7 +88,7 @@ function Actions({ status, service }: Props) {
   if (isExported({ status, service })) return null;
   return (
     <>
-      {!status.loads[0]?.autoscaler && (
+      {(!status.loads[0]?.autoscaler || service.wanted === 0) && (
         <Action
           verb="Scale"
           subject={short(service.name)}

@@ -109,7 +109,7 @@ export function Table({ columns, children }: Parent & { columns: string[] }) {
 
 /** Draws the last answer, or says why there is none. */
 export function Loaded<T>({ from, children }: { from: Polled<T>; children: (data: T) => ComponentChildren }) {
-  if (from.data) return <>{children(from.data)}</>;
+  if (from.data && !(from.isOutdated && from.error)) return <>{children(from.data)}</>;
   return from.error ? <Notice tone="bad">{sentence(from.error.message)}</Notice> : <Empty>Loading…</Empty>;
 }
 

@@ -14,7 +14,7 @@ export function Calls({ status }: { status: Api["ApplicationStatus"] }) {
         </Notice>
       ))}
       {status.links.length === 0 ? (
-        <Empty>No link is declared or in use.</Empty>
+        <Empty>No link is declared or measured.</Empty>
       ) : (
         <Table columns={["Link", "Calls", "Traffic", "Policy"]}>
           {status.links.map(({ from, to, measured }) => (

@@ -17,20 +17,20 @@ const CONTROLS = /\p{Cc}(?<![\n\t])(?:\[[\d;]*[mK])?|\p{Bidi_Control}/gu;
 export function Logs({ instances }: { instances: Api["Binding"][] }) {
   const { query, set } = useQuery();
   const numbers = [...new Set(instances.map((it) => parts(it.slot).instance))];
-  const number = numbers.find((it) => it === Number(query.instance)) ?? numbers[0] ?? 0;
+  const number = Number(query.instance ?? numbers[0] ?? 0);
   const own = instances.filter((it) => parts(it.slot).instance === number);
   const chosen = own.find((it) => it.state === "active") ?? own[0];
   const previous = Boolean(query.previous);
   return (
     <Card
-      title="Logs"
+      title={`Logs of instance #${number}`}
       aside={
         <div class="row">
           <label class="row">
             <input type="checkbox" checked={previous} onChange={() => set({ previous: previous ? "" : "true" })} />
             Previous run
           </label>
-          <InstanceChoice instances={numbers} chosen={number} />
+          <InstanceChoice instances={[...new Set([...numbers, number])]} chosen={number} />
           <Search label="Filter lines" />
         </div>
       }
@@ -44,7 +44,7 @@ export function Logs({ instances }: { instances: Api["Binding"][] }) {
           filter={query.q ?? ""}
         />
       ) : (
-        <Empty>There is no instance.</Empty>
+        <Empty>This instance does not run.</Empty>
       )}
     </Card>
   );

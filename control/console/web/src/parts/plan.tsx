@@ -24,18 +24,23 @@ export function Plan({ plan }: { plan: Api["Plan"] }) {
   );
   return (
     <>
-      <div class="stats">
-        {TOTALS.map(([field, label, scale, unit]) => {
-          const [before, after] = [plan.before[field], plan.after[field]];
-          return (
-            <Stat key={field} label={label} value={after != null ? figure(after / scale) : "–"} unit={unit}>
-              {before && after != null ? (
-                <Change before={before / scale} after={after / scale} isFair={plan.pending === 0} />
-              ) : undefined}
-            </Stat>
-          );
-        })}
-      </div>
+      {plan.applications.length > 0 && (
+        <>
+          <p class="muted">Totals of the applications concerned</p>
+          <div class="stats">
+            {TOTALS.map(([field, label, scale, unit]) => {
+              const [before, after] = [plan.before[field], plan.after[field]];
+              return (
+                <Stat key={field} label={label} value={after != null ? figure(after / scale) : "–"} unit={unit}>
+                  {before && after != null ? (
+                    <Change before={before / scale} after={after / scale} isFair={plan.pending === 0} />
+                  ) : undefined}
+                </Stat>
+              );
+            })}
+          </div>
+        </>
+      )}
       {plan.pending > 0 && (
         <Notice tone="bad">{counted(plan.pending, "instance")} would not run. The totals leave them out.</Notice>
       )}

@@ -199,10 +199,10 @@ function ServiceNode({ node, status }: { node: Node; status: Status }) {
     <a
       class={`node ${tone}`}
       href={pageOf(node.service)}
-      aria-label={`${short(node.service)} in ${node.cluster ?? "no cluster"}: ${text}${alarm ? `, ${alarm}` : ""}`}
       style={{ left: `${node.x}px`, top: `${node.y - HEIGHT / 2}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` }}
     >
       <strong title={short(node.service)}>{short(node.service)}</strong>
+      <span class="hidden">in {node.cluster ?? "no cluster"}:</span>
       <span class="spread">
         <span class="dot">{text}</span>
         {tone === "good" && load?.cpu_percent != null && <span class="muted">{load.cpu_percent}% CPU</span>}
