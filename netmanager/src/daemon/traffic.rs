@@ -1,6 +1,6 @@
 //! Reads the traffic counters for the agent, and evicts the idle ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ebpf_common::layout::Addr;
 use netmanager_api::stream::{CallerTraffic, NodeTraffic};
@@ -50,18 +50,10 @@ impl Node {
         callers: &[CallerTraffic],
     ) -> Result<DestinationTotals, DatapathError> {
         let (mut totals, have) = (DestinationTotals::default(), self.planner.have());
-        let refused = self.counts.refused()?;
-        if !refused.is_empty() {
-            let services: BTreeMap<_, _> = have
-                .vips
-                .values()
-                .map(|it| (it.counter, it.service))
-                .collect();
-            for (key, packets) in refused {
-                if let Some(service) = services.get(&key.counter) {
-                    totals.refused.insert((*service, key), packets);
-                }
-            }
+        totals.refused.extend(self.counts.refused()?);
+        if !totals.refused.is_empty() {
+            let vips = have.vips.values();
+            totals.services = vips.map(|it| (it.counter, it.service)).collect();
         }
         if let Some(table) = self.table.as_ref().filter(|_| !callers.is_empty()) {
             let called: BTreeSet<_> = callers.iter().map(|it| it.service).collect();

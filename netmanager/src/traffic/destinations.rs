@@ -10,8 +10,10 @@ const WINDOW: Duration = Duration::from_millis(4_500);
 
 #[derive(Debug, Default)]
 pub(crate) struct DestinationTotals {
-    /// Packets, by service number and key. An entry starts from zero.
-    pub(crate) refused: BTreeMap<(u32, RefusedKey), u64>,
+    /// Packets. An entry starts from zero, and may outlive its VIP and count on for the next one with that counter.
+    pub(crate) refused: BTreeMap<RefusedKey, u64>,
+    /// Service numbers by VIP counter.
+    pub(crate) services: BTreeMap<u32, u32>,
     /// Bytes of the remote backends of services in use, by node number and backend index. An entry starts from any total.
     pub(crate) backends: BTreeMap<(u32, u32), u64>,
 }
@@ -34,9 +36,10 @@ impl DestinationMeter {
             let per_second = |amount: u64| (amount as f64 / seconds).round() as u64;
             let refused = totals.refused.iter().filter_map(|(key, total)| {
                 let packets = total.saturating_sub(before.refused.get(key).copied().unwrap_or(0));
-                let reason = Reason::ALL.get(key.1.reason as usize)?;
+                let reason = Reason::ALL.get(key.reason as usize)?;
+                let service = *totals.services.get(&key.counter)?;
                 (packets > 0).then(|| RefusedTraffic {
-                    service: key.0,
+                    service,
                     reason: reason.name().to_owned(),
                     milli_packets_s: per_second(packets.saturating_mul(1_000)),
                 })
@@ -69,13 +72,23 @@ mod tests {
             reason: Reason::NotLinked as u32,
         };
         let totals = DestinationTotals {
-            refused: [((5, key), packets)].into(),
+            refused: [(key, packets)].into(),
+            services: [(3, 5)].into(),
             backends: (0..)
                 .zip(bytes)
                 .map(|(index, it)| ((7, index), *it))
                 .collect(),
         };
         meter.record(totals, Duration::from_secs(second));
+    }
+
+    #[test]
+    fn a_vip_does_not_inherit_the_refusals_of_its_counter() {
+        let mut meter = DestinationMeter::default();
+        record(&mut meter, 10, 900, &[]);
+        meter.last.as_mut().unwrap().1.services.clear();
+        record(&mut meter, 15, 900, &[]);
+        assert_eq!(meter.refused, []);
     }
 
     #[test]
