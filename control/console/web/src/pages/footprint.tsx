@@ -63,8 +63,8 @@ export function Footprint() {
             </div>
             {report.gaps.length > 0 && (
               <Notice tone="plain">
-                The leads have no record of {span(report.gaps.reduce((sum, it) => sum + it.to_ms - it.from_ms, 0))} of
-                this period. The sums leave that time out.
+                The leads have records of only {span((report.series ?? []).reduce((sum, it) => sum + it.covered_ms, 0))}{" "}
+                of this period. The sums leave the rest out.
               </Notice>
             )}
             <Card title="By application">

@@ -102,7 +102,7 @@ function Weights() {
           const shown = Object.fromEntries(GOALS.map((it) => [it, query[it] ?? String(weights[it])]));
           const most = Math.max(10, ...Object.values(weights));
           return GOALS.map((goal) => (
-            <label key={goal} class={`slider ${goal}`}>
+            <label key={goal} class="slider">
               {sentence(goal)}
               <input
                 type="range"

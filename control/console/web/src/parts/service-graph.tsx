@@ -9,7 +9,7 @@ import { Scroller, type Tone, useWidth } from "./basics";
 import { curve } from "./mesh-map";
 import { isRunning } from "./migrations";
 
-const [LABEL, WIDTH, HEIGHT, ROW, PADDING, LANE_GAP, MIN_STEP] = [190, 164, 54, 70, 20, 10, 240];
+const [LABEL, WIDTH, HEIGHT, ROW, PADDING, LANE_GAP, MIN_STEP] = [170, 164, 50, 64, 16, 8, 240];
 const MAX_LANES = 12;
 const MAX_WIRES = 200;
 const TIERS = ["cloud", "fog", "edge"];
@@ -23,7 +23,8 @@ function arrange(status: Status, positions: ReturnType<typeof rank>, available: 
     status.instances.filter((it) => it.cluster === cluster && serviceOf(it.slot) === service);
   const runsIn = (service: Api["Service"], cluster: string) =>
     service.clusters.includes(cluster) || instancesOf(service.name, cluster).length > 0;
-  const clusters = [...status.clusters]
+  const clusters = status.clusters
+    .filter(({ name }) => status.services.some((it) => runsIn(it, name)))
     .sort((a, b) => TIERS.indexOf(a.tier) - TIERS.indexOf(b.tier))
     .slice(0, MAX_LANES);
   const groups = clusters.map((cluster) => ({
@@ -107,7 +108,7 @@ export function ServiceGraph({ status }: { status: Status }) {
               class={`lane ${cluster?.tier ?? ""}`}
               style={{ top: `${top}px`, height: `${height}px` }}
             >
-              <strong>{cluster?.name ?? (status.clusters.length > MAX_LANES ? "Elsewhere" : "In no cluster")}</strong>
+              <strong>{cluster?.name ?? (status.clusters.length > MAX_LANES ? "Elsewhere" : "No instances")}</strong>
               {cluster && (
                 <>
                   <span>
