@@ -140,7 +140,7 @@ pub enum NoJoinString {
     Node(&'static str),
     #[error("this join string adds a host to an existing cluster: use weft node join")]
     ForNode,
-    #[error("this string is for the first host of a new cluster: use weft join")]
+    #[error("this join string is for the first host of a new cluster: use weft join")]
     ForCluster,
 }
 

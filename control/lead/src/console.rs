@@ -100,7 +100,7 @@ impl CertificateResolver {
                     tracing::info!("reloaded the console's certificate");
                 }
                 Err(error) if !is_failing => {
-                    tracing::warn!(%error, "keeping the console's previous certificate");
+                    tracing::warn!(%error, "failed to reload the TLS certificate files: keeping the console's previous certificate");
                 }
                 _ => {}
             }

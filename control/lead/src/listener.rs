@@ -169,7 +169,7 @@ impl Listener {
             let (place, tcp, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection");
+                    tracing::warn!(%error, "the lead failed to accept a connection");
                     tokio::time::sleep(EXHAUSTED).await;
                     continue;
                 }
@@ -231,8 +231,12 @@ impl ListenerState {
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 return tracing::debug!(%peer, "the client disconnected before the TLS handshake");
             }
-            Ok(Err(error)) => return tracing::warn!(%peer, %error, "refused at the TLS handshake"),
-            Err(_) => return tracing::warn!(%peer, "refused: the TLS handshake took too long"),
+            Ok(Err(error)) => {
+                return tracing::warn!(%peer, %error, "incoming connection refused at the TLS handshake");
+            }
+            Err(_) => {
+                return tracing::warn!(%peer, "incoming connection refused: the TLS handshake took too long");
+            }
         };
         if let Some(joins) = joins {
             return joins.serve(stream, peer).await;
@@ -258,7 +262,7 @@ impl ListenerState {
         drop(stranger);
         let identity = &shown.identity;
         let Some(_place) = self.limits.connect(identity) else {
-            return tracing::warn!(%peer, %identity, "connection refused: this identity has too many connections");
+            return tracing::warn!(%peer, %identity, "connection refused: the holder of this client certificate has too many connections to this lead");
         };
         let routes = Extension(self.limits.clone()).layer(self.routes.clone());
         let routes = Extension(shown.identity.clone()).layer(routes);

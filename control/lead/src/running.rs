@@ -154,9 +154,9 @@ impl Running {
             signal.cancelled().await;
             if lead.leads() && lead.has_majority() && lead.members().len() > 1 {
                 match tokio::time::timeout(STEP_DOWN_TIMEOUT, lead.hand_over(None)).await {
-                    Ok(Ok(successor)) => tracing::info!(successor, "transferred leadership"),
-                    Ok(Err(error)) => tracing::warn!(%error, "failed to transfer leadership"),
-                    Err(_) => tracing::warn!("failed to transfer leadership in time"),
+                    Ok(Ok(successor)) => tracing::info!(successor, "transferred leadership to another lead before shutdown"),
+                    Ok(Err(error)) => tracing::warn!(%error, "failed to transfer leadership to another lead before shutdown"),
+                    Err(_) => tracing::warn!("timed out transferring leadership to another lead before shutdown"),
                 }
             }
             shutdown.cancel();
@@ -230,7 +230,7 @@ impl From<Cause> for LeadError {
 async fn end(lead: &Lead, tasks: &TaskTracker) {
     tasks.close();
     if tokio::time::timeout(END, tasks.wait()).await.is_err() {
-        tracing::warn!("some tasks did not stop in time during shutdown");
+        tracing::warn!("some of the lead's background tasks did not stop in time during shutdown");
     }
     if let Err(error) = lead.group.end().await {
         tracing::warn!(%error, "failed to shut down raft cleanly");

@@ -60,18 +60,20 @@ pub enum DiskError {
     Encode(#[from] rmp_serde::encode::Error),
     #[error("failed to decode a record of the Raft database")]
     Decode(#[from] rmp_serde::decode::Error),
-    #[error("failed to compress a snapshot")]
+    #[error("failed to compress a Raft snapshot")]
     Pack(#[source] io::Error),
     /// The data read differ from the data written.
     #[error(transparent)]
     Damaged(#[from] Flaw),
     /// A newer program wrote it.
-    #[error("the data has storage format {found}, which a newer weft wrote: run that version")]
+    #[error(
+        "the lead's data has storage format {found}, which a newer weft wrote: run that version"
+    )]
     Newer { found: u32 },
-    #[error("an earlier write failed")]
+    #[error("the Raft database accepts no more writes because an earlier write failed")]
     Earlier,
     /// The writing task died.
-    #[error("the disk writer task exited")]
+    #[error("the task that writes the Raft database exited unexpectedly")]
     Task,
 }
 

@@ -295,16 +295,16 @@ pub(crate) fn has_majority(voters: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> boo
 /// The reason for refusing a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MemberError {
-    #[error("no lead {0}")]
+    #[error("no lead {0} in the Raft group")]
     Unknown(String),
     #[error("lead {name} is a member already, at {address}")]
     Taken { name: String, address: String },
-    #[error("{address} is lead {name}'s address")]
+    #[error("{address} is lead {name}'s address already: each lead needs its own")]
     AddressTaken { name: String, address: String },
     /// Another change is in progress.
     #[error("the leads' membership is being changed: {0}")]
     Busy(String),
-    #[error("lead {0} is the only voter")]
+    #[error("lead {0} is the only voter of the Raft group and cannot be removed")]
     Last(String),
     #[error("without lead {name} there are {left} voters, and no majority of them is reachable (unreachable: {})", silent.join(", "))]
     NoMajorityLeft {
@@ -314,7 +314,7 @@ pub enum MemberError {
     },
     #[error("no other lead is reachable and caught up: lead {0} remains the leader")]
     NoHeir(String),
-    #[error("the membership was not changed: {0}")]
+    #[error("Raft group of the leads: the membership was not changed: {0}")]
     Raft(String),
 }
 

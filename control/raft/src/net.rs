@@ -61,7 +61,7 @@ pub enum PostError {
     #[error("lead {name} did not answer within {limit:?}")]
     Slow { name: String, limit: Duration },
     /// The peer's server returned a status other than 200.
-    #[error("lead {name} answered {status}")]
+    #[error("lead {name} answered with HTTP status {status}")]
     Refused { name: String, status: StatusCode },
     #[error("failed to encode a message to another lead")]
     Encode(#[from] rmp_serde::encode::Error),

@@ -80,7 +80,7 @@ impl Log for Group {
                 Err(ProposeError::NotLeader)
             }
             Err(error) => {
-                tracing::error!(%error, "raft refused an entry");
+                tracing::error!(%error, "failed to append a change to the Raft log");
                 Err(ProposeError::Stopped)
             }
         }

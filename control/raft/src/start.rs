@@ -49,7 +49,7 @@ pub(crate) fn members(peers: &BTreeMap<String, SocketAddr>) -> BTreeMap<u64, Mem
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("failed to open the log in {dir}")]
+    #[error("failed to open the Raft log in {dir}")]
     Disk {
         dir: String,
         #[source]

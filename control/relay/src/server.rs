@@ -125,7 +125,7 @@ impl Relay {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection");
+                    tracing::warn!(%error, "the relay failed to accept a connection");
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -192,7 +192,7 @@ impl Relay {
         let stream = VerifiedStream::new(stream, shown, self.0.revoked.clone());
         match connection::serve(&self, stream, node.clone(), welcome).await {
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                tracing::info!(node, %peer, %error, "a relay connection ended");
+                tracing::info!(node, %peer, %error, "a node's connection to the relay ended with an error");
             }
             _ => tracing::debug!(node, %peer, "a node left the relay"),
         }

@@ -106,7 +106,10 @@ pub async fn run(mut options: Options, listeners: Listeners) -> Result<Infallibl
         has_list: Notify::new(),
     };
     let serving = async {
-        tracing::info!(name, "waiting for a lead's list of revoked certificates");
+        tracing::info!(
+            name,
+            "the relay is waiting for a lead's list of revoked certificates before it serves nodes"
+        );
         announcer.has_list.notified().await;
         tracing::info!(name, "relay started");
         relay.clone().serve(listeners.nodes).await
@@ -157,7 +160,7 @@ impl Announcer {
                 warned[index] = Some(Instant::now());
                 let status = error.downcast_ref::<Status>();
                 let error = status.map_or_else(|| error.to_string(), |it| it.message().to_owned());
-                tracing::warn!(%lead, error, "failed to announce the relay");
+                tracing::warn!(%lead, error, "the relay failed to register with a lead, or lost its connection to it; retrying");
             }
             drop(error);
             sleep(RETRY_DELAY).await;
@@ -184,7 +187,7 @@ impl Announcer {
         )
         .await??;
         let mut messages = answer.into_inner();
-        tracing::info!(%lead, "connected to a lead");
+        tracing::info!(%lead, "the relay connected to a lead");
         while let Some(mut message) = messages.message().await? {
             // Merged, because this lead may lag behind the last one.
             message.revoked.join(self.revoked.watch().borrow().clone());

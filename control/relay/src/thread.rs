@@ -35,7 +35,7 @@ impl RelayThread {
         let run = move || {
             // On Linux, niceness belongs to the thread.
             if let Err(error) = rustix::process::nice(NICENESS) {
-                tracing::warn!(%error, "failed to lower the relay's priority");
+                tracing::warn!(%error, "failed to lower the CPU priority (nice) of the relay's thread");
             }
             // A send fails only if the caller is gone, and then `stopped` is ready.
             match Builder::new_current_thread().enable_all().build() {

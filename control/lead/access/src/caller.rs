@@ -79,7 +79,7 @@ impl Authorisation {
         let access = &self.caller.access;
         roles::authorise(access, self.permission, namespace).map_err(|takes| {
             let caller = &self.caller;
-            tracing::warn!(%caller, %method, path, namespace, required = takes, "request refused: insufficient access");
+            tracing::warn!(%caller, %method, path, namespace, required = takes, "API request refused: insufficient access rights");
             Refusal::access(caller, namespace, &takes)
         })
     }

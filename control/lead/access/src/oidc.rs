@@ -57,15 +57,15 @@ pub(crate) enum TokenError {
     Long(usize),
     #[error("the identity token is malformed: {0}")]
     Form(String),
-    #[error("the symmetric signature algorithm {0:?} is not supported")]
+    #[error("the symmetric signature algorithm {0:?} is not supported for OIDC identity tokens")]
     Secret(Algorithm),
     #[error("no signing keys of the OIDC issuer are known")]
     NoKeys,
-    #[error("the OIDC issuer has no key {0:?}")]
+    #[error("the OIDC issuer has no key {0:?} to verify the token's signature")]
     UnknownKey(String),
     #[error("the token's signature matches no key of the OIDC issuer")]
     Signature,
-    #[error("token claim {0}")]
+    #[error("invalid OIDC identity token claim {0}")]
     Claim(String),
     #[error("the identity token has expired")]
     Expired,

@@ -39,7 +39,7 @@ pub enum AuthorityError {
         source: rcgen::Error,
     },
     /// A rotation step was run out of order.
-    #[error("{} {problem}: first run {first}", dir.display())]
+    #[error("CA rotation step out of order: {} {problem}: first run {first}", dir.display())]
     Order {
         dir: PathBuf,
         problem: &'static str,
@@ -53,13 +53,13 @@ pub enum AuthorityError {
         #[source]
         source: IdentityError,
     },
-    #[error("{} belongs to {found}, not to lead {name:?}: name that lead's folder, or an empty one", path.display())]
+    #[error("the certificate in {} belongs to {found}, not to lead {name:?}: name that lead's folder, or an empty one", path.display())]
     OtherHolder {
         path: PathBuf,
         found: String,
         name: String,
     },
-    #[error("{} belongs to {identity}, but this CA is for mesh {mesh:?}", path.display())]
+    #[error("the certificate in {} belongs to {identity}, but this CA is for mesh {mesh:?}", path.display())]
     OtherMesh {
         path: PathBuf,
         identity: String,

@@ -100,7 +100,7 @@ impl LeadDoor for Clusters {
                 )),
             };
             if let Err(status) = ended {
-                tracing::info!(%cluster, reason = status.message(), "an agent's stream ended");
+                tracing::info!(%cluster, reason = status.message(), "a cluster's agent was disconnected from this lead");
                 // The agent may be gone already.
                 let _ = outbound.try_send(Err(status));
             }
@@ -176,7 +176,7 @@ async fn session(
     sent.is_old_agent = !takes_jobs;
     sent.is_blank_agent = is_blank;
     let session = welcome.session;
-    tracing::info!(%cluster, session, "an agent is connected");
+    tracing::info!(%cluster, session, "an agent is connected to this lead");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
     let _linked = clusters.calls.link(cluster, &outbound, knows);
     let noting = async {
@@ -409,7 +409,7 @@ async fn listen(
                 declared::check_count(exports.services.len())?;
                 // Ending the stream would cost the cluster its lease.
                 if exports.clients.len() > declared::MAX_CLIENTS {
-                    tracing::warn!(%cluster, limit = declared::MAX_CLIENTS, "too many namespaces have attached pods: further ones cannot call the mesh");
+                    tracing::warn!(%cluster, limit = declared::MAX_CLIENTS, "too many Kubernetes namespaces have pods attached to the mesh: pods in further namespaces cannot call mesh services");
                 }
                 heard
                     .declared
@@ -486,7 +486,9 @@ async fn renew(
             Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
             // The agent sees that nobody answers; its next Alive is tried again.
             Ok(_) => {}
-            Err(error) => tracing::warn!(%cluster, %error, "failed to renew the cluster's lease"),
+            Err(error) => {
+                tracing::warn!(%cluster, %error, "failed to renew the cluster's lease with the leader after its agent's heartbeat")
+            }
         }
     }
     Ok(())

@@ -57,7 +57,7 @@ impl JoinDoor for JoinService {
             Ok(_) => tracing::info!(?peer, cluster = said.cluster, "a cluster joined the mesh"),
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(?peer, cluster = ?said.cluster, why, "refused to let a cluster join");
+                tracing::warn!(?peer, cluster = ?said.cluster, why, "refused to let a cluster join the mesh");
             }
         }
         joined.map(Response::new)
@@ -75,7 +75,7 @@ impl JoinDoor for JoinService {
             Ok(_) => tracing::info!(?peer, cluster, %node, "a host joined its cluster"),
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(?peer, ?cluster, %node, why, "refused to let a host join");
+                tracing::warn!(?peer, ?cluster, %node, why, "refused to let a host join a cluster");
             }
         }
         joined.map(Response::new)
@@ -135,7 +135,9 @@ async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Jo
             };
             commit(lead, &cluster, command).await?;
             let recorded = answered().map_err(refused)?;
-            recorded.ok_or_else(|| Status::unavailable("this lead lags behind the leader"))?
+            recorded.ok_or_else(|| {
+                Status::unavailable("this lead lags behind the leader in applying the Raft log")
+            })?
         }
     };
     let authorities = issuer.authorities().map_err(unsigned)?;

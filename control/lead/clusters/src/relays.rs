@@ -39,7 +39,7 @@ impl Registry for Clusters {
         let (outbound, messages) = mpsc::channel(2);
         let Self { lead, shutdown, .. } = self.clone();
         self.tasks.spawn(async move {
-            tracing::info!(relay = name, "a relay is connected");
+            tracing::info!(relay = name, "a relay is connected to this lead");
             let ended = tokio::select! {
                 ended = listen(&lead, &name, inbound) => ended,
                 () = revoked::send_to_relay(&lead, &outbound) => Ok(()),
@@ -47,7 +47,7 @@ impl Registry for Clusters {
                 () = lead.out_of_touch() => Err(Status::unavailable("this lead has lost contact with the other leads")),
             };
             if let Err(status) = ended {
-                tracing::info!(relay = name, reason = status.message(), "a relay's stream ended");
+                tracing::info!(relay = name, reason = status.message(), "a relay was disconnected from this lead");
                 // The relay may be gone already.
                 let _ = outbound.try_send(Err(status));
             }

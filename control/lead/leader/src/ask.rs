@@ -138,7 +138,7 @@ pub enum AskError {
     Member(#[from] MemberError),
     #[error("timed out waiting for the leader to plan placement")]
     Late,
-    #[error("this lead lags behind the leader")]
+    #[error("this lead lags behind the leader in applying the Raft log")]
     Lagging,
 }
 

@@ -70,7 +70,9 @@ pub async fn watch(lead: Arc<Lead>) {
         let now = contact.is_kept(at, lead.pace.lease());
         let changed = |known: &mut bool| std::mem::replace(known, now) != now;
         if lead.in_touch.send_if_modified(changed) && !now {
-            tracing::warn!("lost contact with the other leads: closing client streams");
+            tracing::warn!(
+                "this lead lost contact with the other leads: closing client streams so that clients reconnect to another lead"
+            );
         }
         sleep(lead.pace.lease() / 3).await;
     }

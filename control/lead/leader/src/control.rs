@@ -184,7 +184,7 @@ async fn declare_lost(lead: &Lead, lease_ms: u64) -> Option<()> {
     let (ready, lease) = (lead.replica.read(ready), Duration::from_millis(lease_ms));
     let lost = lead.leases().expired(term, ready, lease, Instant::now());
     let lost = lost.into_iter().map(|(cluster, session)| {
-        tracing::warn!(%cluster, "a cluster is lost: its lease expired");
+        tracing::warn!(%cluster, "a cluster is lost: its lease expired without a heartbeat from its agent");
         Command::Lost { cluster, session }
     });
     let lost: Vec<_> = lost.collect();
@@ -225,10 +225,10 @@ async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part, planner: &Planner) 
     for command in &part.commands {
         match command {
             Command::DropMoves { slot, reason } => {
-                tracing::info!(%slot, reason, "cancelling the planned moves of an application");
+                tracing::info!(%slot, reason, "cancelling the planned migrations of an application's replicas");
             }
             Command::Preempt { slot, by, .. } => {
-                tracing::info!(%slot, %by, "preempting an instance for a higher priority");
+                tracing::info!(%slot, %by, "preempting an instance to make room for a replica with a higher priority");
             }
             _ => {}
         }
@@ -270,7 +270,7 @@ async fn propose(lead: &Lead, commands: Vec<Command>) -> Option<Done> {
         }
         Ok(_) => None,
         Err(error) => {
-            tracing::warn!(%error, "failed to commit the placement plan");
+            tracing::warn!(%error, "failed to commit the leader's placement or failover decisions to the Raft log");
             None
         }
     }
@@ -285,6 +285,8 @@ fn note(alarm: &mut Failover, now: Failover) {
         Failover::Paused => tracing::error!(
             "failover is paused: more than a third of the clusters vanished within one lease; it resumes when they reconnect; for a cluster that is permanently gone, run weft cluster drain NAME"
         ),
-        Failover::Run => tracing::info!("failover resumed"),
+        Failover::Run => {
+            tracing::info!("failover resumed: replicas of lost clusters are rescheduled again")
+        }
     }
 }

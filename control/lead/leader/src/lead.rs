@@ -124,7 +124,7 @@ impl Lead {
     pub fn sign(&self, by: &str, command: Command) -> Command {
         let what = command.what();
         if !self.replica.read(|base| base.supports(Feature::Base)) {
-            tracing::info!(by, what, "change requested through the API");
+            tracing::info!(by, what, "audit: a user requested a change through the API");
             return command;
         }
         Command::Signed(Box::new(Signed {

@@ -183,7 +183,7 @@ async fn watch_raft(lead: &Lead) -> String {
         if leader.is_some() && known.as_ref() != Some(&(leader.clone(), term)) {
             known = Some((leader.clone(), term));
             lead.counters.elected();
-            tracing::info!(leader, term, "a leader is elected");
+            tracing::info!(leader, term, "a leader is elected among the leads");
         }
         if standings.changed().await.is_err() {
             return "the Raft task exited".to_owned();

@@ -302,7 +302,7 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
         };
         tracing::info!(
             level = agreed,
-            "raising the feature level: all leads support it"
+            "raising the feature level of the mesh: all leads run a version that supports the newer features"
         );
         let raise = Command::RaiseLevel {
             level: agreed.min(LEVEL),
@@ -321,7 +321,7 @@ pub(crate) async fn steward(lead: Arc<Lead>) {
             continue;
         }
         if let Err(error) = step(&lead).await {
-            tracing::warn!(%error, "failed to advance the membership change; retrying");
+            tracing::warn!(%error, "failed to advance the Raft group's membership change; retrying");
         }
     }
 }

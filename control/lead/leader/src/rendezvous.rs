@@ -111,7 +111,7 @@ impl Rendezvous {
             tracing::warn!(
                 relay = name,
                 limit = MAX_RELAYS,
-                "ignoring a relay: relay limit reached"
+                "ignoring a relay's registration: the mesh has the maximum number of relays"
             );
             return false;
         }

@@ -32,7 +32,7 @@ pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refu
     tracing::info!(
         by,
         what,
-        "change of lead membership or leadership requested"
+        "audit: a user requested a privileged operation through the API"
     );
     if !lead.replica.read(|base| base.supports(Feature::Base)) {
         return Ok(());

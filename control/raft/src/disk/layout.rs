@@ -33,7 +33,7 @@ pub(super) fn prepare(database: &Database, migrations: &[Migration]) -> Result<(
             tracing::info!(
                 from,
                 to = current,
-                "upgrading the storage format; older versions cannot read it"
+                "upgrading the storage format of the lead's Raft database; older versions cannot read it"
             );
             &migrations[(from - OLDEST) as usize..]
         }

@@ -68,7 +68,10 @@ impl HandOver<'_> {
     pub async fn run(&self) -> Option<String> {
         let heir = timeout(CATCHES_UP * self.pace.lease(), self.heir()).await;
         let (id, heir) = heir.ok()?;
-        tracing::info!(successor = heir.name, "transferring leadership");
+        tracing::info!(
+            successor = heir.name,
+            "transferring leadership to another lead"
+        );
         let silence = self.pace.hush();
         let next = self.unseat(id, &heir).await;
         drop(silence);
@@ -116,7 +119,7 @@ impl HandOver<'_> {
         tokio::select! {
             elected = &mut elected => return elected,
             stood = stand => if let Err(error) = stood {
-                tracing::warn!(%error, successor = heir.name, "the successor did not start an election");
+                tracing::warn!(%error, successor = heir.name, "leadership transfer: the request that the chosen lead start an election failed");
             },
         }
         elected.await

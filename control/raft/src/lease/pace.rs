@@ -145,7 +145,7 @@ impl Pace {
                 let Timeouts {
                     heartbeat, lease, ..
                 } = after;
-                tracing::info!(rtt = ?longest, ?heartbeat, ?lease, "adjusted the Raft timers to the round-trip time");
+                tracing::info!(rtt = ?longest, ?heartbeat, ?lease, "adjusted the Raft timers to the round-trip time between the leads");
             }
         }
     }

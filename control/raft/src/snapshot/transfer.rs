@@ -250,7 +250,7 @@ impl SnapshotReceiver {
             tracing::warn!(
                 id,
                 bytes = data.len(),
-                "received a corrupt snapshot; requesting it again"
+                "received a corrupt Raft snapshot from the leader; requesting it again"
             );
             return Err(mismatch(&meta, offset, 0));
         }

@@ -115,7 +115,7 @@ fn groups() -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum OidcError {
-    #[error("failed to read {}", path.display())]
+    #[error("failed to read {} for the OIDC configuration", path.display())]
     Read {
         path: PathBuf,
         #[source]

@@ -78,21 +78,33 @@ fn a_token_counts_by_what_it_says() {
         (json!({}), good),
         (
             json!({ "iss": "https://login.example.com/" }),
-            "token claim iss is",
+            "invalid OIDC identity token claim iss is",
         ),
         (
             json!({ "iss": "https://other.example.com" }),
-            "token claim iss is",
+            "invalid OIDC identity token claim iss is",
         ),
         (
             json!({ "iss": ["https://login.example.com"] }),
-            "token claim iss",
+            "invalid OIDC identity token claim iss",
         ),
-        (json!({ "iss": null }), "token claim iss is missing"),
+        (
+            json!({ "iss": null }),
+            "invalid OIDC identity token claim iss is missing",
+        ),
         (json!({ "aud": ["weft"] }), good),
-        (json!({ "aud": "shop" }), "token claim aud is \"shop\""),
-        (json!({ "aud": ["shop", "bank"] }), "token claim aud is"),
-        (json!({ "aud": null }), "token claim aud is missing"),
+        (
+            json!({ "aud": "shop" }),
+            "invalid OIDC identity token claim aud is \"shop\"",
+        ),
+        (
+            json!({ "aud": ["shop", "bank"] }),
+            "invalid OIDC identity token claim aud is",
+        ),
+        (
+            json!({ "aud": null }),
+            "invalid OIDC identity token claim aud is missing",
+        ),
         (json!({ "aud": ["shop", "weft"] }), good),
         // As Dex says it for a client of its own.
         (json!({ "aud": ["shop", "weft"], "azp": "shop" }), good),
@@ -102,28 +114,58 @@ fn a_token_counts_by_what_it_says() {
             json!({ "exp": NOW_S - 60 }),
             "the identity token has expired",
         ),
-        (json!({ "exp": null }), "token claim exp is missing"),
+        (
+            json!({ "exp": null }),
+            "invalid OIDC identity token claim exp is missing",
+        ),
         (
             json!({ "exp": "4000000000" }),
-            "token claim exp is \"4000000000\"",
+            "invalid OIDC identity token claim exp is \"4000000000\"",
         ),
         (json!({ "nbf": NOW_S + 60 }), good),
-        (json!({ "nbf": NOW_S + 61 }), "token claim nbf is"),
-        (json!({ "nbf": "0" }), "token claim nbf is \"0\""),
-        (json!({ "iat": NOW_S + 61 }), "token claim iat is"),
-        (json!({ "iat": null }), "token claim iat is missing"),
-        (json!({ "hd": "example.org" }), "token claim hd is"),
-        (json!({ "hd": null }), "token claim hd is missing"),
-        (json!({ "sub": "" }), "token claim sub is"),
+        (
+            json!({ "nbf": NOW_S + 61 }),
+            "invalid OIDC identity token claim nbf is",
+        ),
+        (
+            json!({ "nbf": "0" }),
+            "invalid OIDC identity token claim nbf is \"0\"",
+        ),
+        (
+            json!({ "iat": NOW_S + 61 }),
+            "invalid OIDC identity token claim iat is",
+        ),
+        (
+            json!({ "iat": null }),
+            "invalid OIDC identity token claim iat is missing",
+        ),
+        (
+            json!({ "hd": "example.org" }),
+            "invalid OIDC identity token claim hd is",
+        ),
+        (
+            json!({ "hd": null }),
+            "invalid OIDC identity token claim hd is missing",
+        ),
+        (
+            json!({ "sub": "" }),
+            "invalid OIDC identity token claim sub is",
+        ),
         (
             json!({ "sub": "bob\nann" }),
-            "token claim sub is \"bob\\nann\"",
+            "invalid OIDC identity token claim sub is \"bob\\nann\"",
         ),
-        (json!({ "sub": "b".repeat(256) }), "token claim sub is"),
-        (json!({ "sub": null }), "token claim sub is missing"),
+        (
+            json!({ "sub": "b".repeat(256) }),
+            "invalid OIDC identity token claim sub is",
+        ),
+        (
+            json!({ "sub": null }),
+            "invalid OIDC identity token claim sub is missing",
+        ),
         (
             json!({ "groups": { "all": true } }),
-            "token claim groups is",
+            "invalid OIDC identity token claim groups is",
         ),
     ] {
         let said = judged(CONFIG, changes.clone());
@@ -136,9 +178,18 @@ fn an_address_of_mail_names_its_owner_once_the_issuer_verified_it() {
     let config = format!("{CONFIG}username_claim: email\n");
     for (verified, want) in [
         (json!(true), "oidc:ann@example.com (admin)"),
-        (json!(false), "token claim email_verified is false"),
-        (json!("true"), "token claim email_verified is \"true\""),
-        (json!(null), "token claim email_verified is missing"),
+        (
+            json!(false),
+            "invalid OIDC identity token claim email_verified is false",
+        ),
+        (
+            json!("true"),
+            "invalid OIDC identity token claim email_verified is \"true\"",
+        ),
+        (
+            json!(null),
+            "invalid OIDC identity token claim email_verified is missing",
+        ),
     ] {
         let changes = json!({ "email": "ann@example.com", "email_verified": verified });
         let said = judged(&config, changes);

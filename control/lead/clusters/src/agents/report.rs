@@ -157,11 +157,11 @@ fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Repor
     let confine = |base: &KnowledgeBase| claims::confine(base, cluster, &mut report);
     let claims = lead.replica.read(confine);
     for claim in claims.iter().take(CLAIMS) {
-        tracing::warn!(%cluster, claim, "ignoring an invalid entry in an agent's report");
+        tracing::warn!(%cluster, claim, "ignoring an invalid entry in an agent's report of its cluster's status");
     }
     if claims.len() > CLAIMS {
         let more = claims.len() - CLAIMS;
-        tracing::warn!(%cluster, more, "ignoring further invalid entries in the same report");
+        tracing::warn!(%cluster, more, "ignoring further invalid entries in an agent's status report");
     }
     // Reports are large: share the allocation if nothing was removed.
     Ok(match report == **said {

@@ -56,7 +56,7 @@ pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) 
             let (free, least) = (rounded(room.free), rounded(room.least()));
             tracing::error!(
                 %storage, %free, %least,
-                "not enough disk space to start: waiting until space is freed on this file system"
+                "not enough disk space to start the lead: waiting until space is freed on its data directory's file system"
             );
         }
         sleep(POLL_INTERVAL).await;
@@ -78,7 +78,10 @@ pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Opti
             let is_new = rooms.closed.is_some() != closed.is_some();
             match &closed {
                 Some(why) if is_new => {
-                    tracing::error!(why, "refusing writes: free disk space on the leads")
+                    tracing::error!(
+                        why,
+                        "refusing writes: too few leads have enough free disk space"
+                    )
                 }
                 None if is_new => {
                     tracing::info!("accepting writes again: enough disk space is free")
@@ -126,7 +129,7 @@ async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
                 *in_vain = match lead.hand_over(None).await {
                     Ok(_) => None,
                     Err(error) => {
-                        tracing::warn!(%error, "failed to transfer leadership");
+                        tracing::warn!(%error, "failed to transfer leadership away from this lead, which is low on disk space");
                         Some(Instant::now())
                     }
                 };

@@ -68,7 +68,7 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
         let (old, new) = (saved.clone(), records.clone());
         let written = in_folder(storage, move |folder| write_changes(folder, &old, &new)).await;
         if let Some(Err(error)) = written {
-            tracing::warn!(%error, %storage, "failed to save measurements and the cost ledger");
+            tracing::warn!(%error, %storage, "failed to save the services' usage measurements and cost records to disk");
             sleep(SAVE_INTERVAL).await;
         } else {
             saved = records;
@@ -79,7 +79,7 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
 fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let value = fs::read(path).and_then(|bytes| decode(&bytes).map_err(io::Error::other));
     if let Err(error) = &value {
-        tracing::warn!(%error, path = %path.display(), "skipping a file that cannot be read");
+        tracing::warn!(%error, path = %path.display(), "skipping an unreadable file of saved usage measurements or cost records");
     }
     value.ok()
 }

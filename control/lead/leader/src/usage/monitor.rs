@@ -133,7 +133,7 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
             Ok(Answer::Done(done)) => done,
             Ok(_) => return,
             Err(error) => {
-                tracing::warn!(%error, "failed to autoscale");
+                tracing::warn!(%error, "failed to commit the autoscaler's decisions to the Raft log");
                 return;
             }
         };

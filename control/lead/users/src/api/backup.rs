@@ -55,7 +55,10 @@ pub(super) async fn restore(
     // An older lead would drop the fields that it does not know, and diverge.
     let needed = Feature::Base.level().max(header.level);
     check_level(&lead, "a restore of this backup", needed)?;
-    tracing::warn!(index = header.index, "restoring a backup");
+    tracing::warn!(
+        index = header.index,
+        "restoring a backup of the mesh's replicated state"
+    );
     let command = Command::RestoreText(body);
     let done = lead.propose(request.once(&lead, vec![command])?).await?;
     let refused = done.outcomes.into_iter().find_map(Outcome::err);
