@@ -10,7 +10,7 @@ pub enum Error {
     #[error("{0}")]
     Version(String),
     /// The configuration requests an unsupported feature.
-    #[error("unsupported field {key} = {value}: {way_out}")]
+    #[error("unsupported field {key} = {value} in the CNI configuration: {way_out}")]
     Field {
         /// Path of the key.
         key: &'static str,
@@ -29,7 +29,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The configuration is not JSON of the right shape.
-    #[error("failed to decode the network configuration: {0}")]
+    #[error("failed to decode the CNI network configuration: {0}")]
     Decode(String),
     /// The configuration is readable and wrong.
     #[error("{0}")]

@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     match std::io::stdout().lock().write_all(answer.stdout.as_bytes()) {
         Ok(()) => ExitCode::from(answer.exit),
         Err(error) => {
-            eprintln!("weft-cni: failed to write the answer: {error}");
+            eprintln!("weft-cni: failed to write the CNI result to stdout: {error}");
             ExitCode::FAILURE
         }
     }

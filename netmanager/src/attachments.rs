@@ -79,7 +79,9 @@ pub enum AttachError {
     )]
     NoAddress4 { blocks: usize },
     /// Every endpoint number was given once.
-    #[error("this node has run out of endpoint numbers: register it again")]
+    #[error(
+        "this node has run out of endpoint numbers, which form its pods' IPv6 addresses: register it again"
+    )]
     NoNumber,
     /// The mesh's prefix in the table is no /48 of fd00::/8.
     #[error("the mesh prefix {0} is not a /48 of fd00::/8")]
@@ -88,11 +90,13 @@ pub enum AttachError {
     #[error(transparent)]
     Mac(#[from] MacError),
     /// Two keys have the same host-side name.
-    #[error("the host-side name {name} belongs to container {container}: detach that one first")]
+    #[error(
+        "the host-side interface name {name} belongs to container {container}: detach that one first"
+    )]
     NameTaken { name: String, container: String },
     /// Nobody reserved it.
     #[error(
-        "no attachment of container {container}, interface {ifname} in network {network}: it was never reserved, or released"
+        "no CNI attachment of container {container}, interface {ifname} in network {network}: it was never reserved, or released"
     )]
     Unknown {
         /// `CNI_CONTAINERID`.

@@ -79,10 +79,10 @@ struct Run {
     /// Read the node's table (VIPs, backends, peers) from this file instead of from an agent.
     #[arg(long, conflicts_with = "agent")]
     table: Option<PathBuf>,
-    /// State directory: last table, attachments, tunnel key.
+    /// State directory: last service table, pod attachments, tunnel key.
     #[arg(long, default_value = "/var/lib/weft/node")]
     state: PathBuf,
-    /// The CNI socket.
+    /// Unix socket on which the NetManager serves the CNI plugin.
     #[arg(long, default_value = DEFAULT_SOCKET)]
     socket: PathBuf,
     /// Directory for pinned eBPF objects; a BPF file system is mounted there if there is none.
@@ -108,7 +108,7 @@ struct Run {
     /// only if the node cannot learn it from a relay.
     #[arg(long, value_name = "IP[:PORT]", requires = "credentials")]
     advertise: Vec<Advertised>,
-    /// A relay to use besides those that the agent names.
+    /// An extra relay for traffic to nodes that cannot be reached directly, besides the agent's relays.
     #[arg(long, value_name = "HOST:PORT", requires = "credentials")]
     relay: Vec<HostPort>,
     #[command(flatten)]
@@ -209,7 +209,7 @@ impl Guard {
             Ok(store) => Ok(guard::raise(&store, &Links::connect()?).await?),
             Err(StoreError::InUse { .. }) => {
                 tracing::info!(
-                    "a NetManager is already running and maintains the mesh's unreachable routes"
+                    "nothing to restore: a running NetManager maintains the routes that keep mesh traffic off the default route"
                 );
                 Ok(())
             }
@@ -253,7 +253,7 @@ impl Downgrade {
     fn execute(&self) -> anyhow::Result<()> {
         let _lock = Store::open(&self.state)?;
         let stopped = current_thread()?.block_on(paths::process::stop(&self.state));
-        stopped.context("failed to stop the path manager")?;
+        stopped.context("failed to stop the path manager (NAT traversal process)")?;
         Ok(hand_back(&self.bpffs)?)
     }
 }
@@ -267,7 +267,9 @@ impl Cli {
         match self.command {
             Command::Run(options) => {
                 if options.splice_cgroup.is_some() {
-                    tracing::warn!("--splice-cgroup does nothing: all connections use TCP");
+                    tracing::warn!(
+                        "--splice-cgroup does nothing and can be removed: socket splicing is no longer supported"
+                    );
                 }
                 if let Some(Err(error)) = options.cni_unchain.as_deref().map(unchain) {
                     tracing::warn!(%error, "weft-cni may still be in the node's CNI configuration");
@@ -302,7 +304,7 @@ fn current_thread() -> anyhow::Result<runtime::Runtime> {
     runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("failed to start the runtime")
+        .context("failed to start the NetManager's async runtime")
 }
 
 impl Remove {
@@ -341,7 +343,7 @@ impl Remove {
         pods?;
         installed?;
         forgotten?;
-        stopped.context("failed to stop the path manager")?;
+        stopped.context("failed to stop the path manager (NAT traversal process)")?;
         Ok(tunnel?)
     }
 }

@@ -116,9 +116,9 @@ pub enum DaemonError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to start the thread that chains the CNI plugin")]
+    #[error("failed to start the thread that adds weft-cni to the node's CNI configuration")]
     Chainer(#[source] io::Error),
-    #[error("failed to handle signals")]
+    #[error("failed to install the NetManager's signal handlers")]
     Signal(#[source] io::Error),
 }
 
@@ -296,14 +296,14 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
             _ = interrupt.recv() => break,
         }
     }
-    tracing::info!("stopping; the kernel keeps forwarding");
+    tracing::info!("the NetManager is stopping; the kernel keeps forwarding");
     shutdown.cancel();
     watching.abort();
     tasks.shutdown().await;
     // The last table may still be on its way to the disk.
     drop(node);
     if let Err(error) = keeping.await {
-        tracing::error!(%error, "failed to save the last table");
+        tracing::error!(%error, "failed to save the latest service table at shutdown");
     }
     Ok(())
 }

@@ -146,7 +146,7 @@ pub enum DatapathError {
     },
     /// A configured map size is below current usage.
     #[error(
-        "{option} {given} is too small: {used} are in use on this node, give at least {used}, or leave the size until fewer are"
+        "{option} {given} is too small: {used} are in use on this node, give at least {used}, or keep the eBPF map's current size until usage drops"
     )]
     NoRoom {
         option: &'static str,
@@ -154,7 +154,9 @@ pub enum DatapathError {
         used: u32,
     },
     /// No programs forward here.
-    #[error("nothing is pinned below {0}: no NetManager ever forwarded here, or --bpffs is wrong")]
+    #[error(
+        "no eBPF maps are pinned below {0}: no NetManager ever forwarded here, or --bpffs is wrong"
+    )]
     NothingRuns(PathBuf),
     /// The object lacks a map or program.
     #[error("the eBPF object has no {0}")]
@@ -163,7 +165,7 @@ pub enum DatapathError {
     #[error("failed to load the eBPF object")]
     Load(#[source] Box<EbpfError>),
     /// A program cannot be loaded, attached or put into its slot.
-    #[error("failed to {what} program {name}")]
+    #[error("failed to {what} eBPF program {name}")]
     Program {
         what: &'static str,
         name: &'static str,
@@ -171,14 +173,14 @@ pub enum DatapathError {
         source: Box<ProgramError>,
     },
     /// A program or link cannot be pinned.
-    #[error("failed to pin {path}")]
+    #[error("failed to pin an eBPF object at {path}")]
     Pin {
         path: PathBuf,
         #[source]
         source: PinError,
     },
     /// Traffic control refuses.
-    #[error("failed to prepare link {ifindex} for a classifier")]
+    #[error("failed to prepare network interface {ifindex} for a tc eBPF filter")]
     Tc {
         ifindex: u32,
         #[source]

@@ -48,15 +48,15 @@ enum EnrolError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to generate a key: {0}")]
+    #[error("failed to generate a private key for this node's certificate: {0}")]
     Key(String),
     #[error("failed to reach the agent's enrolment server")]
     Knock(#[source] transport::Error),
-    #[error("the agent refused: {0}")]
+    #[error("the agent refused this node's certificate request: {0}")]
     Refused(String),
-    #[error("the agent did not answer within {} s", ANSWER.as_secs())]
+    #[error("the agent did not answer this node's certificate request within {} s", ANSWER.as_secs())]
     Late,
-    #[error("invalid credentials")]
+    #[error("failed to load, verify or save this node's TLS credentials")]
     Identity(#[from] IdentityError),
 }
 
@@ -66,11 +66,17 @@ impl Enrolment {
         let mut said = String::new();
         while !serves(agent) {
             match self.ask(agent).await {
-                Ok(()) => tracing::info!(node = agent.node, "got a certificate"),
+                Ok(()) => tracing::info!(
+                    node = agent.node,
+                    "got a certificate for this node from the agent"
+                ),
                 Err(error) => {
                     let why = chain(&error);
                     if why != said {
-                        tracing::warn!(why, "waiting for a certificate");
+                        tracing::warn!(
+                            why,
+                            "waiting for a certificate for this node: the request to the agent failed and will be retried"
+                        );
                     }
                     said = why;
                     sleep(PAUSE).await;
@@ -88,9 +94,12 @@ impl Enrolment {
                 continue;
             }
             match self.ask(&agent).await {
-                Ok(()) => tracing::info!(node = agent.node, "the certificate is renewed"),
+                Ok(()) => tracing::info!(node = agent.node, "renewed this node's certificate"),
                 Err(error) => {
-                    tracing::warn!(why = chain(&error), "failed to renew the certificate")
+                    tracing::warn!(
+                        why = chain(&error),
+                        "failed to renew this node's certificate"
+                    )
                 }
             }
         }

@@ -107,7 +107,7 @@ pub enum FollowError {
     #[error("the agent at {0} does not answer")]
     Silent(String),
     /// The stream was refused or broke.
-    #[error("the agent ended the stream: {0}")]
+    #[error("the agent ended the stream of service table updates: {0}")]
     Ended(String),
 }
 

@@ -48,7 +48,7 @@ pub async fn raise(store: &Store, links: &Links) -> Result<(), GuardError> {
         links.ensure_guards(&prefixes).await?;
         tracing::info!(
             ?prefixes,
-            "restored the unreachable routes for the saved mesh prefixes"
+            "restored the routes (type unreachable) that keep mesh traffic off the default route"
         );
     }
     Ok(())

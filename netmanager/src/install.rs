@@ -52,7 +52,7 @@ pub enum InstallError {
     NoChain(PathBuf),
     /// The runtime's configuration is a single plugin's.
     #[error(
-        "the runtime uses {0}, a single plugin's configuration, which cannot be chained to: make it a *.conflist"
+        "the container runtime uses {0}, a single plugin's configuration, to which weft-cni cannot be added: make it a *.conflist"
     )]
     SinglePlugin(PathBuf),
     /// Nothing shows that the runtime looks for binaries in `bin`.

@@ -47,7 +47,7 @@ pub enum LinksError {
         source: rtnetlink::Error,
     },
     /// The pair is not there right after it was made.
-    #[error("link {0} is not there: it was removed while it was set up")]
+    #[error("network interface {0} was removed while it was being set up")]
     Gone(String),
     /// IPv6 is off and cannot be switched on.
     #[error(

@@ -78,7 +78,10 @@ async fn serve(state: &Path) -> Result<(), PathsError> {
     shim::check_raw_sockets().map_err(failed("open a raw socket, which needs CAP_NET_RAW"))?;
     let shim = shim::Shim::bind().map_err(failed("bind a socket on the loopback interface"))?;
     let listener = control::listen(state).map_err(failed("listen on paths.sock"))?;
-    tracing::info!(port = shim.port(), "the path manager is up");
+    tracing::info!(
+        port = shim.port(),
+        "the path manager (NAT traversal process) is up"
+    );
     let (status, statuses) = watch::channel(control::Status::new(shim.port()));
     let (requests, requested) = mpsc::channel(4);
     tokio::select! {
@@ -88,6 +91,6 @@ async fn serve(state: &Path) -> Result<(), PathsError> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tracing::info!("the path manager is down");
+    tracing::info!("the path manager (NAT traversal process) has stopped");
     Ok(())
 }

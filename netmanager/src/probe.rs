@@ -63,7 +63,7 @@ pub struct ProbeResults {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("failed to bind the probe socket to {local}")]
+#[error("failed to bind the socket for probing peer nodes to {local}")]
 pub struct ProbeError {
     pub local: SocketAddr,
     #[source]
@@ -196,7 +196,7 @@ impl Prober {
                         self.reaches.tried(&instance, address, outcome, now);
                         self.publish(&observed);
                     }
-                    Err(error) => tracing::error!(%error, "a backend reachability check ended early"),
+                    Err(error) => tracing::error!(%error, "the task that checks a backend's reachability panicked or was cancelled"),
                 },
                 () = sleep_until(wake.into()) => {}
             }

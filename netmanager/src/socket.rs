@@ -188,7 +188,7 @@ pub fn pending_releases(socket: &Path) -> Vec<(PathBuf, Request)> {
         {
             Ok(request @ Request::Release { .. }) => pending.push((path, request)),
             Ok(_) => {
-                tracing::warn!(path = %path.display(), "a queued CNI request is not a release")
+                tracing::warn!(path = %path.display(), "ignored a CNI request queued on disk: only releases (CNI DEL) can be queued")
             }
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "a queued CNI release request is unreadable");

@@ -32,7 +32,7 @@ pub async fn follow(path: PathBuf, tables: mpsc::Sender<Table>) {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "failed to load the table file")
+                    tracing::warn!(path = %path.display(), %error, "failed to load the service table file (--table)")
                 }
             }
         }

@@ -85,9 +85,9 @@ enum TickleError {
     Flows(#[from] DatapathError),
     #[error("failed to open a packet socket")]
     Open(#[source] io::Error),
-    #[error("failed to list the links")]
+    #[error("failed to list the network interfaces")]
     Links(#[source] io::Error),
-    #[error("failed to send out of link {ifindex}")]
+    #[error("failed to send a packet on interface {ifindex} to a dead backend's client")]
     Send {
         ifindex: u32,
         #[source]
@@ -105,17 +105,20 @@ pub async fn follow(
         let now = deaths.borrow_and_update().clone();
         match tell_all(&mut datagrams, &now).await {
             Ok(0) => {}
-            Ok(sent) => tracing::info!(sent, "notified clients of dead backends"),
+            Ok(sent) => tracing::info!(sent, "sent ICMP errors to UDP clients of dead backends"),
             Err(error) => tracing::warn!(
                 error = chain(&error),
-                "failed to notify clients of dead backends"
+                "failed to send ICMP errors to UDP clients of dead backends"
             ),
         }
         for _ in 0..ROUNDS {
             match round(&mut connections, &now).await {
                 Ok(0) => break,
                 Ok(sent) => {
-                    tracing::info!(sent, "sent TCP tickle ACKs to clients of dead backends")
+                    tracing::info!(
+                        sent,
+                        "sent TCP probes to clients of dead backends to trigger a connection reset"
+                    )
                 }
                 Err(error) => tracing::warn!(
                     error = chain(&error),

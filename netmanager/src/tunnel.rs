@@ -100,7 +100,7 @@ pub struct Options {
     /// UDP port to listen on; 0 takes a free one.
     #[arg(long)]
     pub port: u16,
-    /// MTU of the device.
+    /// MTU of the tunnel device.
     #[arg(long, default_value_t = mtu_over(1500))]
     pub mtu: u16,
     /// Threads that carry packets, 1 to 64 [default: one for every two CPUs, at most 8].
@@ -147,7 +147,7 @@ pub enum TunnelError {
         source: io::Error,
     },
     /// It ran and then lost its device.
-    #[error("the tunnel lost its device")]
+    #[error("the userspace WireGuard tunnel lost its TUN device")]
     Lost,
 }
 
@@ -245,7 +245,10 @@ async fn carry(options: &Options, key: &PrivateKey) -> Result<(), TunnelError> {
     };
     drop((uapi, closing));
     workers.shutdown().await;
-    tracing::info!(name = options.name, "the tunnel is down");
+    tracing::info!(
+        name = options.name,
+        "the userspace WireGuard tunnel has stopped"
+    );
     ended
 }
 

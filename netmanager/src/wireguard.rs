@@ -166,7 +166,7 @@ pub enum TunnelsError {
         ours: PublicKey,
     },
     /// The system refused.
-    #[error("failed to {action} device {name}")]
+    #[error("failed to {action} WireGuard device {name}")]
     Device {
         action: &'static str,
         name: String,

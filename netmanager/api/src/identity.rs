@@ -131,7 +131,7 @@ pub enum IdentityError {
     Tls(#[source] rustls::Error),
     /// The new credentials belong to a different identity.
     #[error(
-        "the new certificate is {is}, this is {was}: start another process for another identity"
+        "the new certificate is for {is}, but this process runs as {was}: start another process for another identity"
     )]
     Changed { was: String, is: String },
     /// The new credentials fail verification against their own CAs.

@@ -75,10 +75,10 @@ impl Node {
             addr6 = %attachment.addr6,
             addr4 = ?attachment.addr4,
             link = attachment.host_ifname,
-            "reserved an endpoint"
+            "reserved mesh addresses for a pod's interface"
         );
         if attachment.addr4.is_none() && table.mesh.prefix4.is_some() {
-            tracing::warn!(addr6 = %attachment.addr6, "the leads give this node no further IPv4 block: the endpoint has IPv6 alone");
+            tracing::warn!(addr6 = %attachment.addr6, "the leads allocated no further IPv4 block to this node: the new pod gets only an IPv6 mesh address");
         }
         Ok(Reserved {
             endpoint: attachment.number,
@@ -111,7 +111,7 @@ impl Node {
         if let Err(refused) = self.keep(next) {
             tracing::error!(
                 error = refused.message,
-                "failed to save the pods' identities"
+                "failed to save which service each of this node's pods belongs to"
             );
         }
         self.reconcile().await;
@@ -160,7 +160,7 @@ impl Node {
         self.reconcile().await;
         let mut errors = Vec::new();
         for attachment in gone {
-            tracing::info!(addr6 = %attachment.addr6, link = attachment.host_ifname, "released an endpoint");
+            tracing::info!(addr6 = %attachment.addr6, link = attachment.host_ifname, "released the mesh addresses of a pod's interface");
             if let Some(ifindex) = attachment.host_ifindex
                 && let Err(error) = self.parts.datapath.detach(ifindex)
             {
@@ -259,7 +259,10 @@ impl Node {
         let links = match self.links_there().await {
             Ok(links) => links,
             Err(error) => {
-                tracing::warn!(error = chain(&*error), "failed to look for vanished links");
+                tracing::warn!(
+                    error = chain(&*error),
+                    "failed to list network interfaces to clean up after deleted pods"
+                );
                 return;
             }
         };
@@ -267,7 +270,7 @@ impl Node {
         if let Err(error) = self.parts.datapath.forget_links(&present) {
             tracing::warn!(
                 error = chain(&error),
-                "failed to release the endpoints of vanished links"
+                "failed to clean up the eBPF state of deleted network interfaces"
             );
         }
         let oldest = wall_ms().saturating_sub(RESERVATION_MS);
@@ -289,7 +292,7 @@ impl Node {
             _ => None,
         }));
         if let Err(error) = self.release(&keys).await {
-            tracing::warn!(%error, "failed to release stale endpoints");
+            tracing::warn!(%error, "failed to release the mesh addresses of deleted pods");
             return;
         }
         for (path, _) in queued {

@@ -99,7 +99,9 @@ impl Node {
     pub(super) async fn age(&mut self) {
         let now = monotonic();
         if self.told.is_to_forget(now) {
-            tracing::info!("the load and network coordinates from the agent are stale");
+            tracing::info!(
+                "the backend load and latency coordinates from the agent are stale: load balancing continues without them"
+            );
             let mut sight = self.sight.clone();
             self.told.show(self.coordinate.as_ref(), &mut sight, now);
             self.see(sight).await;

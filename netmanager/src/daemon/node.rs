@@ -162,7 +162,7 @@ impl Node {
         let mut attachments = saved.unwrap_or_default();
         if is_lost {
             tracing::warn!(
-                "the saved attachments are lost: new endpoint numbers start above all earlier ones"
+                "the saved pod attachments are lost: new pods get IPv6 mesh addresses above all earlier ones, to avoid reuse"
             );
             attachments.begin_anew(wall_ms());
         }
@@ -231,7 +231,7 @@ impl Node {
             revision = ?table.revision,
             services = table.services.len(),
             peers = table.peers.len(),
-            "accepted a new table"
+            "accepted a new table of services and peers for this node"
         );
         self.know_numbers(&table);
         let table = Arc::new(table);
@@ -263,7 +263,10 @@ impl Node {
     /// recorded at once.
     fn keep_table(&self, table: Arc<Table>) {
         if let Err(error) = self.parts.store.note(APPLIED_FILE, &table.revision) {
-            tracing::error!(error = chain(&error), "failed to save the table's revision");
+            tracing::error!(
+                error = chain(&error),
+                "failed to save the service table's revision to disk"
+            );
         }
         self.parts.tables.send_replace(Some(table));
     }
@@ -295,7 +298,7 @@ impl Node {
         {
             tracing::error!(
                 error = chain(&error),
-                "failed to restore the mesh's unreachable routes"
+                "failed to restore the routes (type unreachable) that keep mesh traffic off the default route"
             );
         }
     }
@@ -330,10 +333,13 @@ impl Node {
         match self.parts.links.underlay_addresses().await {
             Ok(found) if found.is_empty() || found == self.parts.underlay => {}
             Ok(found) => {
-                tracing::info!(underlay = ?found, "the node's addresses changed");
+                tracing::info!(underlay = ?found, "this node's underlay IP addresses changed");
                 self.parts.underlay = found;
             }
-            Err(error) => tracing::warn!(error = chain(&error), "failed to list addresses"),
+            Err(error) => tracing::warn!(
+                error = chain(&error),
+                "failed to list this node's underlay IP addresses"
+            ),
         }
     }
 
@@ -348,7 +354,7 @@ impl Node {
             .symmetric_difference(&self.sight.unreachable)
         {
             let answers = !observed.unreachable.contains(node);
-            tracing::info!(node, answers, "a peer changed");
+            tracing::info!(node, answers, "a peer node's reachability changed");
         }
         self.sight.rtt_us = observed.rtt_us;
         self.sight.unreachable = observed.unreachable;
@@ -370,7 +376,10 @@ impl Node {
             self.endpoint = None;
             self.collect_garbage().await;
             if let Err(error) = self.parts.store.save(SIGHT_FILE, &self.sight) {
-                tracing::warn!(error = chain(&error), "failed to save the round-trip times");
+                tracing::warn!(
+                    error = chain(&error),
+                    "failed to save the round-trip times to peer nodes on disk"
+                );
             }
         }
         if is_resync || self.trouble.is_some() || self.planner.is_resting() {
@@ -391,9 +400,9 @@ impl Node {
         let is_doubtful = matches!(&result, Err(ReconcileError::Datapath(_)));
         let trouble = result.err().map(|error| chain(&error));
         if let Some(error) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-            tracing::error!(%error, "failed to apply the table to the kernel");
+            tracing::error!(%error, "failed to apply the service table to the kernel");
         } else if trouble.is_none() && self.trouble.is_some() {
-            tracing::info!("the kernel matches the table again");
+            tracing::info!("applied the service table to the kernel after earlier failures");
         }
         if is_doubtful {
             // Some writes may have succeeded: read the maps back.
@@ -531,11 +540,11 @@ fn saved_table(store: &Store, is_forwarding: bool) -> Result<Option<Table>, Stor
         tracing::warn!(
             ?applied,
             on_disk = ?table.revision,
-            "the kernel forwards by a newer table than the one on disk: waiting for the next"
+            "the service table on disk is older than the one in the kernel: keeping the kernel's until an update arrives"
         );
         return Ok(None);
     }
-    tracing::info!(revision = ?table.revision, "resuming with the last saved table");
+    tracing::info!(revision = ?table.revision, "resuming with the last saved service table");
     Ok(Some(table))
 }
 
@@ -552,7 +561,10 @@ pub(super) async fn keep_tables(
         let saved = tokio::task::spawn_blocking(move || store.save(TABLE_FILE, &*table)).await;
         if let Ok(Err(error)) = saved {
             // Forwarding by it matters more; a reboot would start with the one before.
-            tracing::error!(error = chain(&error), "failed to save the table to disk");
+            tracing::error!(
+                error = chain(&error),
+                "failed to save the service table to disk"
+            );
         }
     }
 }

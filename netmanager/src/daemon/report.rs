@@ -29,7 +29,10 @@ impl Node {
                     self.probes = Some((probes, observed));
                 }
                 Err(error) => {
-                    tracing::warn!(error = chain(&error), "failed to start probing peers")
+                    tracing::warn!(
+                        error = chain(&error),
+                        "failed to start latency and reachability probes to peer nodes"
+                    )
                 }
             }
         }

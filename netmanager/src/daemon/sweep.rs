@@ -26,7 +26,10 @@ impl Node {
     /// Sweeps the next pages.
     pub(super) fn sweep(&mut self) {
         if let Err(error) = self.try_sweep() {
-            tracing::warn!(error = chain(&error), "failed to scan the flow table");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to scan the eBPF connection-tracking table"
+            );
         }
     }
 

@@ -13,7 +13,10 @@ impl Node {
     pub(super) fn measure_traffic(&mut self) {
         let was_partial = self.traffic.as_ref().is_some_and(|it| it.is_partial);
         self.traffic = self.read_traffic().unwrap_or_else(|error| {
-            tracing::warn!(error = chain(&error), "failed to measure traffic");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to read this node's service traffic counters"
+            );
             None
         });
         if !was_partial && self.traffic.as_ref().is_some_and(|it| it.is_partial) {

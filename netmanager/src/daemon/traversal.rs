@@ -94,7 +94,7 @@ impl Traversal {
         let hints = store.load(HINTS_FILE).unwrap_or_else(|error| {
             tracing::warn!(
                 error = chain(&error),
-                "ignored the saved relays and candidates"
+                "failed to load the saved relay and peer addresses for NAT traversal: starting without them"
             );
             None
         });
@@ -119,7 +119,7 @@ impl Node {
         if let Err(error) = self.parts.store.note(HINTS_FILE, &hints) {
             tracing::warn!(
                 error = chain(&error),
-                "failed to save relays and candidates"
+                "failed to save the relay and peer addresses for NAT traversal"
             );
         }
         self.parts.traversal.hints = hints;

@@ -162,7 +162,9 @@ impl TunnelHandle {
             |carried: &TunnelStatus| table.peers.iter().all(|peer| carried.peers.contains(peer));
         let waited = timeout(PATIENCE, self.carried.wait_for(is_there)).await;
         if !matches!(waited, Ok(Ok(_))) {
-            tracing::warn!("continuing although not all tunnel peers are configured yet");
+            tracing::warn!(
+                "not all WireGuard peers were configured in time: applying the service table anyway"
+            );
             self.late.clone_from(&table.peers);
         }
     }
@@ -287,7 +289,7 @@ impl<T: Tunnels> Keeper<T> {
                     Err(error) => Some(chain(&error)),
                 };
                 if let Some(error) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-                    tracing::warn!(%error, "failed to reconcile the tunnel");
+                    tracing::warn!(%error, "failed to configure the WireGuard tunnel or its peers");
                 }
                 self.trouble = trouble;
             }
@@ -385,7 +387,7 @@ impl<T: Tunnels> Keeper<T> {
         self.renew_at = None;
         tracing::info!(
             generation = number,
-            "starting to replace the tunnel with a new one"
+            "starting to replace the WireGuard tunnel with a new one"
         );
         self.keep();
         Ok(())
@@ -449,7 +451,7 @@ impl<T: Tunnels> Keeper<T> {
         carried.devices = carried.device.iter().cloned().collect();
         tracing::info!(
             generation = self.generations.current,
-            "the old tunnel is removed"
+            "WireGuard tunnel renewal finished: the old tunnel is removed"
         );
         self.keep();
         Ok(())
@@ -460,7 +462,7 @@ impl<T: Tunnels> Keeper<T> {
             // The node goes on; a restart would look for the device where it was.
             tracing::error!(
                 error = chain(&error),
-                "failed to save the tunnel's generation"
+                "failed to save the progress of WireGuard tunnel renewal: a restart may look for the old device"
             );
         }
     }
@@ -468,7 +470,7 @@ impl<T: Tunnels> Keeper<T> {
 
 fn note(ops: Vec<PeerOp>) {
     for op in ops {
-        tracing::info!(?op, "changed a tunnel peer");
+        tracing::info!(?op, "changed a WireGuard peer's configuration");
     }
 }
 

@@ -220,7 +220,7 @@ impl Drop for DirectFlows {
     fn drop(&mut self) {
         // SAFETY: this mapping, of which nothing is borrowed any more.
         if let Err(error) = unsafe { munmap(self.memory.cast(), self.bytes.get()) } {
-            tracing::warn!(%error, "failed to unmap {FLOWS_DIRECT}");
+            tracing::warn!(%error, "failed to unmap eBPF map {FLOWS_DIRECT} from memory");
         }
     }
 }

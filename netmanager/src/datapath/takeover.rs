@@ -162,7 +162,9 @@ pub(super) fn take_over(bpffs: &Path, sizes: &Sizes) -> Result<(Ebpf, PathBuf), 
 pub fn hand_back(bpffs: &Path) -> Result<(), DatapathError> {
     let _lock = bpffs::lock(bpffs)?;
     Set::running(bpffs)?.ok_or_else(|| DatapathError::NothingRuns(bpffs.to_owned()))?;
-    tracing::info!("the previous release takes these maps over as they are: start it");
+    tracing::info!(
+        "the eBPF maps need no conversion for a downgrade: start the previous release's NetManager"
+    );
     Ok(())
 }
 
@@ -190,7 +192,7 @@ fn move_to(
         if let Err(error) = source.hold(0, Duration::ZERO) {
             tracing::warn!(
                 error = chain(&error),
-                "failed to release the hold on the old eBPF maps: it will time out"
+                "failed to end the pause on new flows after an eBPF map migration: the pause will time out"
             );
         }
         moved.map(|(count, held)| (object, count, held))

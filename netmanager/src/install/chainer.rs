@@ -49,20 +49,23 @@ impl Chainer {
     pub fn start(install: Install, socket: PathBuf, store: Arc<Store>) -> io::Result<Self> {
         let mut namespaces: Option<BTreeSet<String>> =
             store.load(NAMESPACES_FILE).unwrap_or_else(|error| {
-                tracing::warn!(error = chain(&error), "failed to read the namespaces");
+                tracing::warn!(error = chain(&error), "failed to read the saved list of Kubernetes namespaces whose pods join the mesh");
                 None
             });
         let (report, error) = watch::channel(None);
         let attempt = move |namespaces: Option<&BTreeSet<String>>| {
             let result = install.chain(&socket, namespaces);
             if matches!(result, Ok(true)) {
-                tracing::info!("wrote the plugin's entry to the CNI configuration");
+                tracing::info!("wrote the weft-cni entry to the node's CNI configuration");
             }
             let now = result.err().map(|error| chain(&error));
             if report.send_replace(now.clone()) != now
                 && let Some(error) = now
             {
-                tracing::error!(error, "failed to chain the plugin: new pods get no net1");
+                tracing::error!(
+                    error,
+                    "failed to add weft-cni to the node's CNI configuration: new pods get no mesh interface (net1)"
+                );
             }
         };
         attempt(namespaces.as_ref());
@@ -73,7 +76,10 @@ impl Chainer {
                     Ok(Message::Namespaces(new)) if namespaces.as_ref() != Some(&new) => {
                         attempt(Some(&new));
                         if let Err(error) = store.save(NAMESPACES_FILE, &new) {
-                            tracing::warn!(error = chain(&error), "failed to save the namespaces");
+                            tracing::warn!(
+                                error = chain(&error),
+                                "failed to save the list of Kubernetes namespaces whose pods join the mesh"
+                            );
                         }
                         namespaces = Some(new);
                     }
@@ -120,7 +126,9 @@ impl Drop for Chainer {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that chains the plugin panicked");
+            tracing::error!(
+                "the thread that adds weft-cni to the node's CNI configuration panicked"
+            );
         }
     }
 }

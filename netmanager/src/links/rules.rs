@@ -177,7 +177,7 @@ impl Links {
         let mut wanted = Vec::new();
         for &mesh in prefixes {
             let first = first_priority(&present, mesh).unwrap_or_else(|priority| {
-                tracing::warn!(%mesh, priority, "a routing rule may take the host's packets to the mesh, and Weft's rules do not \
+                tracing::warn!(%mesh, priority, "an ip rule may divert the host's mesh-bound packets, and Weft's rules do not \
                  fit before it: give it a priority above 5749");
                 PRIORITY
             });

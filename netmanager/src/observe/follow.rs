@@ -132,7 +132,7 @@ impl Reader {
                         self.tell(&events).await;
                     }
                     Err(error) => {
-                        tracing::error!(%error, "the flow log cannot be read any more");
+                        tracing::error!(%error, "the flow log stopped: failed to poll its eBPF ring buffer");
                         return;
                     }
                 },

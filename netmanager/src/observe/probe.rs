@@ -58,7 +58,7 @@ pub(crate) enum ProbeError {
         source: io::Error,
     },
     /// The kernel does not send it.
-    #[error("failed to {what} the probe from {from}")]
+    #[error("failed to {what} the connectivity probe from {from}")]
     Send {
         what: &'static str,
         from: IpAddr,

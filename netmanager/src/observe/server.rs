@@ -58,9 +58,9 @@ pub async fn serve(
                     clients.spawn(serve_one(stream, orders.clone(), asks.clone()));
                 }
                 // The connection is dropped, so the client reads EOF.
-                Ok(_) => tracing::warn!(MAX_CLIENTS, "too many clients on the observe socket"),
+                Ok(_) => tracing::warn!(MAX_CLIENTS, "dropped a connection: too many clients on the NetManager's diagnostics (observe) socket"),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection on the observe socket");
+                    tracing::warn!(%error, "failed to accept a connection on the NetManager's diagnostics (observe) socket");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },

@@ -144,7 +144,10 @@ impl Manager {
         if candidates == self.candidates {
             return;
         }
-        tracing::info!(?candidates, "this node's candidate addresses changed");
+        tracing::info!(
+            ?candidates,
+            "this node's candidate addresses for NAT traversal changed"
+        );
         self.candidates = candidates;
         self.relays.retry();
         self.relays.need(now);

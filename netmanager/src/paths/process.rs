@@ -66,7 +66,10 @@ pub fn spawn(state: &Path) -> io::Result<()> {
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()?;
-    tracing::info!(pid = child.id(), "started the path manager");
+    tracing::info!(
+        pid = child.id(),
+        "started the path manager (NAT traversal process)"
+    );
     thread::spawn(move || child.wait());
     Ok(())
 }
@@ -107,7 +110,10 @@ impl Supervisor {
         if let Ok((_, status)) = self.connect().await
             && status.version != VERSION
         {
-            tracing::info!(version = status.version, "replacing the path manager");
+            tracing::info!(
+                version = status.version,
+                "replacing the path manager (NAT traversal process), which runs another version"
+            );
             let _ = stop(&self.state).await;
         }
         let (mut delay, mut last_error) = (MIN_RETRY_DELAY, None);
@@ -169,7 +175,7 @@ impl Supervisor {
                 // A keeper of 0.1.0 knows no path manager.
                 Err(error) => tracing::warn!(
                     %error,
-                    "the path manager runs in this container, so relayed traffic pauses when it restarts"
+                    "the path manager (NAT traversal process) runs in the NetManager's container, so relayed traffic pauses when that container restarts"
                 ),
             }
         }

@@ -157,7 +157,11 @@ impl Relays {
         self.connections.retain(|relay, connection| {
             let stays = is_needed && now - connection.heard < CLOSE_AFTER;
             if !stays {
-                tracing::info!(relay, is_needed, "closed a relay connection");
+                tracing::info!(
+                    relay,
+                    is_needed,
+                    "closed an unneeded or unresponsive relay connection"
+                );
             }
             stays
         });

@@ -22,7 +22,7 @@ pub struct Capacity {
 pub enum Shortage {
     /// No free backend index.
     #[error(
-        "service {service} has backends that exceed the map's {capacity} entries: raise \
+        "service {service} has backends that exceed the eBPF map's {capacity} entries: raise \
          --backends and start again (dead backends keep their place for 120 s)"
     )]
     Backends {
@@ -32,7 +32,7 @@ pub enum Shortage {
     },
     /// No free run that is long enough.
     #[error(
-        "service {service} needs {length} consecutive free slots in a map of {capacity}: raise \
+        "service {service} needs {length} consecutive free slots in the eBPF load-balancing map of {capacity}: raise \
          --slots and start again"
     )]
     Slots {
@@ -44,7 +44,7 @@ pub enum Shortage {
     },
     /// No room for another endpoint that may call a service.
     #[error(
-        "service {service} has callers that exceed the map's {capacity} entries and are refused: \
+        "service {service} has callers that exceed the eBPF map's {capacity} entries and are refused: \
          raise --vips and start again"
     )]
     Callers {
@@ -54,7 +54,7 @@ pub enum Shortage {
     },
     /// No room for another port that a backend serves in its own way.
     #[error(
-        "service {service} has backends with other ports that exceed the map's {capacity} \
+        "service {service} has per-backend port mappings that exceed the eBPF map's {capacity} \
          entries: raise --backends and start again"
     )]
     Targets {
@@ -64,7 +64,7 @@ pub enum Shortage {
     },
     /// No room for another declared port.
     #[error(
-        "service {service} has ports that exceed the map's {capacity} entries: raise --vips and start again"
+        "service {service} has ports that exceed the eBPF map's {capacity} entries: raise --vips and start again"
     )]
     Vips {
         service: String,

@@ -142,7 +142,7 @@ pub(super) async fn attempt(from: Ipv6Addr, to: Ipv6Addr) -> Outcome {
             Outcome::Failed
         }
         Err(error) => {
-            tracing::error!(%to, %error, "a backend reachability check ended early");
+            tracing::error!(%to, %error, "the task that checks a backend's reachability panicked or was cancelled");
             Outcome::Failed
         }
     }

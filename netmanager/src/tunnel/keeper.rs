@@ -44,7 +44,7 @@ pub(super) enum Request {
 /// The options of `weft-netmanager tunnels`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Socket on which to accept a NetManager's requests.
+    /// Socket on which to accept a NetManager's requests to start tunnels.
     #[arg(long, default_value = "/run/weft/tunnels.sock")]
     pub socket: PathBuf,
 }
@@ -63,7 +63,7 @@ pub fn keep(options: &Options) -> io::Result<()> {
     }
     let listener = UnixListener::bind(&options.socket)?;
     fs::set_permissions(&options.socket, fs::Permissions::from_mode(0o600))?;
-    tracing::info!(socket = %options.socket.display(), "waiting for requests to start tunnels");
+    tracing::info!(socket = %options.socket.display(), "waiting for the NetManager's requests to start WireGuard tunnels");
     let mut tunnels = BTreeMap::new();
     for stream in listener.incoming() {
         if let Err(error) = stream.and_then(|stream| answer(stream, &mut tunnels)) {

@@ -63,7 +63,7 @@ pub enum SupervisorError {
         source: io::Error,
     },
     /// The program cannot be started.
-    #[error("failed to start {} tunnel", program.display())]
+    #[error("failed to start the WireGuard process `{} tunnel`", program.display())]
     Start {
         program: PathBuf,
         #[source]
@@ -194,7 +194,7 @@ impl Supervisor {
                 name = self.launch.name,
                 status = ended.map(|status| status.to_string()),
                 lived_s = lived.as_secs(),
-                "the tunnel ended"
+                "the WireGuard tunnel process exited"
             );
         }
         if self.is_alive()? {
@@ -327,7 +327,11 @@ pub(super) fn spawn(launch: &Launch) -> Result<Child, SupervisorError> {
             program: program.clone(),
             source,
         })?;
-    tracing::info!(name, pid = child.id(), "started the tunnel");
+    tracing::info!(
+        name,
+        pid = child.id(),
+        "started the WireGuard tunnel process"
+    );
     fs::write(version_path(launch), VERSION).map_err(|source| SupervisorError::State {
         action: "write",
         path: version_path(launch),

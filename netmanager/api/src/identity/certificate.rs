@@ -221,7 +221,7 @@ impl<S> VerifiedStream<S> {
             return Ok(());
         };
         let identity = &self.shown.identity;
-        tracing::warn!(%identity, "closing a connection: its certificate {problem}");
+        tracing::warn!(%identity, "closing a connection: the peer's TLS certificate {problem}");
         let error = format!("the certificate of {identity} {problem}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, error))
     }

@@ -108,7 +108,7 @@ fn refused(certificate: &CertificateDer<'_>, error: &Error) {
         Ok(shown) => shown.identity.to_string(),
         Err(error) => error.to_string(),
     };
-    tracing::warn!(claims, %error, "refused a certificate");
+    tracing::warn!(claims, %error, "refused a certificate presented by a TLS peer");
 }
 
 /// Accepts a client whose certificate is of this mesh's CA, names one identity of this mesh and is not revoked.
