@@ -198,7 +198,9 @@ impl IssueArgs {
                 cluster: self.cluster.unwrap_or(name),
             },
             RoleKind::Node => Role::Node {
-                cluster: self.cluster.context("--cluster is missing")?,
+                cluster: self.cluster.context(
+                    "--cluster is missing: a node's certificate needs its cluster's name",
+                )?,
                 node: name,
             },
         };

@@ -19,13 +19,13 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(override_usage = "weft backup [OPTIONS] --out <FILE>")]
 pub(crate) struct Backup {
-    /// The file, which must not exist; only its owner may read it.
+    /// The backup file to write, which must not exist; only its owner may read it.
     #[arg(long, value_name = "FILE", required_unless_present = "file_or_format")]
     out: Option<PathBuf>,
     /// The output format; -o is short for it if --out is given.
     #[arg(long, value_enum, default_value = "table")]
     output: Format,
-    /// Without --out, this keeps its earlier meaning: the file.
+    /// The output format if --out is given; otherwise the backup file to write.
     #[arg(short = 'o', hide = true, value_name = "OUTPUT")]
     file_or_format: Option<PathBuf>,
     #[command(flatten)]
@@ -104,9 +104,9 @@ impl Restore {
         };
         let answer = self.common.answer(&ask, text);
         answer.map_err(|error| match is_undone(&error) {
-            true => error.context(format!("{file} was not restored")),
+            true => error.context(format!("backup {file} was not restored")),
             false => error.context(format!(
-                "{file} may or may not have been restored: check with weft audit"
+                "backup {file} may or may not have been restored: check with weft audit"
             )),
         })
     }
@@ -115,7 +115,7 @@ impl Restore {
 /// Turns one stopped lead into a single-member group after a majority of the leads is permanently lost.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// The stopped lead's data.
+    /// The stopped lead's data directory.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// Perform the recovery; without this flag, only show what would be lost.

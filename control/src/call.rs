@@ -261,7 +261,9 @@ impl Reader {
             match out.write_all(&text).and_then(|()| out.flush()) {
                 // The reader closed the pipe.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-                written => written.context("failed to write the output")?,
+                written => {
+                    written.context("failed to write the output received from the instance")?
+                }
             }
         }
     }
@@ -344,7 +346,7 @@ impl Exec {
 
 fn write(out: &mut impl Write, text: &[u8]) -> anyhow::Result<()> {
     let written = out.write_all(text).and_then(|()| out.flush());
-    written.context("failed to write the output")
+    written.context("failed to write the output received from the instance")
 }
 
 /// Passes standard input on, until it or the call ends.

@@ -101,7 +101,7 @@ pub(crate) fn lacking(feature: &str) -> impl FnOnce(anyhow::Error) -> anyhow::Er
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build();
-    runtime.context("failed to start the runtime")
+    runtime.context("failed to start the async runtime")
 }
 
 impl Leads {
@@ -204,7 +204,7 @@ async fn one(
     let answer = match timeout(limit, follow(channel, request)).await {
         Ok(Ok((status, body))) => body.rest(RESPONSE_TIMEOUT).await.map(|body| (status, body)),
         Ok(Err(error)) => Err(error),
-        Err(_) => bail!("no answer within {limit:?}"),
+        Err(_) => bail!("no answer within {limit:?} from the lead"),
     };
     match answer {
         Ok(answer) => Ok(answer),

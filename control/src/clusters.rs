@@ -88,7 +88,7 @@ pub(crate) struct Invite {
     /// The join string's lifetime in whole minutes, as in 30m or 2h.
     #[arg(long = "ttl", value_name = "TIME", default_value = "15m", value_parser = daemon::whole_minutes)]
     ttl_minutes: u64,
-    /// The earlier spelling of --ttl.
+    /// The lifetime as a plain number; an older form of --ttl.
     #[arg(long, hide = true, conflicts_with = "ttl_minutes", value_parser = control_core::goal::time::minutes)]
     minutes: Option<u64>,
     /// Invalidate unused join strings instead of printing one.
@@ -103,7 +103,7 @@ pub(crate) struct Invite {
         value_delimiter = ','
     )]
     at: Vec<HostPort>,
-    /// Write the string to this new file, readable only by its owner, instead of standard output.
+    /// Write the join string to this new file, readable only by its owner, instead of standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -219,7 +219,7 @@ pub(crate) struct Drain {
     /// Wait up to this long for the cluster to be empty.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
-    /// Move the slots that have volumes there too. They start with empty volumes.
+    /// Also move the replicas that have volumes in this cluster. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -265,8 +265,8 @@ fn wait_until_empty(common: &Common, name: &Name, wait: Duration) -> anyhow::Res
     let end = Instant::now() + wait;
     loop {
         let cluster = find(common, name)?;
-        let cluster =
-            cluster.with_context(|| format!("cluster {name} was removed during the wait"))?;
+        let cluster = cluster
+            .with_context(|| format!("cluster {name} was removed while waiting for it to drain"))?;
         let tied = tied_slots(common, name)?;
         // Only a user's word moves the rest.
         if !tied.is_empty() && (cluster.bindings as usize <= tied.len() || Instant::now() >= end) {
@@ -374,7 +374,7 @@ pub(crate) struct Leave {
     /// gone.
     #[arg(long)]
     abandon: bool,
-    /// Move the slots that have volumes there too. They start with empty volumes.
+    /// Also move the replicas that have volumes in this cluster. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]

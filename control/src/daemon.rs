@@ -43,7 +43,7 @@ pub(crate) struct Daemon {
     /// The address to listen on for users, agents and leads.
     #[arg(long, value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// The name or address at which other leads and joining clusters reach it; defaults to --listen, or to its --peer entry if --listen is a
+    /// The name or address at which other leads and joining clusters reach this lead; defaults to --listen, or to its --peer entry if --listen is a
     /// wildcard.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<HostPort>,
@@ -71,10 +71,10 @@ pub(crate) struct Daemon {
     /// The private key (PEM) of --console-cert.
     #[arg(long, value_name = "FILE", requires = "console_cert")]
     console_key: Option<PathBuf>,
-    /// The mesh file; needed on the first start.
+    /// The mesh.json file from `weft init`; needed on the lead's first start.
     #[arg(long, value_name = "FILE")]
     mesh: Option<PathBuf>,
-    /// A member of a new group, including this lead; the first start needs the same list on every lead. On later starts
+    /// A member of a new Raft group of leads, including this lead; the first start needs the same list on every lead. On later starts
     /// it helps to find leads whose addresses changed.
     #[arg(long = "peer", value_name = "NAME=HOST:PORT", value_parser = peer, conflicts_with = "join")]
     peers: Vec<(String, HostPort)>,
@@ -195,7 +195,7 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
         .worker_threads(THREADS)
         .enable_all()
         .build()
-        .context("failed to start the runtime")
+        .context("failed to start the async runtime")
 }
 
 pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
@@ -209,7 +209,7 @@ pub(crate) fn end_on_signal(shutdown: CancellationToken) -> anyhow::Result<()> {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        tracing::info!("shutting down");
+        tracing::info!("shutting down on SIGINT or SIGTERM");
         shutdown.cancel();
     });
     Ok(())

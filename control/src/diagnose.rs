@@ -49,7 +49,11 @@ impl Diagnose {
             eprintln!("wrote the diagnostic bundle to {}", path.display());
         }
         let faults = report.count(Verdict::Fault);
-        ensure!(faults == 0, "found {}", counted(faults, "fault"));
+        ensure!(
+            faults == 0,
+            "weft diagnose found {}",
+            counted(faults, "fault")
+        );
         Ok(())
     }
 }

@@ -74,7 +74,7 @@ impl Apply {
                 }
             }
         }
-        let answer = answer.context("there is no goal file")?;
+        let answer = answer.context("there is no goal file to apply")?;
         warn_of_split_arguments(&files);
         for application in &answer.applications {
             for warning in &application.warnings {

@@ -81,8 +81,9 @@ impl Images {
             } => {
                 let (store, settings) = location.open()?;
                 let loaded = store.load(open_archive(&file)?, tag.as_deref(), &settings);
-                let images =
-                    loaded.with_context(|| format!("failed to load {}", file.display()))?;
+                let images = loaded.with_context(|| {
+                    format!("failed to load {} into the image store", file.display())
+                })?;
                 output.format.print(&json!(images), &table(&images))
             }
             Self::List { output, location } => {
@@ -198,7 +199,8 @@ impl Location {
     /// Guesses nothing: an image in a store that no agent reads would look loaded and never start.
     fn resolve(&self, units: &[(&Path, &Path)]) -> anyhow::Result<(PathBuf, Settings)> {
         if let Some(dir) = &self.data_dir {
-            fs::read_dir(dir).with_context(|| format!("--data-dir {}", dir.display()))?;
+            fs::read_dir(dir)
+                .with_context(|| format!("failed to read --data-dir {}", dir.display()))?;
             let local = self.config.as_deref().map(LocalSection::read).transpose()?;
             return Ok((dir.clone(), local.unwrap_or_default().images));
         }

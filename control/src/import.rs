@@ -124,7 +124,7 @@ fn tier(text: &str) -> anyhow::Result<(Tier, PathBuf)> {
             path.into(),
         ))
     });
-    parts.context("write cloud=FILE, fog=FILE or edge=FILE")
+    parts.context("invalid tier or file: write cloud=FILE, fog=FILE or edge=FILE")
 }
 
 /// A file that was read, and the argument that named it or its folder.
@@ -304,7 +304,7 @@ fn read(argument: &Path) -> anyhow::Result<Vec<Source<'_>>> {
         if project[0].format == Some(Format::Compose) {
             let names: Vec<_> = project.iter().map(|it| &*it.input.name).collect();
             eprintln!(
-                "note: {} stands for {}",
+                "note: folder {} is a Compose project: reading only {}",
                 argument.display(),
                 names.join(" and ")
             );
@@ -359,7 +359,7 @@ impl Host for LocalHost {
         }
         // Opening a pipe would block.
         if !metadata.is_file() {
-            return Err(io::Error::other("it is not a regular file"));
+            return Err(io::Error::other("the bundle's path is not a regular file"));
         }
         let mut bytes = Vec::new();
         fs::File::open(path)?

@@ -66,7 +66,7 @@ pub(crate) struct Init {
     /// The mesh's IPv4 space, /12 to /16.
     #[arg(long, value_name = "PREFIX", default_value_t = DEFAULT_PREFIX4)]
     prefix4: Ipv4Net,
-    /// The namespace of the Secrets.
+    /// The Kubernetes namespace of Weft's certificate Secrets.
     #[arg(long, value_name = "NAMESPACE")]
     namespace: String,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Join {
     /// The file with the join string (weft cluster join-string).
     #[arg(long, value_name = "FILE")]
     string: PathBuf,
-    /// The namespace of the Secrets.
+    /// The Kubernetes namespace of Weft's certificate Secrets.
     #[arg(long, value_name = "NAMESPACE")]
     namespace: String,
 }

@@ -29,11 +29,11 @@ pub(crate) struct Plan {
     /// Assume that these clusters are lost, all at once.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     lose: Vec<Name>,
-    /// Assume a figure, as in edge.carbon=450: carbon (gCO2e/kWh), power (W per vCPU), cpu_price (EUR per vCPU and hour),
+    /// Plan with another value for a cluster, as in edge.carbon=450: carbon (gCO2e/kWh), power (W per vCPU), cpu_price (EUR per vCPU and hour),
     /// memory_price (EUR per GiB and hour) or egress_price (EUR per GiB).
     #[arg(long, value_name = "CLUSTER.FIGURE=NUMBER", value_delimiter = ',', value_parser = assignment)]
     set: Vec<(String, String)>,
-    /// Assume weights, as in energy=3: energy, cost, latency or performance. The others stay as they are.
+    /// Plan with other placement weights, as in energy=3: energy, cost, latency or performance. The others stay as they are.
     #[arg(long, value_name = "TERM=NUMBER", value_delimiter = ',', value_parser = assignment)]
     weights: Vec<(String, String)>,
     /// Apply --weights only to this namespace/application; by default to those of the files, or else to all.
@@ -100,7 +100,7 @@ impl Plan {
 fn verdict(plan: &http::Plan) -> anyhow::Result<()> {
     ensure!(
         plan.is_complete,
-        "the plan is incomplete: try again, or plan less at once"
+        "the placement plan is incomplete: try again, or plan less at once"
     );
     let (count, noun, fate) = match (plan.pending, plan.failed_updates) {
         (0, 0) => return Ok(()),

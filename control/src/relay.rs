@@ -66,7 +66,8 @@ impl Relay {
 /// A positive bandwidth with its unit; bits per second.
 pub(crate) fn rate(text: &str) -> anyhow::Result<NonZeroU64> {
     let rate: Bandwidth = text.parse()?;
-    NonZeroU64::new(rate.as_bps()).context("a rate must be above zero, as in 50Mbps")
+    NonZeroU64::new(rate.as_bps())
+        .context("a relay's bandwidth limit must be above zero, as in 50Mbps")
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl Report {
         if let (Some(from), Some(to)) = (self.from, self.to) {
             anyhow::ensure!(
                 from < to,
-                "--from {} is not before --to {}: name a later end; a date is its first moment",
+                "--from {} is not before --to {}: name a later end; a date alone means 00:00 UTC",
                 show::moment(from),
                 show::moment(to)
             );
@@ -105,7 +105,7 @@ fn unix_ms(text: &str) -> anyhow::Result<u64> {
         u64::try_from(at.ok()?.assume_utc().unix_timestamp()).ok()
     };
     let seconds = read().context(
-        "it is not a date since 1970 in UTC: write it as 2026-03-01 or 2026-03-01T08:00",
+        "the value is not a date since 1970 in UTC: write it as 2026-03-01 or 2026-03-01T08:00",
     )?;
     Ok(seconds * 1_000)
 }

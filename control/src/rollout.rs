@@ -128,7 +128,7 @@ async fn follow_pulls(leads: &Leads, slot: &Slot, pulling: &Cell<Option<Instant>
             .find(|it| it.slot == name && it.is_pulling);
         pulling.set(pull.is_some().then(Instant::now));
         if let Some(pull) = pull.filter(|it| it.reason != shown) {
-            eprintln!("{slot} moves to {}: {}", pull.cluster, pull.reason);
+            eprintln!("replica {slot} moves to {}: {}", pull.cluster, pull.reason);
             shown = pull.reason;
         }
     }
@@ -329,7 +329,7 @@ impl Move<'_> {
             }
             let state = format!("done, but {}", blocked.join("; "));
             if state != self.state {
-                eprintln!("{} moves to {}: {state}", self.slot, self.to);
+                eprintln!("replica {} moves to {}: {state}", self.slot, self.to);
                 self.state = state;
             }
             sleep(POLL_INTERVAL).await;
@@ -380,7 +380,7 @@ impl Listener<Migration> for Move<'_> {
                 Err(WaitFailed(why).into())
             }
             state => {
-                eprintln!("{slot} moves to {to}: {state}");
+                eprintln!("replica {slot} moves to {to}: {state}");
                 Ok(WatchControl::More)
             }
         }
@@ -412,13 +412,13 @@ impl Listener<Binding> for Move<'_> {
             }
             "refused" => format!("{to} refused {slot}: {reason}"),
             "ready" | "completed" => {
-                eprintln!("{slot} runs in {to}");
+                eprintln!("replica {slot} runs in {to}");
                 return Ok(WatchControl::Enough);
             }
             _ => {
                 self.state =
                     format!("waiting for its instance ({phase}: {reason})").replace(": )", ")");
-                eprintln!("{slot} moves to {to}: {}", self.state);
+                eprintln!("replica {slot} moves to {to}: {}", self.state);
                 return Ok(WatchControl::More);
             }
         };

@@ -79,13 +79,13 @@ pub(crate) struct Set {
     /// The secret's name; the namespace defaults to `default`.
     #[arg(value_name = "[NAMESPACE/]NAME")]
     name: SecretName,
-    /// The file with the value, taken as it is; standard input without it.
+    /// The file with the secret's exact value; by default standard input.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Makes a secret for imagePullSecrets: the value that is read is the password or token for this registry.
     #[arg(long, value_name = "HOST[:PORT]", requires = "docker_username")]
     docker_server: Option<String>,
-    /// The user at that registry.
+    /// The user name at the image registry of --docker-server.
     #[arg(long, value_name = "USER", requires = "docker_server")]
     docker_username: Option<String>,
     #[command(flatten)]
@@ -100,7 +100,10 @@ impl Set {
             }
             None => read().context("failed to read standard input")?,
         };
-        ensure!(!value.is_empty(), "the value is empty: nothing is set");
+        ensure!(
+            !value.is_empty(),
+            "the secret's value is empty: nothing is set"
+        );
         let value = match (&self.docker_server, &self.docker_username) {
             (Some(server), Some(user)) => registry_login(server, user, &value)?.into_bytes(),
             _ => value,
@@ -128,11 +131,11 @@ pub(crate) fn set(leads: &Leads, name: &str, value: Vec<u8>) -> anyhow::Result<C
 
 /// Docker's `config.json`. The password loses its final line break, as with `docker login --password-stdin`.
 fn registry_login(server: &str, user: &str, password: &[u8]) -> anyhow::Result<String> {
-    let password = str::from_utf8(password).context("the password is not UTF-8")?;
+    let password = str::from_utf8(password).context("the registry password is not UTF-8")?;
     let password = password.trim_end_matches(['\r', '\n']);
     ensure!(
         !password.is_empty(),
-        "the password is empty: nothing is set"
+        "the registry password is empty: nothing is set"
     );
     Ok(weft_image::login_config(server, user, password)?)
 }

@@ -65,7 +65,7 @@ pub(crate) struct Create {
     /// The token's lifetime in whole days, as in 90d.
     #[arg(long = "ttl", value_name = "TIME", default_value = "30d", value_parser = daemon::whole_days)]
     ttl_days: u64,
-    /// The earlier spelling of --ttl.
+    /// The lifetime as a plain number; an older form of --ttl.
     #[arg(long, hide = true, conflicts_with = "ttl_days", value_parser = control_core::goal::time::days)]
     days: Option<u64>,
     /// The file to write the token to; it must not exist, and only its owner may read it.
@@ -204,7 +204,7 @@ pub(crate) struct RevokeCertificate {
     /// The holder, as in weft://MESH/node/CLUSTER/NODE. Revokes all certificates issued so far; later ones are valid.
     #[arg(required_unless_present = "file")]
     holder: Option<String>,
-    /// Only the certificate in this file (a tls.crt).
+    /// Revoke only the certificate in this file (a tls.crt).
     #[arg(long, value_name = "FILE", conflicts_with = "holder")]
     file: Option<PathBuf>,
     #[command(flatten)]

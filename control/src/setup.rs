@@ -52,7 +52,7 @@ pub(crate) struct Setup {
     /// to the address on the link of the default route.
     #[arg(long, value_name = "HOST[:PORT]", value_parser = lead_address)]
     address: Option<HostPort>,
-    /// The mesh's name, which the context gets too.
+    /// The mesh's name, also used for the new CLI context.
     #[arg(long, value_name = "NAME", default_value = "default")]
     mesh: Name,
     /// The name of the first cluster.
@@ -142,7 +142,9 @@ impl Setup {
             host.path(CA).join("ca.key").display()
         ));
         if !contexts.is_current(mesh.as_str()) {
-            eprintln!("warning: another context is the current one: weft context use {mesh}");
+            eprintln!(
+                "warning: the new mesh's context is not the current one: weft context use {mesh}"
+            );
         }
         let fields =
             serde_json::json!({ "mesh": mesh, "lead": address, "cluster": cluster, "node": node });

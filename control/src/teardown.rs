@@ -25,10 +25,10 @@ pub(crate) struct Teardown {
     /// The daemon that has stopped.
     #[arg(value_parser = ["agent", "worker"])]
     daemon: String,
-    /// Its --config.
+    /// The configuration file (--config) of the agent or worker.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Its --state.
+    /// The state directory (--state) of the agent or worker.
     #[arg(long, value_name = "DIR")]
     state: PathBuf,
 }
@@ -41,7 +41,10 @@ impl Teardown {
         } else if let DriverConfig::Local(local) = Config::load(&self.config)?.driver {
             local
         } else {
-            bail!("{} has no local driver", self.config.display());
+            bail!(
+                "the agent's configuration {} has no local driver",
+                self.config.display()
+            );
         };
         let paths = AgentPaths {
             weft: "/proc/self/exe".into(),

@@ -99,7 +99,7 @@ impl Common {
 /// Moves a slot to another cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Migrate {
-    /// namespace/application/service/N, N being the slot's number.
+    /// The replica, as namespace/application/service/N, where N is its number.
     #[arg(value_parser = slot)]
     slot: Slot,
     /// The destination cluster.

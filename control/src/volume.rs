@@ -30,13 +30,13 @@ impl Volumes {
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// namespace/application/service/N, N being the slot's number.
+    /// The replica, as namespace/application/service/N, where N is its number.
     #[arg(value_parser = slot)]
     slot: Slot,
     /// Only the volume of this name.
     #[arg(long)]
     name: Option<Name>,
-    /// Only the copy in this cluster; needed if several have one.
+    /// Only the volume's copy in this cluster; needed if several have one.
     #[arg(long)]
     cluster: Option<Name>,
     #[command(flatten)]

@@ -10,7 +10,7 @@ use crate::daemon::end_on_signal;
 pub(crate) fn run(args: WorkerArgs) -> anyhow::Result<()> {
     // One thread keeps an idle worker small. The driver supervises instances on threads of its own.
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.context("failed to start the runtime")?;
+    let runtime = runtime.context("failed to start the async runtime")?;
     runtime.block_on(async {
         let shutdown = CancellationToken::new();
         end_on_signal(shutdown.clone())?;

@@ -65,7 +65,7 @@ pub enum LabCommand {
         /// Selects the lab.
         #[command(flatten)]
         lab: LabSelector,
-        /// The node.
+        /// The lab node to act on.
         #[arg(long)]
         node: String,
         /// The pod's name, for `exec`.
@@ -77,7 +77,7 @@ pub enum LabCommand {
         /// Selects the lab.
         #[command(flatten)]
         lab: LabSelector,
-        /// The machines.
+        /// The names of the lab machines to act on.
         #[arg(required = true)]
         machines: Vec<String>,
         /// Only processes with this word in their command line.
@@ -89,7 +89,7 @@ pub enum LabCommand {
         /// Selects the lab.
         #[command(flatten)]
         lab: LabSelector,
-        /// The machines.
+        /// The names of the lab machines to act on.
         #[arg(required = true)]
         machines: Vec<String>,
     },
@@ -102,7 +102,7 @@ pub enum LabCommand {
         site: String,
         /// The other site; all others when it is left out.
         other: Option<String>,
-        /// Drop only UDP.
+        /// Drop only UDP packets instead of all traffic.
         #[arg(long)]
         udp: bool,
     },

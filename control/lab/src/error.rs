@@ -6,7 +6,7 @@ use control_core::goal::GoalErrors;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    #[error("failed to listen on port {port}")]
+    #[error("the lab's mock service failed to listen on port {port}")]
     Listen {
         port: u16,
         #[source]
@@ -28,12 +28,14 @@ pub enum LabError {
     },
     #[error("{path}: {errors}")]
     InvalidFile { path: PathBuf, errors: GoalErrors },
-    #[error("there is no site {name:?}: there are {sites}")]
+    #[error("there is no site {name:?}: there are {sites} in this lab")]
     NoSite { name: String, sites: String },
-    #[error("{name} is named twice: name two different sites, or only one for all of its paths")]
+    #[error(
+        "site {name} is named twice: name two different sites, or only one for all of its paths"
+    )]
     SameSite { name: String },
     #[error(
-        "{name} is public, so it has no NAT or firewall to flush: give it another network in a topology file"
+        "lab site {name} is public, so it has no NAT or firewall to flush: give it another network in a topology file"
     )]
     NothingToFlush { name: String },
     #[error(
@@ -104,7 +106,7 @@ pub enum LabError {
         /// The last lines of the logs.
         logs: String,
     },
-    #[error("interrupted by a signal")]
+    #[error("the lab command was interrupted by a signal")]
     Interrupted,
     #[error("the leads have not elected a leader")]
     NoLeader,

@@ -126,9 +126,9 @@ mod tests {
         for (names, message) in [
             (
                 ["edge", "moon"],
-                "there is no site \"moon\": there are cloud, fog, edge",
+                "there is no site \"moon\": there are cloud, fog, edge in this lab",
             ),
-            (["edge", "edge"], "edge is named twice"),
+            (["edge", "edge"], "site edge is named twice"),
         ] {
             let error = chosen(&Spec::default(), &names.map(str::to_owned)).unwrap_err();
             assert!(error.to_string().starts_with(message), "{error}");

@@ -97,7 +97,7 @@ fn sites(packet: &[u8]) -> Option<(u8, u8)> {
 /// Forwards until it is killed.
 pub(crate) fn run(lab: &str) -> Result<(), LabError> {
     let spec = Lab::find(Some(lab))?.manifest()?.spec;
-    tracing::info!(delays = ?spec.delays, "forwarding packets between sites");
+    tracing::info!(delays = ?spec.delays, "the lab's WAN emulator is forwarding packets between sites");
     forward(&mut Wan::new(spec))
 }
 

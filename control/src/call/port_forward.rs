@@ -136,7 +136,7 @@ impl PortForward {
         let name = self.service.to_string();
         let own = services.items.into_iter().filter(|it| it.name == name);
         let port = own.flat_map(|it| it.ports).find(|it| it.name == remote);
-        let port = port.with_context(|| format!("{name} has no port {remote} any more"))?;
+        let port = port.with_context(|| format!("service {name} has no port {remote} any more"))?;
         Ok(port.port)
     }
 }
@@ -166,7 +166,10 @@ async fn accept(listener: TcpListener, remote: Rc<RemotePort>) {
         let mut connection = match listener.accept().await {
             Ok((connection, _)) => connection,
             Err(error) => {
-                eprintln!("{}: failed to accept a connection: {error}", remote.name);
+                eprintln!(
+                    "{}: failed to accept a connection on the forwarded port: {error}",
+                    remote.name
+                );
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
@@ -232,7 +235,7 @@ async fn send(mut reader: ReadHalf<'_>, to: &mpsc::Sender<Bytes>) -> anyhow::Res
     let mut buffer = vec![0; CHUNK];
     loop {
         let read = reader.read(&mut buffer).await;
-        let frame = match read.context("the local connection broke")? {
+        let frame = match read.context("the local connection to the forwarded port failed")? {
             0 => Frame::InputEnds,
             read => Frame::Input(Bytes::copy_from_slice(&buffer[..read])),
         };
@@ -253,10 +256,14 @@ async fn receive(mut answer: Lines, mut writer: WriteHalf<'_>) -> anyhow::Result
                 Frame::Refused(problem) => bail!("{}", problem.error),
                 _ => Ok(()),
             };
-            written.context("the local connection broke")?;
+            written.context("the local connection to the forwarded port failed")?;
         }
         let part = answer.part().await.map_err(broke_off)?;
-        frames.push(&part.context("the lead ended the connection before the instance did")?);
+        frames.push(
+            &part.context(
+                "the lead ended the port-forward connection before the instance closed it",
+            )?,
+        );
     }
 }
 

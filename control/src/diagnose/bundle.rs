@@ -165,9 +165,15 @@ pub(super) fn write(
 ) -> anyhow::Result<()> {
     // The rename would replace a device or a link instead of writing to it.
     let is_special = fs::symlink_metadata(path).is_ok_and(|it| !it.is_file());
-    ensure!(!is_special, "it is not a regular file: name another");
+    ensure!(
+        !is_special,
+        "the bundle's path is not a regular file: name another"
+    );
     let path = std::path::absolute(path)?;
-    let staged = NamedTempFile::new_in(path.parent().context("the path has no file name")?)?;
+    let staged = NamedTempFile::new_in(
+        path.parent()
+            .context("the bundle's path has no file name")?,
+    )?;
     let mut archive = tar::Builder::new(staged);
     let workloads = workloads.into_iter().flat_map(Workloads::files);
     for (name, value) in files(report, snapshot).into_iter().chain(workloads) {

@@ -65,7 +65,7 @@ pub(crate) enum Start {
 
 /// Another of Weft's programs, which are installed side by side.
 pub(crate) fn program(name: &str) -> anyhow::Result<PathBuf> {
-    let own = env::current_exe().context("failed to find this program")?;
+    let own = env::current_exe().context("failed to find the path of the weft executable")?;
     Ok(own.with_file_name(name))
 }
 

@@ -245,7 +245,7 @@ impl<'a> Settings<'a> {
     /// Replaces each file atomically.
     pub(crate) fn write(self) -> anyhow::Result<Start> {
         for path in &self.kept {
-            eprintln!("keeping {path} as it is");
+            eprintln!("keeping {path} as it is: that settings file already exists");
         }
         for change in &self.changes {
             let failed = || format!("failed to write {}", change.path.display());

@@ -34,20 +34,20 @@ pub(crate) struct Leave {
     /// A namespace that is open to Weft: its annotations, DNS names and finalizers are removed there.
     #[arg(long, value_name = "NAMESPACE")]
     open: Vec<String>,
-    /// Cleans every namespace.
+    /// Remove Weft's annotations, DNS names and finalizers from every Kubernetes namespace.
     #[arg(long, conflicts_with = "open")]
     all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Withdraw {
-    /// A namespace that is no longer open to Weft.
+    /// A Kubernetes namespace that Weft may no longer use, and is removed from.
     #[arg(long, value_name = "NAMESPACE", required_unless_present = "all")]
     closed: Vec<String>,
-    /// Cleans every namespace but those of `--except`.
+    /// Remove Weft's annotations, DNS names and finalizers from every Kubernetes namespace but those of `--except`.
     #[arg(long, conflicts_with = "closed")]
     all: bool,
-    /// A namespace that is still open to Weft.
+    /// A Kubernetes namespace that Weft still uses, and that --all skips.
     #[arg(long, value_name = "NAMESPACE")]
     except: Vec<String>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Withdraw {
 async fn all_namespaces(client: &Client) -> anyhow::Result<Vec<String>> {
     let namespaces = Api::<Namespace>::all(client.clone());
     let listed = namespaces.list(&ListParams::default()).await;
-    let listed = listed.context("failed to list the namespaces")?;
+    let listed = listed.context("failed to list the Kubernetes namespaces")?;
     Ok(listed.iter().map(ResourceExt::name_any).collect())
 }
 
@@ -69,7 +69,7 @@ impl Withdraw {
         for namespace in closed.iter().filter(|it| !self.except.contains(it)) {
             let done = withdraw(client, namespace).await;
             result =
-                result.and(done.with_context(|| format!("failed to clean namespace {namespace}")));
+                result.and(done.with_context(|| format!("failed to remove Weft's annotations, DNS names and finalizers from Kubernetes namespace {namespace}")));
         }
         result
     }

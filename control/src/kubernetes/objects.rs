@@ -33,7 +33,10 @@ pub(super) fn write(dir: &Path, files: &Contents) -> anyhow::Result<()> {
     use netmanager_api::identity::files::write_new;
     fs::create_dir_all(dir)?;
     for (name, content) in files {
-        ensure!(!name.contains('/'), "{name:?} is not a valid file name");
+        ensure!(
+            !name.contains('/'),
+            "the Secret's data key {name:?} is not a valid file name"
+        );
         write_new(&dir.join(name), content, 0o600)?;
     }
     Ok(())

@@ -47,7 +47,7 @@ const TRIES: usize = 18;
 
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
-    /// The namespace of the Secrets.
+    /// The Kubernetes namespace of Weft's certificate Secrets.
     #[arg(long, value_name = "NAMESPACE")]
     namespace: String,
     /// This cluster's name.
@@ -165,7 +165,7 @@ async fn renew_secret(
     objects.secrets.patch(name, &params, &patch).await?;
     ensure!(
         refusals.is_empty(),
-        "{}; its other certificates are renewed",
+        "{}; the Secret's other certificates are renewed",
         refusals.join("; ")
     );
     println!("renewed Secret {name}");
@@ -193,7 +193,9 @@ fn renewed(
             Some(((*file).to_owned(), content.clone()))
         });
         let mut own: Contents = own.collect();
-        let trusted = secret.get("ca.crt").context("the Secret has no ca.crt")?;
+        let trusted = secret
+            .get("ca.crt")
+            .context("the Secret has no ca.crt to verify its renewed certificates with")?;
         own.insert("ca.crt".to_owned(), trusted.clone());
         let dir = tempfile::tempdir()?;
         let (holder, ca) = (dir.path().join("holder"), dir.path().join("ca"));
@@ -223,7 +225,7 @@ fn renewed(
         };
         files.check().with_context(|| {
             format!(
-                "its ca.crt does not trust the key in Secret {AUTHORITY}: put the current key there"
+                "the ca.crt of the Secret being renewed does not trust the key in Secret {AUTHORITY}: put the current key there"
             )
         })?;
         let allowed = check_signer(&own[CERTIFICATE], &shown, authority)

@@ -29,7 +29,7 @@ pub(crate) struct Drain {
     /// Wait for the node to be empty; exit with code 3 if something stays. Without a time: 5m, not counting image pulls.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Option<Duration>>,
-    /// Replace the slots that have volumes there too. They start with empty volumes.
+    /// Also move the replicas that have volumes on this node. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -52,7 +52,7 @@ impl Drain {
             drain.instances.retain(|it| it.has_data);
             if !drain.instances.is_empty() {
                 eprintln!(
-                    "warning: these instances stay on node {node}:{}",
+                    "warning: these instances stay on node {node}, which holds their volumes:{}",
                     reasons(&drain)
                 );
             }
@@ -171,7 +171,7 @@ pub(crate) struct Remove {
     /// The timeout for draining, and then again for the node to be gone; by default 5m, not counting image pulls.
     #[arg(long, value_name = "TIME", value_parser = daemon::duration)]
     wait: Option<Duration>,
-    /// Give up its volumes, and stop the instances that fit nowhere else. Slots with volumes there start empty.
+    /// Give up the node's volumes, and stop the instances that fit nowhere else. Replicas with volumes on the node restart with empty ones.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
@@ -193,7 +193,7 @@ impl Remove {
             let drain = wait_until_empty(common, node, Budget::new(self.wait))?;
             if drain.remaining > 0 && !self.abandon_data {
                 bail!(
-                    "{}\nit stays drained: run this again later or with --abandon-data, or weft node undrain {node}",
+                    "{}\nthe node stays drained: run this again later or with --abandon-data, or weft node undrain {node}",
                     not_empty(&drain)
                 );
             }
@@ -233,13 +233,17 @@ impl Remove {
         while let Some(listed) = self.find()? {
             let polled = Instant::now();
             if !listed.is_leaving {
-                bail!("node {node} was undrained or has joined again meanwhile");
+                bail!(
+                    "node {node} was undrained or has joined again while waiting for its removal"
+                );
             }
             let clusters = self
                 .common
                 .leads
                 .ask::<List<Cluster>>(&ApiRequest::get("/v1/clusters"));
-            let clusters = clusters.with_context(|| format!("node {node} is being removed"))?;
+            let clusters = clusters.with_context(|| {
+                format!("node {node} is being removed, but checking the progress failed")
+            })?;
             if clusters
                 .items
                 .iter()

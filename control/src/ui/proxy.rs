@@ -177,7 +177,12 @@ impl Proxy {
             request.headers_mut().insert(AUTHORIZATION, bearer.clone());
         }
         let sent = stream(self.channel(lead, auth, request.body().len()), request).await;
-        sent.map_err(|error| anyhow!("connection failed: {}", anyhow!(error).root_cause()))
+        sent.map_err(|error| {
+            anyhow!(
+                "connection to the lead failed: {}",
+                anyhow!(error).root_cause()
+            )
+        })
     }
 
     fn channel(&self, lead: &HostPort, auth: RequestAuth, upload: usize) -> Channel {
@@ -211,7 +216,7 @@ impl Proxy {
         loop {
             let sent = tokio::select! {
                 sent = within(limit, self.send(&lead, request.clone())) => sent,
-                () = self.superseded(&lead), if may_repeat => Err(anyhow!("failed its health check")),
+                () = self.superseded(&lead), if may_repeat => Err(anyhow!("the console switched to another lead before this lead answered the request")),
             };
             match sent {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
@@ -291,7 +296,7 @@ async fn within<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let result = timeout(limit, work).await;
-    result.map_err(|_| anyhow!("no response within {limit:?}"))?
+    result.map_err(|_| anyhow!("no response within {limit:?} from the lead"))?
 }
 
 #[cfg(test)]
