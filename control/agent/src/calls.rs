@@ -66,7 +66,7 @@ impl CallHandler {
     ) {
         // The lead enforces the same limit and has already answered its caller.
         let Ok(place) = self.places.clone().try_acquire_owned() else {
-            tracing::warn!(%lead, "too many concurrent requests to instances: dropping one");
+            tracing::warn!(%lead, "too many concurrent logs, exec or port-forward requests: dropping one");
             return;
         };
         tokio::spawn(talk(self.inside.clone(), (lead, answered), call, place));
@@ -122,7 +122,7 @@ async fn talk(
     let (to, mut heard) = match answered.await {
         Ok(answered) => answered,
         Err(status) => {
-            tracing::info!(%lead, error = status.message(), "failed to answer a request to an instance");
+            tracing::info!(%lead, error = status.message(), "failed to answer a logs, exec or port-forward request");
             return;
         }
     };

@@ -608,10 +608,10 @@ impl Cluster {
             Action::GiveUp { id, verdict } => {
                 match verdict {
                     Verdict::Refused(reason) => {
-                        tracing::warn!(instance = %show(id), reason, "refusing an instance");
+                        tracing::warn!(instance = %show(id), reason, "the agent refuses to run an assigned instance");
                     }
                     Verdict::Fenced => {
-                        tracing::warn!(instance = %show(id), "fencing an instance: the lease ended");
+                        tracing::warn!(instance = %show(id), "fencing an instance: the cluster's lease from the leads ended");
                     }
                 }
                 self.ledger.verdicts.insert(id.clone(), verdict.clone());

@@ -64,7 +64,7 @@ pub struct Args {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    #[error("invalid configuration")]
+    #[error("invalid configuration of the agent")]
     Config(#[from] ConfigError),
     #[error("failed to use the credentials in {path}")]
     Credentials {
@@ -90,7 +90,7 @@ pub enum CommandError {
     #[cfg(not(feature = "kubernetes"))]
     #[error("driver.kubernetes: this weft was built without it (cargo feature kubernetes)")]
     Kubernetes,
-    #[error("failed to wait for signals")]
+    #[error("failed to install the SIGTERM or SIGINT handler")]
     Signals(#[source] io::Error),
     #[error(transparent)]
     Agent(#[from] AgentError),

@@ -291,7 +291,7 @@ impl<D: Driver> Engine<D> {
     /// Forgets the removed workers, and tells the node server which NetManagers to admit.
     fn update_members(&mut self, streams: &mut BTreeMap<String, ToNode>, now: Instant) {
         for node in self.cluster.remove_workers(now) {
-            tracing::info!(node, "removed a node");
+            tracing::info!(node, "removed a node from the cluster");
             self.store.keep_known(&node, &LastNodeState::default());
         }
         if !self.cluster.has_scheduler {
@@ -358,7 +358,7 @@ impl<D: Driver> Engine<D> {
                 } else {
                     tracing::info!(
                         ?revision,
-                        "ignoring assignments older than the current ones"
+                        "ignoring instance assignments from a lead: the agent has a newer revision"
                     );
                 }
             }
@@ -382,7 +382,7 @@ impl<D: Driver> Engine<D> {
                 tables,
                 conditions,
             } => {
-                tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node connected");
+                tracing::info!(node, applied = ?hello.applied, version = hello.version, "a node's NetManager connected to the agent");
                 let conditions = ConditionsPublisher::new(conditions);
                 streams.insert(
                     node.clone(),
@@ -429,13 +429,13 @@ impl<D: Driver> Engine<D> {
             } => self.cluster.worker_said((&node, stream, message), now),
             Event::WorkerBroke { node, stream } => {
                 if self.cluster.worker_broke(&node, stream, now) {
-                    tracing::warn!(node, "a worker disconnected");
+                    tracing::warn!(node, "a worker disconnected from the agent");
                 }
             }
             Event::Broke { node, stream } => {
                 let state = self.cluster.nodes.get_mut(&node);
                 if state.is_some_and(|state| state.broke(stream, now)) {
-                    tracing::warn!(node, "a node disconnected");
+                    tracing::warn!(node, "a node's NetManager disconnected from the agent");
                     streams.remove(&node);
                 }
             }

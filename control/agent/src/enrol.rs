@@ -153,7 +153,7 @@ impl EnrolDoor for Enrolment {
         let node = node.inspect_err(|status| {
             tracing::warn!(
                 reason = status.message(),
-                "refused a node's enrolment request"
+                "refused a node's request for a certificate"
             );
         })?;
         let chain = self.sign(&node, &request).await;

@@ -57,7 +57,7 @@ impl FactsFile {
                         tracing::warn!(
                             file = %self.path.display(),
                             reason,
-                            "failed to reload the cluster's facts: keeping the current ones"
+                            "failed to reload the cluster's facts from the agent's configuration file: keeping the current ones"
                         );
                     }
                 }
@@ -87,7 +87,10 @@ impl FactsFile {
             is_new
         });
         if is_new {
-            tracing::info!(?facts, "the cluster's facts changed");
+            tracing::info!(
+                ?facts,
+                "the cluster's facts changed in the agent's configuration file"
+            );
         }
     }
 }

@@ -75,12 +75,12 @@ pub enum JoinError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to generate a key")]
+    #[error("failed to generate a TLS private key for this host")]
     Key(#[source] rcgen::Error),
-    #[error("invalid credentials")]
+    #[error("invalid TLS credentials for this host")]
     Credentials(#[from] IdentityError),
     /// The certificate names another identity.
-    #[error("the lead answered with a certificate of {0}")]
+    #[error("the lead issued a certificate for an unexpected identity: {0}")]
     Other(Identity),
     /// The leads refuse it.
     #[error("lead {lead}: {why}")]

@@ -155,19 +155,19 @@ pub struct LeadClient {
 
 #[derive(Debug, thiserror::Error)]
 enum DisconnectReason {
-    #[error("failed to connect")]
+    #[error("failed to connect to the lead")]
     Connect(#[source] tonic::transport::Error),
-    #[error("the lead refused the stream: {}", .0.message())]
+    #[error("the lead refused the agent's connection: {}", .0.message())]
     Refused(Box<tonic::Status>),
-    #[error("the lead did not welcome this cluster within {} s", WELCOME.as_secs())]
+    #[error("the lead did not answer the agent's handshake within {} s", WELCOME.as_secs())]
     Unwelcome,
-    #[error("the lead's first message is not a welcome message")]
+    #[error("protocol error: the lead's first message is not a handshake reply")]
     Form,
-    #[error("the stream broke: {}", .0.message())]
+    #[error("the connection to the lead broke: {}", .0.message())]
     Broke(Box<tonic::Status>),
-    #[error("the lead ended the stream")]
+    #[error("the lead closed the agent's connection")]
     Ended,
-    #[error("no lease renewal was acknowledged within {0:?}")]
+    #[error("the lead acknowledged no renewal of the cluster's lease within {0:?}")]
     Unrenewed(Duration),
     #[error("the agent is stopping")]
     Over,
@@ -194,9 +194,9 @@ impl LeadClient {
             let cause = std::error::Error::source(&parting).map(chain);
             // While all leads are down, log once per lead and then stay quiet.
             if followed.is_some() || failures < self.leads.len() {
-                tracing::warn!(%lead, reason = %parting, cause, "disconnected from a lead");
+                tracing::warn!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
             } else {
-                tracing::debug!(%lead, reason = %parting, cause, "disconnected from a lead");
+                tracing::debug!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
             }
             failures += 1;
             let mut wait = Duration::ZERO;

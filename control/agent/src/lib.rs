@@ -104,7 +104,7 @@ const EVENTS: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    #[error("invalid credentials")]
+    #[error("invalid TLS credentials for the agent")]
     Credentials(#[source] IdentityError),
     /// The certificate is not for this cluster's agent.
     #[error(
@@ -348,7 +348,7 @@ impl<D: Driver> Agent<D> {
             }
         }
         if let Err(error) = writing.await {
-            tracing::error!(%error, "the writer of the state panicked");
+            tracing::error!(%error, "the task that saves the agent's state panicked");
         }
         outcome
     }

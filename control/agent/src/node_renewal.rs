@@ -18,7 +18,7 @@ pub async fn run(credentials: Arc<Credentials>, leads: Vec<HostPort>) {
     let connector = match TlsLeadConnector::of(&credentials) {
         Ok(connector) => connector,
         Err(error) => {
-            tracing::error!(%error, "the node's certificate will not be renewed");
+            tracing::error!(%error, "failed to set up TLS to the leads: the node's certificate will not be renewed");
             return std::future::pending().await;
         }
     };

@@ -215,7 +215,7 @@ impl NodeDoor for NodeServer {
         let node = admitted.inspect_err(|status| {
             tracing::warn!(
                 reason = status.message(),
-                "refused a client of the agent's server for nodes"
+                "the agent refused a client that is not authorised as a node of this cluster"
             );
         })?;
         let mut messages = request.into_inner();
@@ -224,7 +224,7 @@ impl NodeDoor for NodeServer {
             tracing::warn!(
                 node,
                 reason = status.message(),
-                "refused a node's hello message"
+                "refused a node's NetManager: its handshake message is missing or invalid"
             );
         })?;
         let stream = self.streams.fetch_add(1, Ordering::Relaxed) + 1;
@@ -351,7 +351,7 @@ async fn accept(
         let (tcp, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
+                tracing::warn!(%error, "failed to accept a connection on the agent's port for nodes");
                 tokio::time::sleep(Duration::from_millis(100)).await; // Out of descriptors: let some close.
                 continue;
             }
@@ -393,7 +393,9 @@ async fn accept(
                         };
                         let _ = sender.send(connection).await;
                     }
-                    Err(error) => tracing::warn!(%peer, %error, "refused a connection"),
+                    Err(error) => {
+                        tracing::warn!(%peer, %error, "refused a connection to the agent: invalid client certificate")
+                    }
                 },
                 // A port check, such as a TCP probe.
                 Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {

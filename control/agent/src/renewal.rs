@@ -39,11 +39,11 @@ pub(crate) struct Renewal {
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
-    #[error("failed to generate a key")]
+    #[error("failed to generate a private key for the new certificate")]
     Key(#[from] rcgen::Error),
-    #[error("failed to connect")]
+    #[error("failed to connect to the lead")]
     Connect(#[from] tonic::transport::Error),
-    #[error("the lead refused: {}", .0.message())]
+    #[error("the lead refused to renew the certificate: {}", .0.message())]
     Refused(Box<Status>),
     #[error("the lead did not answer within {} s", ANSWER.as_secs())]
     Late,

@@ -37,7 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("failed to use {path}")]
+    #[error("failed to access the saved state at {path}")]
     Io {
         path: PathBuf,
         #[source]
@@ -199,7 +199,7 @@ impl StateStorage for Folder {
     fn run(&self, work: Work) -> BoxFuture<'static, ()> {
         Box::pin(async {
             if tokio::task::spawn_blocking(work).await.is_err() {
-                tracing::error!("the writer of the state directory panicked");
+                tracing::error!("the task that writes the state directory panicked");
             }
         })
     }
@@ -396,7 +396,7 @@ async fn write_roster(
             Ok(Ok(())) => crate::driver::update(&stored, starts),
             // The store is dropped when nobody listens.
             Ok(Err(error)) if !stored.is_closed() => {
-                tracing::error!(%shelf, %error, "failed to store the workers: no instance starts on them meanwhile");
+                tracing::error!(%shelf, %error, "failed to save the agent's list of worker nodes: no instance starts on them until a retry succeeds");
                 tokio::time::sleep(RETRY_DELAY).await;
                 roster.mark_changed();
             }
@@ -422,7 +422,7 @@ async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceive
                 }
             }
             if has_state && let Err(error) = disk.sync() {
-                tracing::error!(shelf = %disk, %error, "failed to sync state");
+                tracing::error!(shelf = %disk, %error, "failed to flush the agent's state to storage");
             }
         }));
         writing.await;

@@ -96,11 +96,13 @@ async fn prefetch(
 ) -> Infallible {
     loop {
         election.expect_hand_over().await;
-        tracing::info!("another agent is terminating: listing the cluster's objects");
+        tracing::info!(
+            "another agent pod is terminating: this standby preloads Kubernetes objects to take over faster"
+        );
         let followed = timeout(PREFETCH_TIMEOUT, informers.follow()).await;
         *informers = empty();
         if let Ok(Err(error)) = followed {
-            tracing::warn!(%error, "failed to list the cluster's objects ahead of a hand-over");
+            tracing::warn!(%error, "this standby agent failed to preload Kubernetes objects before taking over");
             sleep(PREFETCH_TIMEOUT).await;
         }
     }

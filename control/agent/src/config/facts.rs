@@ -68,7 +68,7 @@ fn rounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> 
     if whole == 0 && number > 0.0 {
         tracing::warn!(
             number,
-            "a fact is rounded to 0: prices are in micro-EUR, power is in milliwatts"
+            "a number under `facts` in the agent's configuration is rounded to 0: prices are in micro-EUR, power is in milliwatts"
         );
     }
     Ok(whole)

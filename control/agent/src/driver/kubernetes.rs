@@ -108,7 +108,7 @@ pub enum KubernetesError {
         source: io::Error,
     },
     /// The API server does not answer, or refuses.
-    #[error("the API server did not list pods, Deployments, StatefulSets, claims, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
+    #[error("the API server did not list pods, Deployments, StatefulSets, PVCs, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
     Lists,
     /// The cluster's own address ranges are not known.
     #[error("failed to list the cluster's ServiceCIDRs")]

@@ -305,7 +305,7 @@ impl Driver for LocalDriver {
             if let Ok(pod) = Pod::of(&self.shared.pods, id)
                 && let Err(error) = self.shared.job(&pod).remove()
             {
-                tracing::warn!(pod = pod.name(), %error, "failed to remove the record of a job");
+                tracing::warn!(pod = pod.name(), %error, "failed to remove a job's state files");
             }
             self.shared
                 .statuses
@@ -371,7 +371,7 @@ impl Drop for LocalDriver {
             .collect();
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!("a supervisor panicked");
+                tracing::error!("an instance's supervisor thread panicked");
             }
         }
         self.shared.networks.values().for_each(Network::close);

@@ -57,12 +57,16 @@ impl WorkerStreams {
         let version: String = hello.version.chars().take(64).collect();
         match cluster.worker_connected((&node, stream, hello), now) {
             Ok(()) => {
-                tracing::info!(node, version, "a worker connected");
+                tracing::info!(node, version, "a worker connected to the agent");
                 self.streams.insert(node, (stream, senders));
                 self.invalidate();
             }
             Err(refusal) => {
-                tracing::warn!(node, reason = refusal.reason, "refused a worker");
+                tracing::warn!(
+                    node,
+                    reason = refusal.reason,
+                    "the agent refused a worker node's connection"
+                );
                 let downlink = senders.downlink;
                 downlink.send_modify(|it| it.refusal = Some(refusal));
             }

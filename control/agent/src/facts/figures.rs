@@ -88,7 +88,7 @@ impl Figures {
                 (&polled, &source.error, source.standing)
             {
                 let source = source.config.name();
-                tracing::warn!(%figure, source, reason, "failed to poll a data source: using its last reading until that is stale");
+                tracing::warn!(%figure, source, reason, "failed to poll a price, power or carbon data source: using its last reading until that is stale");
             }
             match polled {
                 Ok(reading) => (source.reading, source.error) = (reading.or(source.reading), None),
@@ -123,10 +123,10 @@ impl Figures {
                 let value = facts.figure(figure);
                 match &problem {
                     Some(problem) => {
-                        tracing::warn!(%figure, source = name, value, problem, "no usable reading from a data source: using the configured value")
+                        tracing::warn!(%figure, source = name, value, problem, "no usable reading from a price, power or carbon data source: using the configured value")
                     }
                     None if standing == Standing::Followed => {
-                        tracing::info!(%figure, source = name, value, "using readings from a data source");
+                        tracing::info!(%figure, source = name, value, "using readings from a price, power or carbon data source");
                     }
                     None => {}
                 }

@@ -51,7 +51,10 @@ impl Workers for NodeServer {
     ) -> Result<Response<Self::FollowStream>, Status> {
         let node = self.admit_worker(request.extensions().get());
         let node = node.inspect_err(|status| {
-            tracing::warn!(reason = status.message(), "refused a worker");
+            tracing::warn!(
+                reason = status.message(),
+                "the agent refused a worker node's connection"
+            );
         })?;
         let mut messages = request.into_inner();
         let first = timeout(HANDSHAKE, messages.message()).await;

@@ -120,15 +120,15 @@ pub(super) struct AgentClient {
 
 #[derive(Debug, thiserror::Error)]
 enum Disconnect {
-    #[error("failed to connect: {0}")]
+    #[error("failed to connect to the agent: {0}")]
     Connect(String),
-    #[error("the stream broke: {0}")]
+    #[error("the connection to the agent broke: {0}")]
     Broke(String),
     #[error("the agent refused this worker: {0}")]
     Refused(String),
     #[error("the agent does not answer")]
     Silent,
-    #[error("the stream ended")]
+    #[error("the worker's connection to the agent was closed")]
     Ended,
 }
 
@@ -137,7 +137,7 @@ impl From<tonic::Status> for Disconnect {
         match status.code() {
             tonic::Code::PermissionDenied => Self::Refused(status.message().to_owned()),
             tonic::Code::Unimplemented => {
-                Self::Refused("it is older than 0.2.0: upgrade it".to_owned())
+                Self::Refused("the agent is older than 0.2.0: upgrade it".to_owned())
             }
             _ => Self::Broke(status.message().to_owned()),
         }
@@ -154,7 +154,10 @@ impl AgentClient {
             let Err(disconnect) = self.follow(&mut was_admitted).await;
             let reason = disconnect.to_string();
             if was_admitted || reason != logged {
-                tracing::warn!(reason, "no connection to the agent");
+                tracing::warn!(
+                    reason,
+                    "this worker node has no connection to the agent of its cluster: retrying"
+                );
             }
             logged = reason;
             delay = match disconnect {

@@ -48,7 +48,7 @@ pub struct WorkerArgs {
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    #[error("invalid configuration")]
+    #[error("invalid configuration of the worker")]
     Config(#[from] ConfigError),
     #[error("failed to use the credentials in {path}")]
     Credentials {

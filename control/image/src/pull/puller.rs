@@ -76,7 +76,7 @@ impl Puller<'_> {
             Some(stored) => match self.registry.check_tag() {
                 Err(error) if is_outage(&error) => {
                     let image = &self.job.request.image;
-                    tracing::warn!(image, %error, "using the stored image of the tag");
+                    tracing::warn!(image, %error, "the registry is unavailable: using the locally cached image for this tag");
                     return self.acquire(stored)?.ok_or(error);
                 }
                 root => root?,
@@ -100,7 +100,7 @@ impl Puller<'_> {
         };
         self.with_room(|| store.lease(holder, &record()))?;
         if let Err(error) = store.collect(&self.job.settings) {
-            tracing::warn!(%error, "failed to collect images");
+            tracing::warn!(%error, "failed to delete unused container images");
         }
         if let Err(error) = self.with_room(|| self.fetch_layers(&manifest.layers)) {
             if !is_resumable(&error) {

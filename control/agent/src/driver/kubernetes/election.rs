@@ -73,11 +73,11 @@ const REPUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 pub enum ElectionError {
     #[error("failed to read the host name, which is the pod's name")]
     Hostname(#[source] nix::Error),
-    #[error("the request failed")]
+    #[error("the Kubernetes API request failed")]
     Request(#[from] kube::Error),
-    #[error("no answer within {} s", ROUND_TIMEOUT.as_secs())]
+    #[error("the Kubernetes API server gave no answer within {} s", ROUND_TIMEOUT.as_secs())]
     Timeout,
-    #[error("failed to clear the state in {path}")]
+    #[error("failed to clear the agent's state directory {path}")]
     State {
         path: PathBuf,
         #[source]
@@ -193,7 +193,10 @@ impl Election {
         loop {
             let reason = match limited(self.try_acquire(&mut candidate)).await {
                 Ok(Ok(acquired)) => {
-                    tracing::info!(pod = self.name, "acquired the Lease");
+                    tracing::info!(
+                        pod = self.name,
+                        "acquired the Lease: this pod is now the active agent"
+                    );
                     return acquired;
                 }
                 Ok(Err(reason)) => reason,
@@ -204,7 +207,10 @@ impl Election {
                 }
             };
             if reason != logged {
-                tracing::info!(reason, "standing by");
+                tracing::info!(
+                    reason,
+                    "this agent pod is standing by until it gets the leader-election Lease"
+                );
                 logged = reason;
             }
             _ = timeout(RETRY_PERIOD, self.released.notified()).await;
@@ -283,7 +289,10 @@ impl Election {
                 Ok(()) => term.send_modify(|it| it.renew(sent)),
                 Err(error @ ElectionError::Lost(_)) => return error,
                 Err(_) if was_failing => {}
-                Err(error) => tracing::warn!(error = chain(&error), "failed to renew the Lease"),
+                Err(error) => tracing::warn!(
+                    error = chain(&error),
+                    "failed to renew the agent's leader-election Lease"
+                ),
             }
         }
     }
@@ -329,7 +338,10 @@ impl Election {
                         pause = RETRY_PERIOD;
                         if !was_failing {
                             let error = chain(&error);
-                            tracing::warn!(error, "failed to point the Service at this pod");
+                            tracing::warn!(
+                                error,
+                                "failed to point the agent's Kubernetes Service at this pod"
+                            );
                         }
                     }
                 }
@@ -360,7 +372,10 @@ impl Election {
             }
         });
         if let Err(error) = released.await {
-            tracing::warn!(error = chain(&error), "failed to release the Lease");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to release the agent's leader-election Lease"
+            );
         }
     }
 }

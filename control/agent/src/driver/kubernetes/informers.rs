@@ -69,7 +69,7 @@ impl Informers {
     pub(super) async fn sync(&mut self) {
         while !self.worker.seen.is_complete() {
             if let Err(error) = self.take_next().await {
-                tracing::warn!(%error, "waiting for the API server");
+                tracing::warn!(%error, "failed to list Kubernetes objects: waiting for the API server");
             }
         }
     }

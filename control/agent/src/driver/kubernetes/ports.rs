@@ -73,7 +73,7 @@ impl PortPublisher {
                 Some(change) = changes.next() => match change {
                     Ok(Change::Service(event)) => objects.services.take(*event, objects::service),
                     Ok(Change::Slice(event)) => objects.slices.take(*event, objects::slice),
-                    Err(error) => tracing::warn!(%error, "failed to watch the published Services"),
+                    Err(error) => tracing::warn!(%error, "failed to watch the Services and EndpointSlices of published ports"),
                 },
                 Ok(()) = self.wanted.changed() => {}
                 Ok(()) = self.machines.changed() => {}

@@ -230,7 +230,7 @@ impl Worker {
         let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
         while let Some((service, plan, failure)) = done.next().await {
             if let Some(failure) = &failure {
-                tracing::warn!(%service, %failure, "failed to reconcile a service");
+                tracing::warn!(%service, %failure, "failed to reconcile a service's Kubernetes objects");
                 let now = Instant::now();
                 let backoff = failed.remove(&service).map_or(Backoff::new(now), |it| it.2);
                 let last = (plan.steps.clone(), failure.clone(), backoff.next(now));

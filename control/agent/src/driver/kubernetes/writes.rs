@@ -213,9 +213,14 @@ impl Writer {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
         let name = pod.key();
         match timeout(EVICTION_TIMEOUT, api.evict(&pod.name, &params)).await {
-            Ok(result) => result.map(|_| tracing::info!(name, "evicted a pod without net1")),
+            Ok(result) => result.map(|_| {
+                tracing::info!(name, "evicted a pod without net1, Weft's network interface")
+            }),
             Err(_) => {
-                tracing::warn!(name, "an eviction timed out: check the disruption budget");
+                tracing::warn!(
+                    name,
+                    "a pod eviction timed out: check the PodDisruptionBudget"
+                );
                 Ok(())
             }
         }
@@ -310,7 +315,7 @@ async fn attempt(
         Ok(()) => {}
         Err(error) => {
             let (kind, name) = (write.object.kind, write.object.key());
-            tracing::warn!(?kind, name, error, "failed to write an object");
+            tracing::warn!(?kind, name, error, "failed to write a Kubernetes object");
         }
     }
     (write.object.clone(), result)

@@ -42,7 +42,7 @@ pub(super) fn adopt(shared: &Shared, pod: &Pod) -> Option<(PodRecord, Lifecycle)
         let checked = pod.remount_netns(process).and_then(|()| pod.check_netns());
         checked
             .inspect_err(|error| {
-                tracing::error!(pod = pod.name(), %error, "failed to reach an instance's namespace");
+                tracing::error!(pod = pod.name(), %error, "failed to reopen a running instance's network namespace: stopping the instance");
             })
             .is_ok()
     });
@@ -65,11 +65,14 @@ pub(super) fn adopt(shared: &Shared, pod: &Pod) -> Option<(PodRecord, Lifecycle)
         let grace = REMOVED_NODE_GRACE;
         lifecycle.on(Event::Stop { grace }, now);
     }
-    tracing::info!(
-        pod = pod.name(),
-        adopted = alive.is_some(),
-        "found an instance from a previous run of the agent"
-    );
+    let outcome = if alive.is_none() {
+        "cleaning up an instance that exited while the agent or worker was down"
+    } else if is_node_removed || !is_reachable || record.kill_deadline.is_some() {
+        "stopping an instance left by a previous run of the agent or worker"
+    } else {
+        "resumed supervising a running instance after a restart of the agent or worker"
+    };
+    tracing::info!(pod = pod.name(), adopted = alive.is_some(), "{outcome}");
     Some((record, lifecycle))
 }
 

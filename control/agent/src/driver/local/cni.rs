@@ -47,7 +47,7 @@ pub(super) enum CniError {
     #[error("the node's network namespace {path:?} does not exist: {source}")]
     NoNode { path: PathBuf, source: io::Error },
     /// It could not be executed.
-    #[error("failed to run {binary:?}: {source}")]
+    #[error("failed to run the CNI plugin {binary:?}: {source}")]
     Run { binary: PathBuf, source: io::Error },
     /// It answered with an error object.
     #[error("{message} (CNI code {code})")]
@@ -56,7 +56,7 @@ pub(super) enum CniError {
     #[error("{binary:?} returned an invalid CNI result: {text:?}")]
     InvalidResult { binary: PathBuf, text: String },
     /// It timed out or was cancelled.
-    #[error("{binary:?} did not answer in time")]
+    #[error("the CNI plugin {binary:?} did not answer in time")]
     Timeout { binary: PathBuf },
 }
 

@@ -175,14 +175,14 @@ impl ContainerHost {
     pub(super) fn release(&self, pod: &str) {
         lock(&self.gpus).remove(pod);
         if let Err(error) = self.store.release(pod) {
-            tracing::warn!(pod, %error, "failed to release an image");
+            tracing::warn!(pod, %error, "failed to release an instance's container image for garbage collection");
         }
     }
 
     /// Frees the layers of all pods but these, such as those that a reboot has ended.
     pub(super) fn retain(&self, pods: &BTreeSet<String>) {
         if let Err(error) = self.store.retain(pods) {
-            tracing::warn!(%error, "failed to release the images of ended instances");
+            tracing::warn!(%error, "failed to release the container images of ended instances for garbage collection");
         }
     }
 }
@@ -202,7 +202,7 @@ fn maintain(host: &Weak<ContainerHost>, mut known: Candidates) {
         }
         if is_due {
             if let Err(error) = host.store.collect(&host.settings) {
-                tracing::warn!(%error, "failed to collect unused layers");
+                tracing::warn!(%error, "failed to delete unused container image layers");
             }
             collect_at = Instant::now() + COLLECT_INTERVAL;
         }

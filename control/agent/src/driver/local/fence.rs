@@ -277,7 +277,7 @@ impl Instance {
             return;
         }
         if order.lease.is_some() || order.exit.is_some() {
-            tracing::warn!(reason, "ending the instance");
+            tracing::warn!(reason, "sending the stop signal to this instance's process");
         }
         if self.code.is_none() {
             self.interruption = Some(reason);
@@ -305,7 +305,7 @@ impl Instance {
             None => Exit::with(code.into()),
         };
         if let Err(error) = durable::write(path, &exit) {
-            tracing::warn!(%error, "failed to record the exit code");
+            tracing::warn!(%error, "failed to write the job's exit code to disk");
         }
         u8::try_from(exit.code).unwrap_or(KILLED)
     }

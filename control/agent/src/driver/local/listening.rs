@@ -69,7 +69,7 @@ pub(super) enum PortCheckError {
     #[error("failed to list the listening sockets")]
     Unknown(#[from] io::Error),
     /// One of its ports takes no connections.
-    #[error("it takes no connection on TCP port {port}: {reason}")]
+    #[error("the instance takes no connection on TCP port {port}: {reason}")]
     Port { port: u16, reason: String },
 }
 

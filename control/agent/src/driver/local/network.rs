@@ -131,7 +131,7 @@ impl Network {
         let _ = self.orders.send(Order::Close);
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the network thread panicked");
+            tracing::error!("the thread that manages egress and published ports panicked");
         }
     }
 }

@@ -40,7 +40,9 @@ pub enum LocalError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to use the data directory {path}: driver.local.data_dir names another one")]
+    #[error(
+        "failed to use the data directory {path}: set driver.local.data_dir to use another one"
+    )]
     DataDir {
         /// `driver.local.data_dir`, or the one below `--state`.
         path: PathBuf,
@@ -106,7 +108,7 @@ pub(super) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
     let (data, data_lock) = data_dir(config, paths.state)?;
     check_plugin(&config.cni_plugin)?;
     if let Err(error) = signals::catch_ignored() {
-        tracing::warn!(%error, "instances inherit the signals that this agent ignores");
+        tracing::warn!(%error, "failed to reset ignored signals: instances will ignore the same signals as this process");
     }
     sweep(&pods, &data).map_err(run_dir)?;
     let cgroups = Cgroups::find(Path::new("/sys/fs/cgroup"), &config.run_dir);

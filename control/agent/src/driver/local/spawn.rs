@@ -107,7 +107,7 @@ pub(super) fn start(
         // It may have ended by itself.
         let _ = child.kill().and_then(|()| child.wait());
         if let Some(Err(error)) = job.as_ref().map(Job::remove) {
-            tracing::warn!(pod = pod.name(), %error, "failed to remove the record of a job");
+            tracing::warn!(pod = pod.name(), %error, "failed to remove the state files of a job that did not start");
         }
         return Err(match reason {
             // The runtime shares the instance's memory limit.

@@ -184,7 +184,7 @@ impl Supervisor {
         if self.lifecycle.has_process()
             && let Err(error) = self.pod.write_hosts(&self.record)
         {
-            tracing::error!(pod = self.pod.name(), %error, "failed to renew an instance's hosts file");
+            tracing::error!(pod = self.pod.name(), %error, "failed to update an instance's hosts file");
         }
     }
 
@@ -229,7 +229,7 @@ impl Supervisor {
 
     fn save_record(&self) {
         if let Err(error) = self.pod.save_record(&self.record) {
-            tracing::error!(pod = self.pod.name(), %error, "failed to save the record of an instance");
+            tracing::error!(pod = self.pod.name(), %error, "failed to save an instance's state file");
         }
     }
 
@@ -248,7 +248,7 @@ impl Supervisor {
                 tracing::warn!(
                     pod = self.pod.name(),
                     reason,
-                    "failed to attach an instance"
+                    "failed to attach an instance to the network"
                 );
                 Event::AttachFailed(reason)
             }

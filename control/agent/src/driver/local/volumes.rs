@@ -254,7 +254,7 @@ impl VolumeStore {
             Ok(found) => found,
             Err(error) => {
                 if self.list.send_replace(None).is_some() {
-                    tracing::warn!(%error, "failed to list the volumes");
+                    tracing::warn!(%error, "failed to list the volumes in this host's data directory");
                 }
                 return Vec::new();
             }

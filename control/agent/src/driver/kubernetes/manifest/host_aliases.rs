@@ -20,7 +20,7 @@ pub(in crate::driver::kubernetes) fn without_refused(run: &Run) -> Run {
         line.names.retain(|name| {
             host_name(name)
                 .inspect_err(
-                    |reason| tracing::warn!(%reason, "a host alias is not added to a running pod"),
+                    |reason| tracing::warn!(%reason, "skipping an invalid host name in a running pod's hostAliases"),
                 )
                 .is_ok()
         });

@@ -261,7 +261,7 @@ impl Worker {
             (Some(_), None) => {}
             (Some(_), Some(Ok(written))) => (record.written, record.failed) = (written, None),
             (Some(step), Some(Err(failure))) => {
-                tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile a slot");
+                tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile the Kubernetes objects of a replica with volumes");
                 let now = Instant::now();
                 let backoff = record.failed.take().map_or(Backoff::new(now), |it| it.2);
                 record.written = Written::Unknown;
@@ -295,7 +295,7 @@ impl Worker {
         let before = self.claimed.deletion.take();
         for claim in due {
             if let Err(failure) = self.claimed.actions.delete_claim(claim).await {
-                tracing::warn!(service = %claim.service, %failure, "failed to delete a claim");
+                tracing::warn!(service = %claim.service, %failure, "failed to delete a PersistentVolumeClaim");
                 let now = Instant::now();
                 self.claimed.deletion = Some(before.unwrap_or(Backoff::new(now)).next(now));
                 // The API server may be away: each further claim would wait for its own timeout.

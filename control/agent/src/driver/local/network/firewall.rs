@@ -51,7 +51,7 @@ impl Traffic {
             }
             for chain in IPTABLES_CHAINS {
                 if let Err(error) = self.edit_iptables(tool, "legacy", chain).await {
-                    tracing::warn!(%error, "failed to open the legacy iptables rules for instances and ports");
+                    tracing::warn!(%error, "failed to update the iptables-legacy rules that allow instance egress and published ports");
                 }
             }
         }

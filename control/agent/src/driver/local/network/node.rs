@@ -278,9 +278,20 @@ impl Node {
                 ..
             } = status;
             if error.is_empty() {
-                tracing::info!(node, service, port, "published a port");
+                tracing::info!(
+                    node,
+                    service,
+                    port,
+                    "published a service's port on the host"
+                );
             } else {
-                tracing::warn!(node, service, port, error, "failed to publish a port");
+                tracing::warn!(
+                    node,
+                    service,
+                    port,
+                    error,
+                    "failed to publish a service's port on the host"
+                );
             }
         }
         if statuses != self.statuses {

@@ -133,7 +133,7 @@ impl Session {
         {
             tracing::warn!(
                 error,
-                "the kernel forwards neither egress nor published ports"
+                "failed to set up kernel forwarding for instance egress and published ports"
             );
         }
         self.routing_error = error;

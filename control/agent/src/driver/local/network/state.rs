@@ -91,7 +91,7 @@ impl Store {
     pub(super) fn load(path: &Path) -> Self {
         let saved = fs::read(path).ok().map(|bytes| {
             serde_json::from_slice::<State>(&bytes).unwrap_or_else(|error| {
-                tracing::error!(path = %path.display(), %error, "the network's state is damaged: running instances lose their egress");
+                tracing::error!(path = %path.display(), %error, "the node's network state file is corrupt: running instances lose their egress");
                 State::default()
             })
         });

@@ -97,7 +97,7 @@ impl Supervisor {
                 for port in tcp.map(|port| port.target_port) {
                     let deadline = Instant::now() + CONNECT_TIMEOUT;
                     probe::connect(addresses, port, deadline).map_err(|error| {
-                        format!("it takes no connection on TCP port {port}: {error}")
+                        format!("the instance takes no connection on TCP port {port}: {error}")
                     })?;
                 }
                 Ok(Families::BOTH)

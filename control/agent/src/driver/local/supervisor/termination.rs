@@ -89,7 +89,7 @@ impl Supervisor {
                 tracing::warn!(
                     pod = self.pod.name(),
                     reason,
-                    "failed to remove an instance"
+                    "failed to clean up an ended instance's network, cgroup or files"
                 );
                 Event::DetachFailed(reason)
             }
@@ -106,7 +106,7 @@ impl Supervisor {
         if matches!(self.lifecycle.state(), State::Completed(_))
             && let Err(error) = self.shared.job(&self.pod).archive_logs(&self.pod)
         {
-            tracing::warn!(pod = name, %error, "failed to keep the logs of a job");
+            tracing::warn!(pod = name, %error, "failed to archive the logs of a completed job");
         }
         if let Some(network) = self.shared.networks.get(&self.record.node) {
             network.detach(name);
