@@ -185,7 +185,7 @@ impl RolloutProgress {
             .iter()
             .filter(|it| it.exit_code == Some(0) && self.is_done)
         {
-            eprintln!("{} exited with code 0", job.slot);
+            eprintln!("the job is complete: {} exited with code 0", job.slot);
         }
         if self.is_done {
             print_notes(&rollout);

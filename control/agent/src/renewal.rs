@@ -47,7 +47,7 @@ enum RenewalError {
     Refused(Box<Status>),
     #[error("the lead did not answer within {} s", ANSWER.as_secs())]
     Late,
-    #[error("the new certificate is unusable")]
+    #[error("failed to request, verify or save the renewed certificate")]
     Files(#[from] IdentityError),
     #[cfg(feature = "kubernetes")]
     #[error("failed to write the new certificate into its Secret")]

@@ -16,7 +16,7 @@ fn started() -> Leads {
     let issuer = "cert issue --ca ca --role lead --name a --issuer --out lead-a";
     assert_eq!(run(&leads, issuer).0, 0);
     leads.start(true);
-    crate::joining::join_string(&leads, &["cluster", "join-string", "first"]);
+    joining::join_string(&leads, &["cluster", "join-string", "first"]);
     leads
 }
 
