@@ -165,7 +165,7 @@ spec:
                 type: object
               priority:
                 description: >-
-                  The application with the higher one runs when not all fit; 0 when it is left
+                  A higher priority preempts lower ones when capacity is short; 0 when it is left
                   out.
                 type: integer
               services:
@@ -198,10 +198,10 @@ spec:
                           description: "Target of the mean CPU use, as a share of `requests.cpu`: `70%`."
                           x-kubernetes-preserve-unknown-fields: true
                         max:
-                          description: The most instances.
+                          description: The maximum number of instances.
                           type: integer
                         min:
-                          description: The fewest instances; 1 when it is left out.
+                          description: The minimum number of instances; 1 when it is left out.
                           type: integer
                         predict:
                           description: Learns the daily pattern and scales ahead of it.
@@ -311,10 +311,10 @@ spec:
                         type: object
                       type: array
                     limits:
-                      description: The most that one instance gets.
+                      description: Resource limits of one instance.
                       properties:
                         cpu:
-                          description: "Processing power: `500m`, `2`; as much as is free when it is left out."
+                          description: "CPU: `500m`, `2`; unlimited when it is left out."
                           x-kubernetes-preserve-unknown-fields: true
                         memory:
                           description: "Memory: `512Mi`, or `none`; `requests.memory` when it is left out."
@@ -335,7 +335,7 @@ spec:
                           - command
                           type: object
                         failureThreshold:
-                          description: Failures in a row that count; 3 when it is left out.
+                          description: Consecutive failures after which the probe fails; 3 when it is left out.
                           type: integer
                         grpc:
                           description: A gRPC health check that answers `SERVING`.
@@ -410,11 +410,11 @@ spec:
                           x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
-                            From one check to the next, more often while it is not ready yet; 10 when it is
-                            left out.
+                            Seconds between checks, fewer until the instance is ready; 10 when it is left
+                            out.
                           x-kubernetes-int-or-string: true
                         successThreshold:
-                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          description: Consecutive successes after which a failed probe passes; 1 when it is left out.
                           type: integer
                         tcp:
                           description: A TCP connection that is accepted.
@@ -453,7 +453,7 @@ spec:
                           - command
                           type: object
                         failureThreshold:
-                          description: Failures in a row that count; 3 when it is left out.
+                          description: Consecutive failures after which the probe fails; 3 when it is left out.
                           type: integer
                         grpc:
                           description: A gRPC health check that answers `SERVING`.
@@ -528,11 +528,11 @@ spec:
                           x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
-                            From one check to the next, more often while it is not ready yet; 10 when it is
-                            left out.
+                            Seconds between checks, fewer until the instance is ready; 10 when it is left
+                            out.
                           x-kubernetes-int-or-string: true
                         successThreshold:
-                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          description: Consecutive successes after which a failed probe passes; 1 when it is left out.
                           type: integer
                         tcp:
                           description: A TCP connection that is accepted.
@@ -574,7 +574,7 @@ spec:
                       description: Labels that the node must have.
                       type: object
                     pinned:
-                      description: "No moves for its goals: it leaves its cluster only when that is lost or drained, or a user moves it."
+                      description: "Disables optimising moves: it leaves its cluster only when that is lost or drained, or a user moves it."
                       type: boolean
                     podTemplate:
                       description: >-
@@ -601,7 +601,7 @@ spec:
                             description: An RFC 1123 label, unique in the service.
                             x-kubernetes-int-or-string: true
                           port:
-                            description: The port of its addresses.
+                            description: The port on the service's VIPs.
                             type: integer
                           protocol:
                             description: TCP when it is left out.
@@ -625,7 +625,7 @@ spec:
                       type: boolean
                     readiness:
                       description: >-
-                        Whether an instance takes traffic; without it, one does that listens on every
+                        The readiness probe; without it, an instance is ready once it listens on every
                         declared TCP port.
                       properties:
                         exec:
@@ -640,7 +640,7 @@ spec:
                           - command
                           type: object
                         failureThreshold:
-                          description: Failures in a row that count; 3 when it is left out.
+                          description: Consecutive failures after which the probe fails; 3 when it is left out.
                           type: integer
                         grpc:
                           description: A gRPC health check that answers `SERVING`.
@@ -715,11 +715,11 @@ spec:
                           x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
-                            From one check to the next, more often while it is not ready yet; 10 when it is
-                            left out.
+                            Seconds between checks, fewer until the instance is ready; 10 when it is left
+                            out.
                           x-kubernetes-int-or-string: true
                         successThreshold:
-                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          description: Consecutive successes after which a failed probe passes; 1 when it is left out.
                           type: integer
                         tcp:
                           description: A TCP connection that is accepted.
@@ -745,7 +745,7 @@ spec:
                       type: object
                     readinessProbe:
                       description: >-
-                        Whether an instance takes traffic; without it, one does that listens on every
+                        The readiness probe; without it, an instance is ready once it listens on every
                         declared TCP port.
                       properties:
                         exec:
@@ -760,7 +760,7 @@ spec:
                           - command
                           type: object
                         failureThreshold:
-                          description: Failures in a row that count; 3 when it is left out.
+                          description: Consecutive failures after which the probe fails; 3 when it is left out.
                           type: integer
                         grpc:
                           description: A gRPC health check that answers `SERVING`.
@@ -835,11 +835,11 @@ spec:
                           x-kubernetes-int-or-string: true
                         periodSeconds:
                           description: >-
-                            From one check to the next, more often while it is not ready yet; 10 when it is
-                            left out.
+                            Seconds between checks, fewer until the instance is ready; 10 when it is left
+                            out.
                           x-kubernetes-int-or-string: true
                         successThreshold:
-                          description: Successes in a row that count after a failure; 1 when it is left out.
+                          description: Consecutive successes after which a failed probe passes; 1 when it is left out.
                           type: integer
                         tcp:
                           description: A TCP connection that is accepted.
@@ -872,7 +872,7 @@ spec:
                       description: Resources that one instance needs.
                       properties:
                         cpu:
-                          description: "Processing power: `250m`, `2`."
+                          description: "CPU: `250m`, `2`."
                           x-kubernetes-preserve-unknown-fields: true
                         gpu:
                           description: GPUs.
@@ -920,15 +920,15 @@ spec:
                       description: The signal that asks an instance to end; SIGTERM when it is left out.
                       x-kubernetes-int-or-string: true
                     terminationGracePeriodSeconds:
-                      description: "From the stop signal to SIGKILL. When it is left out: 30, and 5 for what has one writer and lost its lease."
+                      description: "Seconds from the stop signal to SIGKILL. When it is left out: 30, and 5 for a single writer that lost its lease."
                       x-kubernetes-int-or-string: true
                     user:
                       description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
                       x-kubernetes-int-or-string: true
                     vips:
-                      description: Particular addresses asked for.
+                      description: Fixed VIPs that the service requests.
                       items:
-                        description: A particular address asked for.
+                        description: A fixed VIP that a service requests.
                         properties:
                           address:
                             description: The address, IPv4 or IPv6.
