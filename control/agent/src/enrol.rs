@@ -226,7 +226,7 @@ mod tests {
         let cases: [(&str, Change); 5] = [
             ("not for audience", |it| it["audiences"] = json!(["api"])),
             ("does not know", |it| it["authenticated"] = json!(false)),
-            ("is of system:serviceaccount:shop:x", |it| {
+            ("belongs to system:serviceaccount:shop:x", |it| {
                 it["user"]["username"] = json!("system:serviceaccount:shop:x");
             }),
             ("names no node", |it| it["user"]["extra"] = json!({})),

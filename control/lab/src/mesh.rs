@@ -410,7 +410,7 @@ mod tests {
     fn the_default_lab_uses_only_the_flags_of_the_first_release() {
         let spec = Spec::default();
         let (lead, node) = (command_line(&spec, "lead-b"), command_line(&spec, "edge-2"));
-        let flags = "--listen 100.64.2.31:7443 --advertise 100.64.2.31:7443 \
+        let flags = "--listen 100.64.2.31:7443 --advertise 100.64.2.31:7443 --listen-tokens 100.64.2.31:7445 \
                      --peer a=100.64.1.31:7443 --peer b=100.64.2.31:7443 --peer c=100.64.3.31:7443";
         assert!(lead.ends_with(flags), "{lead}");
         assert!(node.contains("--agent 100.64.3.21:7444"), "{node}");

@@ -29,15 +29,15 @@ fn a_template_cannot_touch_the_parts_that_weft_depends_on() {
         ("{ metadata: { name: a } }", ".metadata.name: is not known"),
         (
             "{ metadata: { labels: { app.kubernetes.io/name: a } } }",
-            ".metadata.labels.app.kubernetes.io/name: is Weft's",
+            ".metadata.labels.app.kubernetes.io/name: is set by Weft",
         ),
         (
             "{ metadata: { annotations: { weft.dev/attach: a } } }",
-            ".metadata.annotations.weft.dev/attach: is Weft's",
+            ".metadata.annotations.weft.dev/attach: is set by Weft",
         ),
         (
             "{ spec: { hostNetwork: true } }",
-            ".spec.hostNetwork: is Weft's",
+            ".spec.hostNetwork: is set by Weft",
         ),
         (
             "{ spec: { hostAliases: null } }",
@@ -47,15 +47,15 @@ fn a_template_cannot_touch_the_parts_that_weft_depends_on() {
         ("{ spec: { containers: {} } }", ".spec.containers: a list"),
         (
             "{ spec: { containers: [{ name: s, image: b }] } }",
-            ".spec.containers[0].image: is Weft's",
+            ".spec.containers[0].image: is set by Weft",
         ),
         (
             "{ spec: { containers: [{ name: s, resources: { limits: { cpu: 1 } } }] } }",
-            ".spec.containers[0].resources.limits.cpu: is Weft's",
+            ".spec.containers[0].resources.limits.cpu: is set by Weft",
         ),
         (
             "{ spec: { containers: [{ name: s, env: [{ name: WEFT_A }] }] } }",
-            ".spec.containers[0].env[0].name: is Weft's",
+            ".spec.containers[0].env[0].name: is set by Weft",
         ),
         (
             "{ spec: { containers: [{ name: typo }] } }",

@@ -223,7 +223,7 @@ fn the_leads_are_checked() {
             "versions not checked: these leads did not report their version: c",
         ]),
         (|m| m.last = |it| it.probes[1].outcome = Err(refused()), &["leads warning: lead b is reachable from the other leads, but not from this machine"]),
-        (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].origin) = (Err(refused()), Origin::Membership), &["leads not checked: lead b answers the group"]),
+        (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].origin) = (Err(refused()), Origin::Membership), &["leads not checked: lead b is reachable from the other leads"]),
         (|m| m.last = |it| (it.probes[1].outcome, it.probes[1].address) = (Err(refused()), "typo:1".to_owned()), &["leads warning: no lead answers at typo:1"]),
         (|m| m.last = |it| reply(it, 1).stale = true, &["leads FAULT: lead b does not reach the majority"]),
         (|m| m.last = |it| reply(it, 1).mesh.as_mut().unwrap().incarnation = 2, &["leads FAULT: the leads form separate groups"]),

@@ -36,7 +36,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
             "podTemplate: { spec: { hostNetwork: true } },",
         );
         let applied = berlin.weft("apply -f -", &goal);
-        refuses(applied, "podTemplate.spec.hostNetwork: is Weft's")
+        refuses(applied, "podTemplate.spec.hostNetwork: is set by Weft")
     });
     berlin.kubectl("-n shop delete meshapplication early --ignore-not-found --timeout=1m")?;
     allow(paris, r#"["shop"]"#)?;
