@@ -327,7 +327,7 @@ impl Move<'_> {
                 print_notes(&rollout);
                 return Ok(());
             }
-            let state = format!("done, but {}", blocked.join("; "));
+            let state = format!("moved, and still waiting for {}", blocked.join("; "));
             if state != self.state {
                 eprintln!("replica {} moves to {}: {state}", self.slot, self.to);
                 self.state = state;

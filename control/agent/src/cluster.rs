@@ -621,7 +621,7 @@ impl Cluster {
                 let Some(Want::Run(run)) = order.map(|order| &order.want) else {
                     return; // Only what the orders ask for is ever run.
                 };
-                tracing::info!(instance = %show(id), node, "running an instance");
+                tracing::info!(instance = %show(id), node, "starting an instance");
                 let previous = statuses.get(id);
                 if self.workers.roster().worker_of(node).is_some() {
                     if previous.is_some() && !self.workers.has(id) {

@@ -423,7 +423,10 @@ mod tests {
         let error = supervisor("/nonexistent", dir.path())
             .ensure(Instant::now())
             .unwrap_err();
-        assert_eq!(error.to_string(), "failed to start /nonexistent tunnel");
+        assert_eq!(
+            error.to_string(),
+            "failed to start the WireGuard process `/nonexistent tunnel`"
+        );
     }
 
     #[test]

@@ -246,7 +246,7 @@ impl Reconciler {
                 if let Some(reason) = self.obstacle(run, has_stale, now) {
                     return Status::new(&self.node, State::Starting, reason);
                 }
-                tracing::info!(instance = %show(id), "running an instance");
+                tracing::info!(instance = %show(id), "starting an instance");
                 true
             }
             Some(_) => given.is_none_or(|given| **given != *run),

@@ -610,6 +610,8 @@ async fn an_agent_that_changes_leads_is_told_only_what_is_new() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
+        // A rise of the feature level would be news to the agent.
+        crate::once::leveled(&mesh, &leader, control_core::feature::LEVEL).await;
         let [one, other] = mesh.others(&leader);
         let (mut agent, welcome) = TestAgent::follow(&mesh, &one, "edge", None).await.unwrap();
         assert!(!welcome.goes_on && !welcome.orders_stand);

@@ -127,7 +127,7 @@ async fn a_lead_that_lost_its_disk_comes_back_as_another_member() {
     wait_for("the refusal", LIMIT, async || {
         let (status, text) = remove(&mesh, &leader, &other).await;
         assert_eq!(status, StatusCode::CONFLICT, "{text}");
-        text.contains(&format!("silent: {lost}"))
+        text.contains(&format!("unreachable: {lost}"))
     })
     .await;
 
