@@ -81,9 +81,16 @@ impl Disk {
 
     /// Occupies `bytes`, or all free space, replacing any earlier filler.
     fn take(&self, bytes: Option<u64>) {
-        let mut file = File::create(self.file("filler")).unwrap();
+        // Emptying the file first would show the lead a free disk for a moment.
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.file("filler"));
+        let (mut file, wanted) = (file.unwrap(), bytes.unwrap_or(u64::MAX));
+        let kept = file.metadata().unwrap().len().min(wanted);
+        file.set_len(kept).unwrap();
         let page = [1; 4096];
-        let mut left = bytes.unwrap_or(u64::MAX);
+        let mut left = wanted - kept;
         while left > 0 {
             let part = usize::try_from(left).unwrap_or(usize::MAX).min(page.len());
             match file.write(&page[..part]) {

@@ -103,6 +103,8 @@ fn compile(toolchain: &Toolchain) -> Result<std::path::PathBuf> {
         .args(toolchain.cargo_args())
         .current_dir(root().join("ebpf"))
         .env("CARGO_ENCODED_RUSTFLAGS", rustflags(toolchain)?)
+        // An incremental build gives another object.
+        .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_TARGET_DIR", &target_dir);
     // A compiler cache would not know this compiler's libraries.
     for name in [
