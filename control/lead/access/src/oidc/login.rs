@@ -137,7 +137,7 @@ impl Provider {
         }
     }
 
-    /// Whether the issuer signed `token` with the nonce of `attempt`.
+    /// True if the issuer signed `token` with the nonce of `attempt`.
     pub(crate) fn has_nonce(&self, token: &str, attempt: &Attempt) -> bool {
         let claims = self.keys.borrow().open(token);
         claims.is_ok_and(|claims| claims.get("nonce").is_some_and(|it| *it == attempt.nonce))
