@@ -14,7 +14,7 @@ use tokio::{net::TcpStream, time::timeout};
 use crate::answer::Answer;
 
 /// Default request timeout.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(2);
+const DEADLINE: Duration = Duration::from_secs(2);
 /// The largest answer that is read, bytes.
 const LARGEST: usize = 1 << 20;
 

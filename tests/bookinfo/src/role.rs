@@ -50,7 +50,7 @@ pub(crate) struct ServiceArgs {
     #[arg(long, default_value_t = 0)]
     pub(crate) delay_ms: u64,
     /// The timeout of its own calls, seconds.
-    #[arg(long, default_value_t = crate::fetch::DEADLINE.as_secs())]
+    #[arg(long, default_value_t = 20)]
     pub(crate) within: u64,
 }
 

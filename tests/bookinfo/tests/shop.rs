@@ -7,6 +7,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::TcpListener,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -132,4 +133,18 @@ fn a_page_without_ratings_fails_and_names_them() {
             .all(|why| why.contains("ratings: connect: connection refused")),
         "{pages}"
     );
+}
+
+#[test]
+fn a_load_keeps_to_its_concurrency_and_a_second_ends_with_its_last_request() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_bookinfo"))
+        .args(["load", "--seconds=1", "--within=4", "--concurrency=1"])
+        .arg(format!("http://{}/", silent.local_addr().unwrap()))
+        .output()
+        .unwrap();
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let lines: Vec<Value> = lines.map(Result::unwrap).collect();
+    assert_eq!(lines[0]["ended_seconds"], 0);
+    assert_eq!(lines.last().unwrap()["sum"]["failed"], 1);
 }

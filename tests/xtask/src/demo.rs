@@ -4,6 +4,7 @@
 //! a step says what it claims, and the demo succeeds only if every claim held.
 
 mod daemon_killed;
+mod footprint;
 mod interrupt;
 mod leader_lost;
 mod leads_stopped;
@@ -21,18 +22,34 @@ pub(crate) mod report;
 mod watch;
 
 use std::{
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
     thread,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use self::{interrupt::Interrupt, leftovers::Machine, load::Load, mesh::Mesh, report::Report};
+use self::{interrupt::Interrupt, leftovers::LabNames, load::Load, mesh::Mesh, report::Report};
 use crate::{build, host};
 
-/// Options of the demo.
+/// The limit of every wait. It ends a demo that is stuck; the time that a step takes is only printed.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The clusters' lease, long enough that a busy machine loses none of them.
+const LEASE_S: usize = 10;
+
+#[derive(Debug, Args)]
+pub(crate) struct DemoCommand {
+    #[command(flatten)]
+    lab: DemoArgs,
+    /// Another lab than examples/topologies/edge-nat.yaml, with the same three clusters.
+    #[arg(long, value_name = "FILE")]
+    topology: Option<String>,
+}
+
+/// Options of a story in a lab.
 #[derive(Debug, Default, Args)]
 pub(crate) struct DemoArgs {
     /// One JSON object on standard output; progress goes to standard error.
@@ -50,14 +67,53 @@ pub(crate) struct DemoArgs {
 }
 
 /// Builds Weft and shows it.
-pub(crate) fn run(args: &DemoArgs) -> Result<()> {
+pub(crate) fn run(command: &DemoCommand) -> Result<()> {
+    let args = &command.lab;
+    if !host::is_root() {
+        return run_through_sudo(args);
+    }
     host::check(host::Needs::NETFILTER)?;
     let binaries = match &args.binaries {
         Some(dir) => dir.clone(),
         None => build::demo()?,
     };
-    let topology = mesh::topology("edge-nat");
-    in_a_lab(args, &binaries, &["-f", &topology], steps)
+    let default = mesh::topology("edge-nat");
+    let options = [
+        "-f",
+        command.topology.as_ref().unwrap_or(&default),
+        &format!("--lease={LEASE_S}s"),
+        &format!("--timeout={}s", TIMEOUT.as_secs()),
+    ];
+    in_a_lab(args, &binaries, &options, steps)?;
+    if !args.keep && !args.json {
+        let (sudo, weft) = mesh::as_typed(&binaries.join("weft"));
+        println!(
+            "
+Try next: a mesh of your own, your Compose file in it, and its console in a browser.
+  {sudo}{weft} lab up
+  {weft} apply -f compose.yaml --wait
+  {weft} ui
+  {sudo}{weft} lab down
+`cargo xtask demo --keep` leaves the shop running. For real hosts, see docs/install.md."
+        );
+    }
+    Ok(())
+}
+
+/// Checks the machine as root, builds as this user, and continues as root.
+fn run_through_sudo(args: &DemoArgs) -> Result<()> {
+    eprintln!(
+        "The demo builds as you, and asks sudo for its network namespaces and eBPF programs."
+    );
+    if !host::sudo()?.arg("prepare-lab").status()?.success() {
+        bail!("the demo cannot run, so nothing was built");
+    }
+    let mut demo = host::sudo()?;
+    demo.args(std::env::args_os().skip(1));
+    if args.binaries.is_none() {
+        demo.arg("--binaries").arg(build::demo()?);
+    }
+    Err(demo.exec()).context("failed to start sudo")
 }
 
 /// Goes through `steps` in a lab of its own, and fails if one of their claims did not hold.
@@ -68,7 +124,6 @@ pub(crate) fn in_a_lab(
     steps: impl FnOnce(&Mesh, &Report) -> Result<()>,
 ) -> Result<()> {
     let report = Report::new(args.json);
-    let before = Machine::look();
     let interrupt = Interrupt::heard(binaries.join("weft"))?;
     let mesh = Mesh::up(binaries, lab_options, args.keep).context("the lab did not come up")?;
     if !args.keep {
@@ -87,8 +142,9 @@ pub(crate) fn in_a_lab(
         over.store(true, Ordering::Relaxed);
     });
     report.step("the end");
+    let mut hints = String::new();
     if args.keep {
-        mesh.keep(&report);
+        hints = mesh.keep();
     } else {
         if !report.failed().is_empty() {
             report.say(&match mesh.save_logs() {
@@ -96,15 +152,12 @@ pub(crate) fn in_a_lab(
                 Err(error) => format!("failed to save the lab's logs: {error:#}"),
             });
         }
-        let own = mesh.id().to_owned();
-        let down = mesh.down();
-        let down = down
-            .map(|()| own.clone())
-            .map_err(|error| format!("{error:#}"));
-        report.claim("the lab went down", down);
-        report.claim("the machine is as it was before", before.compare(&own));
+        let names = LabNames::of(&mesh);
+        report.check("the lab went down", || mesh.down().map(|()| ""));
+        report.check("nothing of it is left", || names?.are_gone());
     }
     report.print();
+    eprint!("{hints}");
     let failed = report.failed();
     if failed.is_empty() {
         return Ok(());
@@ -116,7 +169,7 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     placing::show(mesh, report).context("step a")?;
     reaching::show(mesh, report).context("step b")?;
     paths::show(mesh, report);
-    let load = Load::start(mesh)?;
+    let load = Load::start(mesh, report)?;
     moves::show(mesh, report, &load).context("step c")?;
     node_lost::show(mesh, report, &load).context("step d")?;
     leader_lost::show(mesh, report, &load).context("step e")?;
@@ -124,7 +177,7 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     leads_stopped::show(mesh, report, &load).context("step g")?;
     report.step("sums");
     memory::show(mesh, report)?;
-    let sum = load.stop()?;
+    let sum = load.stop()?.summary();
     report.say(&format!("the load in all: {sum}"));
     Ok(())
 }

@@ -1,11 +1,10 @@
 //! Step f: killing and restarting a NetManager disturbs no flow, local or tunnelled.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
+    TIMEOUT,
     load::Load,
     mesh::{Mesh, text, wait},
     report::{Report, seconds},
@@ -18,37 +17,29 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
         "f. the NetManager of {node} is killed and started again"
     ));
     mesh.cli(&["migrate", "shop/bookinfo/details/0", "--to", "fog"])?;
-    mesh.settled(Duration::from_secs(30))?;
-    let tunnel = process(mesh, &node, "tunnel")?;
+    mesh.settled(TIMEOUT)?;
+    let before = tunnel(mesh, &node)?;
     let mark = load.mark();
     let old = process(mesh, &node, "netmanager")?;
     mesh.lab("kill", &[&node, "--only", "run"])?;
     mesh.lab("start", &[&node])?;
-    let back = wait(
-        "the new NetManager is ready",
-        Duration::from_secs(20),
-        || {
-            let new = process(mesh, &node, "netmanager")?;
-            ensure!(new != old, "process {old} is still there");
-            let nodes = mesh.get("nodes")?;
-            let ready = |one: &Value| text(one, "name") == node && one["ready"] == true;
-            ensure!(nodes.iter().any(ready), "{node} is not ready");
-            Ok(())
-        },
-    );
+    let back = wait("the new NetManager is ready", TIMEOUT, || {
+        let new = process(mesh, &node, "netmanager")?;
+        ensure!(new != old, "process {old} is still there");
+        let nodes = mesh.get("nodes")?;
+        let ready = |one: &Value| text(one, "name") == node && one["ready"] == true;
+        ensure!(nodes.iter().any(ready), "{node} is not ready");
+        Ok(())
+    });
     report.claim(
         "the new NetManager takes over",
         back.map(seconds).map_err(|error| format!("{error:#}")),
     );
-    let same = process(mesh, &node, "tunnel")?;
-    report.claim(
-        "the tunnel process outlived it",
-        if same == tunnel {
-            Ok(format!("process {tunnel}"))
-        } else {
-            Err(format!("it was process {tunnel} and is {same}"))
-        },
-    );
+    report.check("the tunnel outlived it", || {
+        let after = tunnel(mesh, &node)?;
+        ensure!(after == before, "it was {before} and is {after}");
+        Ok(after)
+    });
     let seen = load.since(mark)?;
     let crossing: u64 = seen
         .served
@@ -68,12 +59,24 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     Ok(())
 }
 
+/// Identifies a node's tunnel: a new one has another link index or PID.
+fn tunnel(mesh: &Mesh, node: &str) -> Result<String> {
+    let links = mesh.say(
+        node,
+        &["ip", "-oneline", "link", "show", "type", "wireguard"],
+    )?;
+    Ok(match links.split_once(':') {
+        Some((index, _)) => format!("the kernel's WireGuard, link {index}"),
+        None => format!(
+            "userspace WireGuard, process {}",
+            process(mesh, node, "tunnel")?
+        ),
+    })
+}
+
 /// The PID of a node's process of this kind.
 fn process(mesh: &Mesh, node: &str, kind: &str) -> Result<u64> {
-    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
-    let processes = status["processes"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let processes = mesh.processes()?;
     let of_kind = |one: &&Value| text(one, "machine") == node && text(one, "kind") == kind;
     let found = processes.iter().find(of_kind);
     found

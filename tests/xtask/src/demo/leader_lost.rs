@@ -1,18 +1,14 @@
 //! Step e: the leader is lost, another one leads, traffic does not notice.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 
 use super::{
+    TIMEOUT,
     load::Load,
     mesh::{Mesh, text, wait},
     moves::apply,
     report::{Report, seconds},
 };
-
-/// Deadline for electing a new leader.
-const ELECTED: Duration = Duration::from_secs(10);
 
 /// A small application that is applied while the old leader is dead.
 const NEWS: &str = "\
@@ -31,7 +27,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     let mark = load.mark();
     let machine = format!("lead-{old}");
     mesh.lab("kill", &[&machine])?;
-    let elected = wait("there is another leader", ELECTED, || {
+    let elected = wait("there is another leader", TIMEOUT, || {
         let new = mesh.leader()?;
         ensure!(new != old, "lead {old} is dead and still named the leader");
         Ok(())
@@ -44,7 +40,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
             .map_err(|error| format!("{error:#}")),
     );
     let applied = apply(mesh, "news", NEWS).and_then(|()| {
-        wait("the new application runs", Duration::from_secs(20), || {
+        wait("the new application runs", TIMEOUT, || {
             let apps = mesh.get("applications")?;
             let ready = |app: &serde_json::Value| {
                 text(app, "name") == "shop/news" && app["ready"] == app["wanted"]

@@ -1,17 +1,18 @@
 //! Step g: all leads are stopped, traffic goes on, and they come back with nothing lost.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 
 use super::{
+    LEASE_S, TIMEOUT,
     load::Load,
     mesh::{LEADS, Mesh, text, wait},
     report::{Report, seconds},
 };
 
 /// Seconds without any lead; longer than a lease.
-const ALONE: usize = 5;
+const ALONE: usize = LEASE_S + 2;
 
 /// Each application's generation, and each slot's epoch, cluster and node.
 type StateSummary = BTreeMap<String, String>;
@@ -23,24 +24,20 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     let mark = load.mark();
     mesh.lab("kill", &LEADS)?;
     let alone = load.mark();
-    wait(
-        "the mesh is alone for a while",
-        Duration::from_secs(30),
-        || {
-            ensure!(load.seconds_since(alone) >= ALONE, "not yet");
-            Ok(())
-        },
-    )?;
+    wait("the mesh is alone for a while", TIMEOUT, || {
+        ensure!(load.seconds_since(alone) >= ALONE, "not yet");
+        Ok(())
+    })?;
     mesh.lab("start", &LEADS)?;
-    let back = wait("the leads have a leader", Duration::from_secs(20), || {
+    let back = wait("the leads have a leader", TIMEOUT, || {
         mesh.leader().map(drop)
     });
     report.claim(
         "the leads come back",
         back.map(seconds).map_err(|error| format!("{error:#}")),
     );
-    mesh.nodes_ready(Duration::from_secs(20))?;
-    mesh.settled(Duration::from_secs(20))?;
+    mesh.nodes_ready(TIMEOUT)?;
+    mesh.settled(TIMEOUT)?;
     let seen = load.since(mark)?;
     let after = known(mesh)?;
     report.claim(

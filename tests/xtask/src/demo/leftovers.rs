@@ -1,82 +1,106 @@
-//! Compares the machine's resources before and after the demo, to detect leaks.
+//! Finds the parts of a lab that outlast it. The host, other labs and other tests change the machine meanwhile, so a
+//! thing counts only if it carries one of the lab's names.
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     process::Command,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-/// Timeout for the kernel's asynchronous teardown of namespaces and links.
-const PATIENCE: Duration = Duration::from_secs(10);
+use anyhow::{Result, ensure};
+
+use super::mesh::{Mesh, wait};
+
+/// The kernel removes links asynchronously, and systemd its scopes.
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The product's programs.
 const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
+/// The folders whose entries are namespaces, links, labs and WireGuard's sockets.
+const FOLDERS: [&str; 5] = [
+    "/run/netns",
+    "/sys/class/net",
+    "/run/weft-lab",
+    "/var/lib/weft-lab",
+    "/var/run/wireguard",
+];
+const LISTINGS: [(&str, &[&str]); 5] = [
+    ("ip", &["-4", "route", "show", "table", "all"]),
+    ("ip", &["-6", "route", "show", "table", "all"]),
+    ("ip", &["-4", "rule"]),
+    ("ip", &["-6", "rule"]),
+    ("nft", &["list", "tables"]),
+];
 
-/// `ip netns add` makes it on a machine that had no namespace yet, and leaves it there (ip-netns(8)).
-const NAMESPACES: &str = "mount /run/netns";
+/// The texts by which a lab's parts are known.
+#[derive(Debug)]
+pub(super) struct LabNames(Vec<String>);
 
-/// Namespaces, links, routes, mounts, pins, cgroups and processes of a machine, one line each.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Machine(BTreeSet<String>);
-
-impl Machine {
-    pub(crate) fn look() -> Self {
-        let mut lines = BTreeSet::new();
-        let mut add = |kind: &str, names: Vec<String>| {
-            lines.extend(names.into_iter().map(|name| format!("{kind} {name}")));
-        };
-        add("namespace", children(Path::new("/run/netns")));
-        add("link", children(Path::new("/sys/class/net")));
-        add("route", said("ip", &["route", "show", "table", "all"]));
-        add(
-            "route",
-            said("ip", &["-6", "route", "show", "table", "all"]),
-        );
-        add("rule", said("ip", &["rule", "show"]));
-        add("mount", mounts());
-        add("pin", below(Path::new("/sys/fs/bpf"), 4));
-        add("cgroup", below(Path::new("/sys/fs/cgroup"), 4));
-        add("lab", children(Path::new("/run/weft-lab")));
-        add("socket", children(Path::new("/var/run/wireguard")));
-        add("process", processes());
-        Self(lines)
-    }
-
-    /// Checks that the machine is unchanged, ignoring other labs and users. `own` is the lab that was taken down.
-    pub(crate) fn compare(&self, own: &str) -> Result<String, String> {
-        let start = Instant::now();
-        loop {
-            let now = Self::look();
-            let new = self.new_in(&now, own);
-            if new.is_empty() {
-                return Ok(format!("{} things looked at", now.0.len()));
-            }
-            if start.elapsed() > PATIENCE {
-                return Err(format!("left behind: {}", new.join(", ")));
-            }
-            thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    /// New resources that belong to no other lab.
-    fn new_in(&self, now: &Self, own: &str) -> Vec<String> {
-        let others: Vec<&str> = now
-            .0
+impl LabNames {
+    /// Reads them from a lab that is still up.
+    pub(super) fn of(mesh: &Mesh) -> Result<Self> {
+        let owners = ["agent", "worker"].map(|kind| paths(&mesh.dir().join(kind)));
+        let run_dirs: Vec<_> = owners.iter().flatten().map(|it| it.join("run")).collect();
+        let processes = mesh.processes()?;
+        let pids: Vec<_> = processes
             .iter()
-            .filter_map(|line| line.strip_prefix("lab "))
-            .filter(|lab| *lab != own)
+            .filter_map(|it| it["pid"].as_u64())
             .collect();
-        let foreign =
-            |line: &str| line == NAMESPACES || others.iter().any(|lab| line.contains(lab));
-        let new = now.0.difference(&self.0).filter(|line| !foreign(line));
-        new.cloned().collect()
+        Ok(Self::new(mesh.id(), &run_dirs, &pids))
+    }
+
+    fn new(id: &str, run_dirs: &[PathBuf], pids: &[u64]) -> Self {
+        let prefixes = ["weft-lab/", "weft-lab-", "wl", "--lab ", "WEFT_LAB="];
+        let mut names = Vec::from(prefixes.map(|prefix| format!("{prefix}{id}")));
+        names.push(format!("weft-{id}-"));
+        names.extend(run_dirs.iter().map(|dir| cgroup_prefix(dir)));
+        names.extend(pids.iter().map(|pid| format!("process {pid} ")));
+        Self(names)
+    }
+
+    /// Waits until nothing on the machine has one of the names.
+    pub(super) fn are_gone(&self) -> Result<&'static str> {
+        wait("nothing is left", TEARDOWN_TIMEOUT, || {
+            let mut left = inventory();
+            left.retain(|line| self.are_in(line));
+            ensure!(left.is_empty(), "left behind: {}", left.join(", "));
+            Ok(())
+        })?;
+        Ok("no process, namespace, link, mount or cgroup")
+    }
+
+    fn are_in(&self, line: &str) -> bool {
+        self.0.iter().any(|name| line.contains(name))
     }
 }
 
-fn children(dir: &Path) -> Vec<String> {
-    paths(dir).iter().map(|path| name(path)).collect()
+/// The local driver names its cgroups by the FNV-1a hash of its run directory.
+fn cgroup_prefix(run_dir: &Path) -> String {
+    let mut hash = 0x811c_9dc5_u32;
+    for byte in run_dir.as_os_str().as_encoded_bytes() {
+        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    }
+    format!("weft-{hash:08x}")
+}
+
+/// Everything of the kinds that a lab makes, one line each.
+fn inventory() -> Vec<String> {
+    let entries = FOLDERS.iter().flat_map(|it| paths(Path::new(it)));
+    let mut lines: Vec<_> = entries.map(|it| it.display().to_string()).collect();
+    lines.extend(
+        LISTINGS
+            .iter()
+            .flat_map(|(program, args)| said(program, args)),
+    );
+    lines.extend(mounts());
+    lines.extend(below(Path::new("/sys/fs/bpf"), 4));
+    lines.extend(below(Path::new("/sys/fs/cgroup"), 4));
+    lines.extend(
+        paths(Path::new("/proc"))
+            .iter()
+            .filter_map(|it| process(it)),
+    );
+    lines
 }
 
 fn paths(dir: &Path) -> Vec<PathBuf> {
@@ -121,52 +145,59 @@ fn said(program: &str, args: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// The product's processes, each with the lab that it belongs to.
-fn processes() -> Vec<String> {
-    let ours = |path: &PathBuf| {
-        let command = fs::read(path.join("cmdline")).ok()?;
-        let first = command.split(|byte| *byte == 0).next()?;
-        let program = name(Path::new(&*String::from_utf8_lossy(first)));
-        PROGRAMS.contains(&program.as_str()).then_some(())?;
-        let environment = fs::read(path.join("environ")).unwrap_or_default();
-        let marks = environment.split(|byte| *byte == 0);
-        let mark = marks
-            .map(String::from_utf8_lossy)
-            .find(|word| word.starts_with("WEFT_LAB="));
-        Some(format!(
-            "{program} {} {}",
-            name(path),
-            mark.unwrap_or_default()
-        ))
-    };
-    paths(Path::new("/proc")).iter().filter_map(ours).collect()
+/// Describes a running process. Only the product's own show their arguments and lab: a user's shell or pager may name
+/// the lab too.
+fn process(dir: &Path) -> Option<String> {
+    let read =
+        |file| String::from_utf8_lossy(&fs::read(dir.join(file)).unwrap_or_default()).into_owned();
+    let command = read("cmdline");
+    let (program, arguments) = command.split_once('\0')?;
+    let program = name(Path::new(program));
+    let mut line = format!("process {} {program} ", name(dir));
+    if PROGRAMS.contains(&program.as_str()) {
+        line += &arguments.replace('\0', " ");
+        line.extend(
+            read("environ")
+                .split('\0')
+                .find(|it| it.starts_with("WEFT_LAB=")),
+        );
+    }
+    Some(line)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn machine(lines: &[&str]) -> Machine {
-        Machine(lines.iter().map(|line| (*line).to_owned()).collect())
+    #[test]
+    fn only_what_has_a_name_of_the_lab_is_left_behind() {
+        let names = LabNames::new("b2c3", &["a".into()], &[70]);
+        for own in [
+            "/run/netns/weft-b2c3-edge-1",
+            "/var/lib/weft-lab/b2c3",
+            "/var/run/wireguard/wlb2c31-11.sock",
+            "/sys/fs/cgroup/cpu/weft-e40c292c-instances",
+            "/sys/fs/cgroup/system.slice/weft-e40c292c.scope",
+            "process 70 nginx ",
+            "process 8 weft lab wan --lab b2c3 ",
+            "process 9 bookinfo load WEFT_LAB=b2c3",
+        ] {
+            assert!(names.are_in(own), "{own}");
+        }
+        for foreign in [
+            "default via fe80::b2c3 dev eth0 proto ra expires 1795sec",
+            "/run/netns/weft-dddd-edge-1",
+            "/sys/fs/cgroup/user.slice/user-1000.slice/session-4.scope",
+            "/sys/fs/cgroup/cpu/weft-b2c30000-instances",
+            "process 700 weft lead ",
+        ] {
+            assert!(!names.are_in(foreign), "{foreign}");
+        }
     }
 
     #[test]
-    fn what_is_new_is_left_behind_unless_another_lab_has_it() {
-        let before = machine(&["link lo", "namespace old"]);
-        let now = machine(&[
-            "link lo",
-            "lab bbbb",
-            "namespace weft-aaaa-edge-1",
-            "namespace weft-bbbb-edge-1",
-            "process weft 7 WEFT_LAB=bbbb",
-            "mount /run/netns",
-        ]);
-        assert_eq!(before.new_in(&now, "aaaa"), ["namespace weft-aaaa-edge-1"]);
-    }
-
-    #[test]
-    fn an_own_lab_that_is_still_there_is_left_behind() {
-        let now = machine(&["lab aaaa", "namespace weft-aaaa-edge-1"]);
-        assert_eq!(machine(&[]).new_in(&now, "aaaa").len(), 2);
+    fn a_process_that_outlives_its_lab_is_found() {
+        let names = LabNames::new("aaaa", &[], &[std::process::id().into()]);
+        assert_eq!(inventory().iter().filter(|it| names.are_in(it)).count(), 1);
     }
 }

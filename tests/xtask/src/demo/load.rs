@@ -1,4 +1,4 @@
-//! Steady loads of `bookinfo load`, watched second by second; the demo's own is 250 pages a second from the visitor's pod.
+//! Steady loads of `bookinfo load`, watched second by second; the demo's own comes from the visitor's pod.
 
 use std::{
     collections::BTreeMap,
@@ -16,22 +16,30 @@ use nix::{
 };
 use serde_json::Value;
 
-use super::mesh::{Mesh, VISITOR, wait};
+use super::{
+    TIMEOUT,
+    mesh::{Mesh, VISITOR, wait},
+    report::Report,
+};
 
-/// Pages per second.
-const RATE: &str = "250";
+/// The demo's pages per second, on a machine that is fast enough.
+const MAX_RATE: u64 = 250;
+/// With fewer calls no move would pay.
+const MIN_RATE: u64 = 5;
+/// The machine could serve this many times the demo's load, so that the daemons have CPU time left.
+const HEADROOM: u64 = 3;
 /// The load ends by itself if nobody ends it, seconds.
-const LONGEST: &str = "600";
-/// Seconds that a page of the shop may take.
-const WITHIN: usize = 2;
+const LONGEST: &str = "7200";
+/// A page of the shop that takes longer counts as lost.
+pub(super) const PAGE_TIMEOUT_S: usize = 20;
+/// Seconds for which a load is still watched after a change.
+const AFTERMATH: usize = 3;
 
 /// A running load.
 #[derive(Debug)]
 pub(crate) struct Load {
     child: Child,
     file: PathBuf,
-    /// Seconds after which all that was sent is counted: those that an answer may take, and one for the counting.
-    tail: usize,
 }
 
 /// Statistics of a load over some seconds.
@@ -51,10 +59,27 @@ pub(crate) struct LoadStats {
 pub(crate) struct Mark(usize);
 
 impl Load {
-    /// Asks for the shop's pages from the visitor's pod.
-    pub(crate) fn start(mesh: &Mesh) -> Result<Self> {
+    /// Asks for the shop's pages from the visitor's pod, at a rate that a trial has shown the machine to carry.
+    pub(super) fn start(mesh: &Mesh, report: &Report) -> Result<Self> {
+        const TRIAL_S: usize = 2;
         let url = mesh.page("balanced", 4)?;
-        Self::run(mesh, "demo", VISITOR, WITHIN, &[&url, "--rate", RATE])
+        let run = |rate: u64, concurrency: u64| {
+            let args = [
+                url.as_str(),
+                &format!("--rate={rate}"),
+                &format!("--concurrency={concurrency}"),
+            ];
+            Self::run(mesh, "demo", VISITOR, PAGE_TIMEOUT_S, &args)
+        };
+        // A page takes about 100 ms on the lab's WAN.
+        let trial = run(HEADROOM * MAX_RATE, HEADROOM * MAX_RATE / 10)?;
+        let served: u64 = trial.seconds().iter().take(TRIAL_S).map(|it| it.ok).sum();
+        trial.stop()?;
+        let rate = (served / TRIAL_S as u64 / HEADROOM).clamp(MIN_RATE, MAX_RATE);
+        report.say(&format!(
+            "from now on the visitor asks for {rate} pages/s, a rate that suits this machine"
+        ));
+        run(rate, rate)
     }
 
     /// Starts `bookinfo load` with `args` in a pod and waits until it counts. `name` is the load's own in this lab, `within`
@@ -77,12 +102,8 @@ impl Load {
             .stdout(out)
             .spawn()
             .context("failed to start the load")?;
-        let load = Self {
-            child,
-            file,
-            tail: within + 1,
-        };
-        wait("the load runs", Duration::from_secs(20), || {
+        let load = Self { child, file };
+        wait("the load runs", TIMEOUT, || {
             ensure!(
                 load.seconds().len() >= 2,
                 "the load has not counted two seconds"
@@ -108,7 +129,15 @@ impl Load {
 
     /// Statistics since `mark`, including every request sent before `sent`.
     pub(crate) fn until(&self, mark: Mark, sent: Mark) -> Result<LoadStats> {
-        self.sum(mark.0, sent.0 + self.tail)
+        wait("the requests have ended", TIMEOUT, || {
+            let ended = self
+                .lines()
+                .pop()
+                .and_then(|it| it["ended_seconds"].as_u64());
+            ensure!(ended > Some(sent.0 as u64), "some are under way");
+            Ok(())
+        })?;
+        self.sum(mark.0, sent.0 + AFTERMATH)
     }
 
     /// Statistics of the seconds that began after `mark`; waits for at least `count` of them.
@@ -131,7 +160,7 @@ impl Load {
 
     /// Waits until `counted` seconds are recorded, and sums all from `first` on.
     fn sum(&self, first: usize, counted: usize) -> Result<LoadStats> {
-        wait("the load counts on", Duration::from_secs(30), || {
+        wait("the load counts on", TIMEOUT, || {
             ensure!(
                 self.seconds().len() >= counted,
                 "the load does not count any more"
@@ -218,21 +247,19 @@ impl LoadStats {
             Err(self.to_string())
         }
     }
+
+    /// The figures without the reasons of failures.
+    pub(super) fn summary(&self) -> String {
+        format!(
+            "{} pages answered, {} failed, longest gap {} ms, slowest {} ms",
+            self.ok, self.failed, self.gap_ms, self.slowest_ms
+        )
+    }
 }
 
 impl fmt::Display for LoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            ok,
-            failed,
-            gap_ms,
-            slowest_ms,
-            ..
-        } = self;
-        write!(
-            f,
-            "{ok} pages answered, {failed} failed, longest gap {gap_ms} ms, slowest {slowest_ms} ms"
-        )?;
+        f.write_str(&self.summary())?;
         for (reason, count) in &self.failures {
             write!(f, "; {count} x {reason}")?;
         }

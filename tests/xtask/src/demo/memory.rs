@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{
@@ -22,18 +22,11 @@ const BUDGETS: [(&str, u64); 5] = [
 
 /// Reports the largest process of each kind and checks its budget.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
-    let status: Value = serde_json::from_str(&mesh.lab("status", &["--json"])?)?;
-    let largest = largest(
-        status["processes"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice),
-    );
+    let largest = largest(&mesh.processes()?);
     for (kind, budget) in BUDGETS {
         let Some((count, own, maps)) = largest.get(kind) else {
-            report.claim(
-                &format!("there is a {kind}"),
-                Err::<&str, _>("none".to_owned()),
-            );
+            // The kernel's WireGuard needs no process.
+            ensure!(kind == "tunnel", "no {kind} process runs");
             continue;
         };
         let seen = format!("{:.1} MiB the largest of {count}", *own as f64 / 1024.0);
@@ -41,7 +34,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
             0 => seen,
             maps => format!("{seen}, and {:.1} MiB of maps", *maps as f64 / 1024.0),
         };
-        let claim = format!("each {kind} takes at most {budget} MiB of its own");
+        let claim = format!("each {kind} process takes at most {budget} MiB");
         report.claim(
             &claim,
             if *own <= budget * 1024 {

@@ -1,6 +1,7 @@
 //! The lab and the CLI, as a person would use them, with JSON for answers.
 
 use std::{
+    env,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -11,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 
-use super::{outcome::Outcome, report::Report};
+use super::outcome::Outcome;
 
 /// The CLI's machine, which keeps its network whatever is killed.
 const DESK: &str = "lead-a";
@@ -44,6 +45,8 @@ impl Mesh {
         command.args(["lab", "up", "--json"]).args(options);
         if !stays {
             command.args(["--owner", &own]);
+            // No test takes the host's ports or pulls through it. Earlier releases would refuse the flag.
+            command.env("WEFT_LAB_ISOLATED", "true");
         }
         let said: Value = serde_json::from_str(&output(&mut command)?)?;
         let named = |field: &str| {
@@ -83,19 +86,20 @@ impl Mesh {
         self.lab("down", &[]).map(drop)
     }
 
-    /// Leaves the lab up and prints how to inspect it.
-    pub(crate) fn keep(mut self, report: &Report) {
+    /// Leaves the lab up; returns the commands that inspect it.
+    pub(crate) fn keep(mut self) -> String {
         self.stays = true;
-        let (weft, id) = (self.weft.display(), &self.id);
-        for line in [
-            format!("lab {id} stays up; look at it by:"),
-            format!("  {weft} lab status --lab {id}"),
-            format!("  {weft} lab exec --lab {id} {DESK} -- weft get bindings"),
-            format!("  {weft} lab exec --lab {id} {VISITOR}"),
-            format!("  {weft} lab down --lab {id}"),
-        ] {
-            report.say(&line);
-        }
+        let ((sudo, weft), id) = (as_typed(&self.weft), &self.id);
+        format!(
+            "
+Lab {id} stays up. Try next:
+  {sudo}{weft} lab ui --lab {id}
+  {sudo}{weft} lab status --lab {id}
+  {sudo}{weft} lab exec --lab {id} {DESK} -- weft get bindings
+  {sudo}{weft} lab exec --lab {id} {DESK} -- weft plan --lose fog
+  {sudo}{weft} lab down --lab {id}
+"
+        )
     }
 
     /// `weft lab VERB --lab ID ARGS`.
@@ -108,6 +112,8 @@ impl Mesh {
     pub(crate) fn command(&self, place: &str, args: &[&str]) -> Command {
         let mut command = Command::new(&self.weft);
         command
+            // Stories call their services themselves. Earlier releases would refuse the flag.
+            .env("WEFT_NO_TRIAL", "1")
             .args(["lab", "exec", "--lab", &self.id, place, "--"])
             .args(args);
         command
@@ -273,6 +279,14 @@ impl Drop for Mesh {
 pub(crate) fn topology(name: &str) -> String {
     let file = format!("examples/topologies/{name}.yaml");
     crate::build::root().join(file).display().to_string()
+}
+
+/// The prefix with which the user becomes root, and a short path to `program`.
+pub(super) fn as_typed(program: &Path) -> (&'static str, String) {
+    let sudo = env::var_os("SUDO_USER").map_or("", |_| "sudo ");
+    let here = env::current_dir().unwrap_or_default();
+    let path = Path::new(".").join(program.strip_prefix(here).unwrap_or(program));
+    (sudo, path.display().to_string())
 }
 
 /// Polls until success; returns the time taken.

@@ -1,11 +1,11 @@
 //! Step c: the goals change under load, and services move without a failed request.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
 use super::{
-    goal_file,
+    TIMEOUT, footprint, goal_file,
     load::Load,
     mesh::{Mesh, text, wait},
     report::{Report, seconds},
@@ -13,22 +13,24 @@ use super::{
 
 /// The line of the goal file that changes.
 const WEIGHTS: &str = "  weights: ";
-const LATENCY_FIRST: &str = "  weights: { energy: 1, cost: 1, latency: 8, performance: 1 }";
+/// Latency counts by the measured calls, of which a slow machine makes few. With this weight the moves pay there too.
+const LATENCY_FIRST: &str = "  weights: { energy: 1, cost: 1, latency: 1000, performance: 1 }";
 
 /// Turns the weights from cost to latency and waits until everything has moved.
 pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
-    report.step("c. the weights change from cost to latency, under 250 pages/s");
+    report.step("c. the weights change from cost to latency, under that load");
     let mark = load.mark();
     let before = clusters(mesh)?;
+    let footprint_before = footprint::total(&footprint::slots(mesh)?);
     let goal = latency_first(&fs::read_to_string(goal_file()).context("failed to read the goal")?)?;
     apply(mesh, "latency", &goal)?;
-    wait("the first service moves", Duration::from_secs(15), || {
+    wait("the first service moves", TIMEOUT, || {
         let moves = mesh.get("migrations")?;
         let started = moves.iter().any(|one| text(one, "reason") == "goal");
         ensure!(started, "no migration has begun");
         Ok(())
     })?;
-    let settled = mesh.settled(Duration::from_secs(60));
+    let settled = mesh.settled(TIMEOUT);
     let after = clusters(mesh)?;
     let moved: Vec<_> = after
         .iter()
@@ -37,6 +39,11 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     for (slot, cluster) in &moved {
         report.say(&format!("{slot} moved to {cluster}"));
     }
+    report.say(&format!("before: {footprint_before}"));
+    report.say(&format!(
+        "after:  {}",
+        footprint::total(&footprint::slots(mesh)?)
+    ));
     report.claim(
         "services moved to where their callers are, make-before-break",
         match settled {

@@ -1,17 +1,15 @@
 //! Step d: a node is lost, its backends are withdrawn, its instances run elsewhere.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 
 use super::{
+    TIMEOUT,
     load::Load,
     mesh::{Mesh, text, wait},
     report::{Report, seconds},
 };
-
-/// Deadline for pages to succeed again.
-const HEALED: Duration = Duration::from_secs(25);
 
 /// Kills every process of the busiest node other than the visitor's.
 pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
@@ -32,7 +30,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     ));
     let mark = load.mark();
     report.say(mesh.lab("kill", &[&victim])?.trim());
-    let withdrawn = wait("its instances are bound elsewhere", HEALED, || {
+    let withdrawn = wait("its instances are bound elsewhere", TIMEOUT, || {
         let left = mesh
             .get("bindings")?
             .iter()
@@ -45,16 +43,16 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
         "its backends are withdrawn and its instances placed again",
         withdrawn.map(seconds).map_err(|error| format!("{error:#}")),
     );
-    let ready = mesh.settled(HEALED);
-    let whole = ready.and_then(|first| Ok(first + load.recovered(load.mark(), HEALED)?));
+    let ready = mesh.settled(TIMEOUT);
+    let whole = ready.and_then(|first| Ok(first + load.recovered(load.mark(), TIMEOUT)?));
     report.claim(
         "every page is answered again",
         whole.map(seconds).map_err(|error| format!("{error:#}")),
     );
-    let seen = load.since(mark)?;
+    let seen = load.since(mark)?.summary();
     report.say(&format!("the client saw: {seen}"));
     mesh.lab("start", &[&victim])?;
-    let back = mesh.nodes_ready(Duration::from_secs(20));
+    let back = mesh.nodes_ready(TIMEOUT);
     report.claim(
         "the node comes back",
         back.map(seconds).map_err(|error| format!("{error:#}")),

@@ -1,23 +1,21 @@
 //! The edge is behind a NAT, and its nodes have direct paths all the same.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{
+    TIMEOUT,
     mesh::{Mesh, text, wait},
     report::Report,
 };
 
 /// The cluster that the demo's topology puts behind a NAT.
 const BEHIND_NAT: &str = "edge";
-const DIRECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks the paths that `weft get nodes` reports.
 pub(super) fn show(mesh: &Mesh, report: &Report) {
     let mut count = 0;
-    let found = wait("the edge's paths are direct", DIRECT_TIMEOUT, || {
+    let found = wait("the edge's paths are direct", TIMEOUT, || {
         count = direct_paths(&mesh.get("nodes")?)?;
         Ok(())
     });

@@ -1,30 +1,52 @@
 //! Step a: a goal file becomes running services.
 
-use std::time::Duration;
-
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
+    TIMEOUT,
+    footprint::{self, Footprint},
     goal_file,
-    mesh::{Mesh, text},
+    mesh::{Mesh, text, wait},
     report::{Report, seconds},
 };
+
+/// The `maxLatency` of the shop's links, with a margin.
+const MAX_RTT_US: u64 = 80_000;
+const HEADER: &str = "INSTANCE       RUNS IN   EUR/h  gCO2e/h  ms a call  NEXT BEST";
 
 /// Applies the shop, says for each service where it runs and why, and waits until all of it is ready.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     report.step("a. weft apply -f examples/bookinfo/bookinfo.yaml");
     // Without round trips the latency limits would keep everything beside the visitor.
-    mesh.round_trips_measured(Duration::from_secs(30))?;
+    mesh.round_trips_measured(TIMEOUT)?;
+    wait(
+        "the round trips of the busy start are corrected",
+        TIMEOUT,
+        || {
+            for node in mesh.get("nodes")? {
+                for (peer, rtt_us) in node["rtt_us"].as_object().into_iter().flatten() {
+                    ensure!(rtt_us.as_u64() < Some(MAX_RTT_US), "{rtt_us} us to {peer}");
+                }
+            }
+            Ok(())
+        },
+    )?;
     let file = goal_file();
     let file = file.to_str().context("the goal file's path is not UTF-8")?;
     let answer = mesh.cli(&["apply", "-f", file])?;
     let slots = answer["applications"][0]["slots"].as_array();
     let slots = slots.map_or(&[][..], Vec::as_slice);
-    report.say("where each instance runs, with its weighted score, and why nowhere else:");
-    for slot in slots {
+    report.say("a web shop whose visitors are at the edge; its goal file puts cost first");
+    report.say(HEADER);
+    let explanations = footprint::slots(mesh)?;
+    for slot in &explanations {
         report.say(&describe(slot));
     }
+    report.say(&format!(
+        "the shop takes {}",
+        footprint::total(&explanations)
+    ));
     let pending: Vec<&str> = slots
         .iter()
         .filter(|slot| slot["cluster"].is_null())
@@ -51,7 +73,7 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
             Err(result)
         },
     );
-    let ready = mesh.settled(Duration::from_secs(40));
+    let ready = mesh.settled(TIMEOUT);
     report.claim(
         "every instance is ready",
         ready.map(seconds).map_err(|error| format!("{error:#}")),
@@ -66,40 +88,22 @@ fn explained(slot: &Value) -> bool {
         .is_some_and(|others| others.len() == 2)
 }
 
+/// A row below [`HEADER`].
 fn describe(slot: &Value) -> String {
-    let decision = &slot["decision"];
-    let others = decision["others"].as_object().into_iter().flatten();
-    let others: Vec<String> = others
-        .map(|(cluster, lost)| why_not(cluster, lost))
-        .collect();
+    let name = text(slot, "slot").trim_start_matches("shop/bookinfo/");
+    let cluster = text(slot, "bound");
+    let here = Footprint::of(slot, cluster);
+    let next = match slot["rationale"]["runner_up"].as_str() {
+        Some(other) => {
+            let there = Footprint::of(slot, other);
+            let (eur_h, ms) = (there.eur_h - here.eur_h, there.rtt_ms - here.rtt_ms);
+            format!("{other}: {eur_h:+.3} EUR/h, {ms:+.1} ms")
+        }
+        None => "no other meets its constraints".to_owned(),
+    };
     format!(
-        "{} -> {}: {}; {}",
-        text(slot, "slot"),
-        text(slot, "cluster"),
-        parts(&decision["parts"]),
-        others.join("; ")
-    )
-}
-
-/// The parts of an objective, weighted.
-fn parts(parts: &Value) -> String {
-    let names = ["energy", "cost", "latency", "performance"];
-    names
-        .map(|name| format!("{name} {}", parts[name]))
-        .join(", ")
-}
-
-/// The reason a cluster was not chosen.
-fn why_not(cluster: &str, lost: &Value) -> String {
-    if let Some(reasons) = lost["refused"].as_array() {
-        let reasons: Vec<&str> = reasons.iter().filter_map(Value::as_str).collect();
-        return format!("not {cluster}: {}", reasons.join(", "));
-    }
-    let dearer = &lost["dearer"];
-    format!(
-        "not {cluster}: {} dearer ({})",
-        dearer["by"],
-        parts(&dearer["parts"])
+        "{name:<14} {cluster:<7} {:>7.3} {:>8.2} {:>10.1}  {next}",
+        here.eur_h, here.carbon_g_h, here.rtt_ms
     )
 }
 
@@ -110,17 +114,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_described_with_its_parts_and_why_the_others_lost() {
-        let parts = json!({ "energy": 1, "cost": 2, "latency": 3, "performance": 4 });
-        let slot = json!({ "slot": "a/b/c#0", "cluster": "fog", "decision": { "parts": parts, "others": {
-            "cloud": { "refused": ["tier: needs fog, is cloud"] },
-            "edge": { "dearer": { "by": 9, "parts": parts } } } } });
-        assert!(explained(&slot));
+    fn a_place_is_described_in_money_carbon_and_time_beside_the_next_best() {
+        let slot = json!({ "slot": "shop/bookinfo/details#0", "bound": "fog",
+            "rationale": { "runner_up": "edge" }, "footprints": {
+            "fog": { "cost_ueur_h": 12_000, "carbon_mg_h": 260, "rtt_us": 10_900 },
+            "edge": { "cost_ueur_h": 23_000, "carbon_mg_h": 110, "rtt_us": 900 } } });
         assert_eq!(
             describe(&slot),
-            "a/b/c#0 -> fog: energy 1, cost 2, latency 3, performance 4; \
-             not cloud: tier: needs fog, is cloud; \
-             not edge: 9 dearer (energy 1, cost 2, latency 3, performance 4)"
+            "details#0      fog       0.012     0.26       10.9  edge: +0.011 EUR/h, -10.0 ms"
+        );
+        assert_eq!(
+            footprint::total(&[slot.clone(), slot]),
+            "0.024 EUR/h, 0.5 gCO2e/h and 10.9 ms a call"
         );
     }
 }

@@ -1,35 +1,30 @@
 //! Step b: packets find the services, by the policy that is in the address.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
+    TIMEOUT,
+    load::PAGE_TIMEOUT_S,
     mesh::{Mesh, VISITOR, text, wait},
-    report::{Report, seconds},
+    report::Report,
 };
 
 /// Pages per check.
 const COUNT: u64 = 20;
 /// A pod that nobody linked to anything.
 const STRANGER: &str = "stranger";
-/// Deadline for a refusal, microseconds; distinguishes it from a timeout.
-const AT_ONCE_US: u64 = 500_000;
-/// Attempts at a timing check, since a machine stall can spoil one.
-const ATTEMPTS: usize = 3;
 
 /// Asks for pages in every way, and in one way that must be refused.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
-    report.step("b. pages by semantic service IP");
+    report.step("b. the address selects the policy: any instance, or the closest");
     // One page moves to its readers, so that near and far are different places.
     mesh.cli(&["migrate", "shop/bookinfo/productpage/1", "--to", "edge"])?;
-    mesh.settled(Duration::from_secs(30))?;
+    mesh.settled(TIMEOUT)?;
     let clusters = clusters_of_pages(mesh)?;
-    let (visitor, host) = (
-        (VISITOR, "a pod at the edge"),
-        ("edge-1", "a host at the edge"),
-    );
+    let (visitor, host) = ((VISITOR, "an edge pod"), ("edge-1", "an edge host"));
     for ((place, who), policy, family) in [
         (visitor, "balanced", 4),
         (visitor, "balanced", 6),
@@ -39,69 +34,64 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
         (host, "closest", 6),
     ] {
         let url = mesh.page(policy, family)?;
-        if policy == "closest" {
-            measured(mesh, report, place, &url)?;
-        }
-        let answer = ask(mesh, place, &url, COUNT)?;
-        let pages = pages(&answer);
-        let places: Vec<_> = pages
-            .iter()
-            .map(|(node, count)| format!("{count} by {node}"))
-            .collect();
-        let seen = format!("{}{}", places.join(", "), failures(&answer));
-        let all = answer["ok"] == COUNT;
-        let from = from(&pages);
-        let good = all
-            && match policy {
-                "closest" => from == ["edge"],
-                _ => from == clusters,
-            };
-        let claim = format!("{who} gets {COUNT} pages by the {policy} IPv{family} address");
-        report.claim(&claim, if good { Ok(seen) } else { Err(seen) });
+        let wanted = match policy {
+            "closest" => &["edge".to_owned()],
+            _ => clusters.as_slice(),
+        };
+        let claim = format!("{who} gets pages by the {policy} IPv{family} VIP");
+        report.check(&claim, || served_by(mesh, place, &url, wanted));
     }
     // On a node with permitted callers: it knows the address and refuses only this pod.
     mesh.lab("attach", &["--node", "edge-1", "--name", STRANGER])?;
     let page = mesh.page("balanced", 4)?;
-    let mut slowest = Vec::new();
-    let (answer, refused) = loop {
-        let answer = ask(mesh, STRANGER, &page, COUNT)?;
-        let took = slowest_us(&answer);
-        slowest.push(format!("{took} us"));
-        let is_refused = answer["ok"] == 0;
-        let is_prompt = took < AT_ONCE_US;
-        // The machine may have stood still.
-        if !is_refused || is_prompt || slowest.len() == ATTEMPTS {
-            break (answer, is_refused && is_prompt);
-        }
-    };
-    let seen = format!("slowest {}{}", slowest.join(", then "), failures(&answer));
-    report.claim(
-        "a pod without a link is refused at once, on the node of one that has it",
-        if refused { Ok(seen) } else { Err(seen) },
+    report.check(
+        "a pod without a link is refused, on the node of one that has it",
+        || {
+            let answer = ask(mesh, STRANGER, &page, COUNT)?;
+            // A dropped packet would end in a timeout instead.
+            let reasons = answer["failures"].as_object();
+            let is_refused =
+                reasons.is_some_and(|it| it.keys().all(|why| why.starts_with("connect:")));
+            ensure!(answer["ok"] == 0 && is_refused, "{answer}");
+            let slowest_us = answer["slowest_us"].as_f64().unwrap_or_default();
+            Ok(format!("within {:.1} ms", slowest_us / 1e3))
+        },
     );
     Ok(())
 }
 
-/// Waits until a node has corrected round-trip times that it first measured while busy.
-fn measured(mesh: &Mesh, report: &Report, place: &str, url: &str) -> Result<()> {
-    let took = wait("the nearest is known", Duration::from_secs(20), || {
-        let from = from(&pages(&ask(mesh, place, url, 4)?));
-        ensure!(from == ["edge"], "pages came from {from:?}");
+/// Asks until the pages come from exactly these clusters: a node may have measured its round trips while it was busy.
+/// After the first page, none may fail.
+fn served_by(mesh: &Mesh, place: &str, url: &str, clusters: &[String]) -> Result<String> {
+    wait("the first page", TIMEOUT, || {
+        let answer = ask(mesh, place, url, 1)?;
+        ensure!(answer["ok"] == 1, "{}", answer["failures"]);
         Ok(())
     })?;
-    if took > Duration::from_secs(1) {
-        report.say(&format!("the nearest was known after {}", seconds(took)));
-    }
-    Ok(())
+    let mut answer = Value::Null;
+    wait(&format!("pages from {clusters:?}"), TIMEOUT, || {
+        answer = ask(mesh, place, url, COUNT)?;
+        let from = from(&pages(&answer));
+        ensure!(
+            from == clusters || answer["ok"] != COUNT,
+            "they come from {from:?}"
+        );
+        Ok(())
+    })?;
+    ensure!(answer["ok"] == COUNT, "{}", answer["failures"]);
+    let pages = pages(&answer).into_iter();
+    let pages: Vec<_> = pages
+        .map(|(node, count)| format!("{count} by {node}"))
+        .collect();
+    Ok(pages.join(", "))
 }
 
 fn ask(mesh: &Mesh, place: &str, url: &str, count: u64) -> Result<Value> {
-    let count = count.to_string();
-    mesh.exec(place, &["bookinfo", "client", url, "--count", &count])
-}
-
-fn slowest_us(answer: &Value) -> u64 {
-    answer["slowest_us"].as_u64().unwrap_or(u64::MAX)
+    let (count, within) = (
+        format!("--count={count}"),
+        format!("--within={PAGE_TIMEOUT_S}"),
+    );
+    mesh.exec(place, &["bookinfo", "client", url, &count, &within])
 }
 
 /// The clusters in which pages are served, in order.
@@ -137,13 +127,6 @@ fn from(pages: &BTreeMap<String, u64>) -> Vec<String> {
     let mut clusters: Vec<String> = clusters.collect();
     clusters.dedup();
     clusters
-}
-
-fn failures(answer: &Value) -> String {
-    let failures = answer["failures"].as_object().into_iter().flatten();
-    failures
-        .map(|(reason, count)| format!("; {count} x {reason}"))
-        .collect()
 }
 
 #[cfg(test)]

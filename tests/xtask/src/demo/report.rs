@@ -8,6 +8,11 @@ use std::{
 use serde::Serialize;
 use serde_json::json;
 
+/// The width of the output.
+const COLUMNS: usize = 100;
+/// A continued line begins below the text of a claim.
+const INDENT: usize = 17;
+
 /// Collects output lines and claims.
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -53,6 +58,7 @@ impl Report {
     /// Prints one line with the time since the start.
     pub(crate) fn say(&self, line: &str) {
         let line = format!("{:>6.1} s  {line}", self.start.elapsed().as_secs_f64());
+        let line = line.lines().map(wrap).collect::<Vec<_>>().join("\n");
         let mut told = self.told();
         if !told.quiet {
             if self.json {
@@ -61,7 +67,7 @@ impl Report {
                 println!("{line}");
             }
         }
-        told.lines.push(line);
+        told.lines.extend(line.lines().map(str::to_owned));
     }
 
     /// Claims something: `Ok` with the figures, or `Err` with what was seen instead.
@@ -137,6 +143,25 @@ impl Report {
     }
 }
 
+/// Breaks a long line at spaces, by preference at the one between a claim and its figures.
+fn wrap(line: &str) -> String {
+    let Some((limit, _)) = line.char_indices().nth(COLUMNS) else {
+        return line.to_owned();
+    };
+    let head = &line[..limit];
+    let colon = head
+        .find(": ")
+        .map(|at| at + 1)
+        .filter(|at| *at > 2 * INDENT);
+    match colon.or_else(|| head.rfind(' ').filter(|at| *at > INDENT)) {
+        Some(at) => {
+            let rest = format!("{:INDENT$}{}", "", &line[at + 1..]);
+            format!("{}\n{}", &line[..at], wrap(&rest))
+        }
+        None => line.to_owned(),
+    }
+}
+
 /// A time as the demo prints it.
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
@@ -145,6 +170,16 @@ pub(crate) fn seconds(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_line_is_wrapped_and_loses_no_word() {
+        let line = format!("{}: {}", "a claim".repeat(7), "µs ".repeat(90));
+        let wrapped = wrap(&line);
+        assert!(wrapped.lines().all(|it| it.chars().count() <= COLUMNS));
+        assert!(wrapped.split_whitespace().eq(line.split_whitespace()));
+        let path = "/long".repeat(30);
+        assert_eq!(wrap(&path), path);
+    }
 
     #[test]
     fn a_claim_that_did_not_hold_is_named() {
