@@ -9,66 +9,35 @@
 //! The process outlives the daemon: a TUN device dies with its owner, and the sessions with it. It knows its
 //! key, its port and nothing else; peers come through its socket. It adds no addresses and no routes. While
 //! it is dead the daemon's `unreachable` routes keep overlay traffic from leaving in clear.
-//!
-//! A worker runs each train to completion: it reads it, encrypts or decrypts it under one lock of its peer, and writes
-//! it on. The kernel spreads outgoing flows and incoming senders over the workers by hash, so a flow keeps its order.
-//! Handshakes, sessions, the replay window and cookies are gotatun's. The main thread has the UAPI and the timers.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
     thread,
-    time::Duration,
 };
 
-use tokio::{
-    runtime,
-    signal::unix::{SignalKind, signal},
-    task::JoinSet,
+use weft_netmanager_tunnel::{Config, EngineError};
+
+use crate::{
+    sysctl,
+    wireguard::key::{KeyError, PrivateKey},
 };
 
-use self::device::{Device, Identity};
-use crate::wireguard::key::{KeyError, PrivateKey};
-
-mod coalesce;
-mod device;
-mod fragment;
-mod inbound;
 mod keeper;
-mod outbound;
-mod outbox;
-mod packet;
-mod peer;
-mod peers;
-mod queue;
-mod segment;
 mod supervisor;
-mod tun;
-mod uapi;
-mod udp;
-mod worker;
-
-pub(crate) use tun::without_link_local;
 
 pub(crate) use keeper::start_paths;
 pub use keeper::{Options as KeeperOptions, keep};
 pub(crate) use supervisor::open_log;
 pub use supervisor::{Launch, Supervisor, SupervisorError};
-pub use uapi::{UapiError, socket_path};
+pub use weft_netmanager_tunnel::socket_path;
 
 /// The default log filter.
 pub const LOG: &str = "info,gotatun=error";
 
 /// Workers at most, unless `--threads` asks for more: each may queue 4 MiB.
 const MAX_DEFAULT_WORKERS: usize = 8;
-/// Interval of the peers' timers; gotatun's clock advances only then.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval of reading the device's MTU, which the daemon changes with the underlay's, and of pruning indices.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(3);
-/// A thread that panics ends the tunnel, so its locks need no recovery.
-const POISONED: &str = "no thread of a running tunnel has panicked";
 
 /// Bytes that WireGuard adds around an inner packet: 40 IPv6, 8 UDP, 16 header, 16 tag.
 const OVERHEAD: u32 = 80;
@@ -129,31 +98,14 @@ pub enum TunnelError {
         /// Its pid file.
         path: PathBuf,
     },
-    /// The UAPI socket cannot be bound.
+    #[error("failed to write {}", path.display())]
+    PidFile {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     #[error(transparent)]
-    Door(#[from] UapiError),
-    /// Something that it needs from the system was refused.
-    #[error("failed to {action}")]
-    System {
-        action: String,
-        #[source]
-        source: io::Error,
-    },
-    /// The socket cannot be bound.
-    #[error("failed to listen on UDP port {port}")]
-    Listen {
-        port: u16,
-        #[source]
-        source: io::Error,
-    },
-    /// It ran and then lost its device.
-    #[error("the userspace WireGuard tunnel lost its TUN device")]
-    Lost,
-}
-
-fn system(action: impl Into<String>) -> impl FnOnce(io::Error) -> TunnelError {
-    let action = action.into();
-    move |source| TunnelError::System { action, source }
+    Engine(#[from] EngineError),
 }
 
 /// The file that holds the private key of the tunnels in `state`.
@@ -178,23 +130,30 @@ pub fn run(options: &Options) -> Result<(), TunnelError> {
     let _ = nix::unistd::setsid();
     let _lock = lock(options)?;
     let key = PrivateKey::load_or_create(&key_path(&options.state))?;
-    runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(system("start the runtime"))?
-        .block_on(carry(options, &key))
+    Ok(weft_netmanager_tunnel::run(&Config {
+        name: &options.name,
+        port: options.port,
+        mtu: options.mtu,
+        workers: options.workers(),
+        private_key: key.bytes(),
+        public_key: &key.public().to_string(),
+        before_up: without_link_local,
+    })?)
 }
 
 /// Locks the pid file and writes the pid to it.
 fn lock(options: &Options) -> Result<File, TunnelError> {
     let path = pid_path(&options.state, &options.name);
-    let action = format!("write {}", path.display());
+    let failed = |source| TunnelError::PidFile {
+        path: path.clone(),
+        source,
+    };
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(false)
         .open(&path)
-        .map_err(system(action.as_str()))?;
+        .map_err(failed)?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -203,75 +162,18 @@ fn lock(options: &Options) -> Result<File, TunnelError> {
                 path,
             });
         }
-        Err(TryLockError::Error(source)) => return Err(system(action)(source)),
+        Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
     file.set_len(0)
         .and_then(|()| writeln!(file, "{}", std::process::id()))
-        .map_err(system(action))?;
+        .map_err(failed)?;
     Ok(file)
 }
 
-/// Puts the parts together and waits for an end.
-async fn carry(options: &Options, key: &PrivateKey) -> Result<(), TunnelError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(system("handle SIGTERM"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("handle SIGINT"))?;
-    let uapi = uapi::UapiListener::open(&options.name).await?;
-    let queues = tun::open(&options.name, options.mtu, options.workers())
-        .map_err(system(format!("make the TUN device {}", options.name)))?;
-    let (port, threads) = (options.port, queues.len());
-    let identity = Identity::new(key.bytes());
-    let device = Arc::new(Device::new(identity, options.mtu, threads));
-    device
-        .listen(port)
-        .map_err(|source| TunnelError::Listen { port, source })?;
-    // The runtime waits for the workers, also when this thread panics.
-    let closing = CloseOnDrop(&device);
-    let mut workers = JoinSet::new();
-    for (number, queue) in queues.iter().cloned().enumerate() {
-        let device = Arc::clone(&device);
-        workers.spawn_blocking(move || worker::run(&device, &queue, number));
-    }
-    tracing::info!(name = options.name, port, mtu = options.mtu, threads, key = %key.public(), "the tunnel is up");
-
-    let ended = tokio::select! {
-        () = uapi.serve(&device) => Ok(()),
-        () = run_timers(&device, &queues[0]) => Ok(()),
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
-        end = workers.join_next() => {
-            tracing::error!(?end, "the TUN device is gone");
-            Err(TunnelError::Lost)
-        }
-    };
-    drop((uapi, closing));
-    workers.shutdown().await;
-    tracing::info!(
-        name = options.name,
-        "the userspace WireGuard tunnel has stopped"
-    );
-    ended
-}
-
-struct CloseOnDrop<'a>(&'a Device);
-
-impl Drop for CloseOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.close();
-    }
-}
-
-/// Runs until it is dropped.
-async fn run_timers(device: &Device, tun: &tun::TunQueue) {
-    loop {
-        for _ in 0..UPKEEP_INTERVAL.as_millis() / TICK_INTERVAL.as_millis() {
-            tokio::time::sleep(TICK_INTERVAL).await;
-            device.tick();
-        }
-        device.identity.indices.prune();
-        if let Ok(mtu) = tun.mtu() {
-            device.mtu.store(mtu, Ordering::Relaxed);
-        }
-    }
+/// Asks the kernel not to give the device link-local addresses, before it is up: nobody speaks them, and each
+/// would send router solicitations into the tunnel. A host without IPv6 has no such setting.
+pub(crate) fn without_link_local(name: &str) {
+    let _ = sysctl::set(&format!("ipv6/conf/{name}/addr_gen_mode"), "1");
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use control_core::{base::ClusterState, command::Command, name::Name};
 use control_raft::{
     BatchSize, CommitNotice, Done, Ended, Member, MemberError, PostError, ProposeError, Seat,
 };
+use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -154,7 +155,13 @@ impl AskError {
 
 impl Lead {
     /// Asks the leader, wherever it is.
-    pub async fn ask(&self, ask: Ask) -> Result<Answer, AskError> {
+    ///
+    /// The future is boxed, or the compiler would prove all of the leader's code `Send` again for each caller.
+    pub fn ask(&self, ask: Ask) -> BoxFuture<'_, Result<Answer, AskError>> {
+        Box::pin(self.ask_with_retries(ask))
+    }
+
+    async fn ask_with_retries(&self, ask: Ask) -> Result<Answer, AskError> {
         let give_up = Instant::now() + LEADER_SEARCH_TIMEOUT;
         let mut standings = self.group.watch();
         loop {

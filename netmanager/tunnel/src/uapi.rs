@@ -293,7 +293,7 @@ mod tests {
     use std::net::UdpSocket;
 
     use super::*;
-    use crate::tunnel::device::Identity;
+    use crate::device::Identity;
 
     fn device() -> Device {
         let device = Device::new(Identity::new([9; 32]), 1420, 1);

@@ -14,7 +14,6 @@ use ebpf_common::layout::PROTO_UDP;
 use tun_rs::{DeviceBuilder, Layer, SyncDevice};
 
 use super::{coalesce::PacketSink, packet::Offload};
-use crate::sysctl;
 
 /// Bytes of the largest read: an [`Offload`] header and an IPv6 packet.
 pub(super) const MAX_READ: usize = Offload::LEN + 40 + 65_535;
@@ -30,7 +29,12 @@ pub(super) struct TunQueue {
 ///
 /// # Errors
 /// When the name is taken, the capability is missing or the kernel has no TUN.
-pub(super) fn open(name: &str, mtu: u16, count: usize) -> io::Result<Vec<TunQueue>> {
+pub(super) fn open(
+    name: &str,
+    mtu: u16,
+    count: usize,
+    before_up: fn(&str),
+) -> io::Result<Vec<TunQueue>> {
     let builder = || {
         let builder = DeviceBuilder::new().name(name).layer(Layer::L3);
         builder.mtu(mtu).enable(false)
@@ -49,7 +53,7 @@ pub(super) fn open(name: &str, mtu: u16, count: usize) -> io::Result<Vec<TunQueu
     for queue in &queues {
         queue.reader.set_nonblocking(true)?;
     }
-    without_link_local(name);
+    before_up(name);
     queues[0].reader.enabled(true)?;
     Ok(queues)
 }
@@ -83,12 +87,6 @@ fn detach(queue: &SyncDevice) -> io::Result<()> {
     let result = unsafe { libc::ioctl(queue.as_raw_fd(), libc::TUNSETQUEUE, &raw const request) };
     nix::errno::Errno::result(result)?;
     Ok(())
-}
-
-/// Asks the kernel not to give the device link-local addresses, before it is up: nobody speaks them, and each
-/// would send router solicitations into the tunnel. A host without IPv6 has no such setting.
-pub(crate) fn without_link_local(name: &str) {
-    let _ = sysctl::set(&format!("ipv6/conf/{name}/addr_gen_mode"), "1");
 }
 
 impl TunQueue {

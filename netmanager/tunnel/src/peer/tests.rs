@@ -1,5 +1,5 @@
 use super::*;
-use crate::tunnel::device::{Device, Identity};
+use crate::device::{Device, Identity};
 
 /// A device with one peer.
 struct End {

@@ -182,7 +182,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tunnel::segment::tests::{emitted, segments};
+    use crate::segment::tests::{emitted, segments};
 
     /// Segments each write again, as a kernel that forwards it would.
     #[derive(Default)]

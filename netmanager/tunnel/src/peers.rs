@@ -88,7 +88,7 @@ impl PeerTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tunnel::device::Identity;
+    use crate::device::Identity;
 
     #[test]
     fn the_longest_prefix_wins_and_a_network_has_one_owner() {

@@ -193,7 +193,7 @@ pub(super) mod samples {
     use super::*;
 
     /// A packet with valid checksums from 10.0.0.1 or fd00::1, port 1000, to host 2, port 2000.
-    pub(in crate::tunnel) fn packet(version: u8, protocol: u8, payload: &[u8]) -> Vec<u8> {
+    pub(crate) fn packet(version: u8, protocol: u8, payload: &[u8]) -> Vec<u8> {
         let mut packet = match version {
             4 => vec![0x45, 0, 0, 0, 0xff, 0xfe, 0x40, 0, 64, protocol, 0, 0],
             _ => vec![0x60, 0, 0, 0, 0, 0, protocol, 64],
@@ -221,7 +221,7 @@ pub(super) mod samples {
     }
 
     /// Checks as a receiver does.
-    pub(in crate::tunnel) fn has_valid_checksums(packet: &[u8]) -> bool {
+    pub(crate) fn has_valid_checksums(packet: &[u8]) -> bool {
         let ip = IpHeader::parse(packet).unwrap();
         let pseudo = (packet.len() - ip.len) as u64 + u64::from(ip.protocol);
         let covered = [addresses(packet), &packet[ip.len..]].concat();

@@ -77,18 +77,13 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tunnel::packet::{
+    use crate::packet::{
         ACK,
         samples::{has_valid_checksums, packet},
     };
 
     /// The segments of a train with `payload`.
-    pub(in crate::tunnel) fn segments(
-        version: u8,
-        protocol: u8,
-        payload: &[u8],
-        size: u16,
-    ) -> Vec<Vec<u8>> {
+    pub(crate) fn segments(version: u8, protocol: u8, payload: &[u8], size: u16) -> Vec<Vec<u8>> {
         let offload = Offload {
             gso_type: match (protocol, version) {
                 (PROTO_UDP, _) => Offload::UDP,
@@ -102,7 +97,7 @@ pub(super) mod tests {
         emitted(offload, packet(version, protocol, payload)).unwrap()
     }
 
-    pub(in crate::tunnel) fn emitted(offload: Offload, mut train: Vec<u8>) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn emitted(offload: Offload, mut train: Vec<u8>) -> Option<Vec<Vec<u8>>> {
         let mut packets = Vec::new();
         split(offload, &mut train, |headers, payload| {
             packets.push([headers, payload].concat());
