@@ -118,6 +118,8 @@ node:
   cniConf: /etc/cni/net.d
   # UDP port of the tunnel, and the one above it.
   tunnelPort: 27460
+  # The WireGuard implementation: kernel, userspace, or auto for the kernel's on nodes that have it.
+  wireguard: auto
   # More relays for this cluster's nodes (HOST:PORT), besides the leads and the relays that they list.
   relays: []
   # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container.

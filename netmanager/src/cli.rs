@@ -23,7 +23,7 @@ use crate::{
     ready,
     store::{Store, StoreError},
     tunnel,
-    wireguard::{Tunnels, WireGuard},
+    wireguard::{Kind, Tunnels, WireGuard},
 };
 
 /// Weft's node daemon: configures this node's eBPF data path, WireGuard tunnel and routes.
@@ -94,6 +94,9 @@ struct Run {
     /// Name of the tunnel device, unique on this file system.
     #[arg(long, default_value = "weft-tunnel")]
     tunnel_device: String,
+    /// WireGuard implementation. After a restart with another one, the tunnel is renewed without loss.
+    #[arg(long, value_enum, default_value_t = Implementation::Auto)]
+    wireguard: Implementation,
     /// Socket of `weft-netmanager tunnels`, which starts userspace tunnels so that they outlive this container.
     #[arg(long, value_name = "SOCKET")]
     tunnels: Option<PathBuf>,
@@ -189,6 +192,26 @@ enum Hook {
     Clsact,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Implementation {
+    /// The kernel's if it has one, else userspace.
+    Auto,
+    /// The kernel's; fails if it has none.
+    Kernel,
+    /// The process `weft-netmanager tunnel`.
+    Userspace,
+}
+
+impl Implementation {
+    fn kind(self) -> Option<Kind> {
+        match self {
+            Self::Auto => None,
+            Self::Kernel => Some(Kind::Kernel),
+            Self::Userspace => Some(Kind::Userspace),
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 struct Ready {
     /// The CNI socket, as given to `run`.
@@ -266,6 +289,10 @@ impl Cli {
     pub fn execute(self) -> anyhow::Result<()> {
         match self.command {
             Command::Run(options) => {
+                // A refusal precedes all changes to the node.
+                if let Some(kind) = options.wireguard.kind() {
+                    Kind::select(Some(kind))?;
+                }
                 if options.splice_cgroup.is_some() {
                     tracing::warn!(
                         "--splice-cgroup does nothing and can be removed: socket splicing is no longer supported"
@@ -314,6 +341,7 @@ impl Remove {
         let settings = TunnelSettings {
             device: self.tunnel_device,
             port: 0,
+            kind: None,
             is_renewed: false,
             keeper: self.tunnels,
         };
@@ -395,6 +423,7 @@ impl Run {
             tunnel: TunnelSettings {
                 device: self.tunnel_device,
                 port: self.tunnel_port,
+                kind: self.wireguard.kind(),
                 is_renewed: self.renew_tunnel,
                 keeper: self.tunnels,
             },

@@ -67,6 +67,21 @@ pub enum Kind {
     Userspace,
 }
 
+impl Kind {
+    /// The implementation for new devices: `asked`, or else the kernel's if it has one.
+    ///
+    /// # Errors
+    /// When the kernel's is asked for and missing, or the kernel cannot be asked.
+    pub fn select(asked: Option<Self>) -> Result<Self, TunnelsError> {
+        match asked {
+            Some(Self::Userspace) => Ok(Self::Userspace),
+            _ if link::kernel_has_wireguard()? => Ok(Self::Kernel),
+            Some(Self::Kernel) => Err(TunnelsError::NoKernelSupport),
+            None => Ok(Self::Userspace),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Its name; unique on this file system.
@@ -79,7 +94,7 @@ pub struct Config {
     pub mtu: u16,
     /// Whether to send persistent keepalives, for a device that carries no traffic yet.
     pub is_eager: bool,
-    /// `None` detects kernel support.
+    /// `None` detects kernel support. A device that exists keeps its implementation.
     pub kind: Option<Kind>,
     /// The program that carries the userspace tunnel: `/proc/self/exe` is the daemon's own.
     pub program: PathBuf,
@@ -135,6 +150,10 @@ pub enum TunnelsError {
     /// The name cannot be one of an interface.
     #[error("tunnel device name {name:?}: {reason}")]
     Name { name: String, reason: String },
+    #[error(
+        "--wireguard is kernel, but this kernel has no WireGuard: load it with `modprobe wireguard`, or choose auto or userspace"
+    )]
+    NoKernelSupport,
     /// The node's key cannot be had.
     #[error(transparent)]
     Key(#[from] KeyError),

@@ -60,6 +60,9 @@ spec:
             - --bpffs=/host/bpf/weft
             - --tunnel-port={{ .Values.node.tunnelPort }}
             - --tunnels=/run/weft/tunnels.sock
+            {{- if ne (.Values.node.wireguard | default "auto") "auto" }}
+            - --wireguard={{ .Values.node.wireguard }}
+            {{- end }}
             {{- range .Values.node.relays }}
             - {{ printf "--relay=%s" . | quote }}
             {{- end }}

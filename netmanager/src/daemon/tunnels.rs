@@ -27,7 +27,7 @@ use crate::{
     store::Store,
     tunnel::key_path,
     wireguard::{
-        Config, Device, Tunnels, TunnelsError, WireGuard,
+        Config, Device, Kind, Tunnels, TunnelsError, WireGuard,
         generation::{self, Generations},
         key::PublicKey,
         peers::{self, PeerOp, WantedPeer},
@@ -58,6 +58,8 @@ pub struct TunnelSettings {
     pub device: String,
     /// UDP port; 0 takes a free one. A next generation of the device has the one above it.
     pub port: u16,
+    /// The implementation of new devices; `None` detects kernel support.
+    pub kind: Option<Kind>,
     /// Whether this start begins a next generation: another device, key and port.
     pub is_renewed: bool,
     /// Socket of the process that starts userspace tunnels on the daemon's behalf.
@@ -88,7 +90,7 @@ impl TunnelSettings {
             port,
             mtu,
             is_eager: false,
-            kind: None,
+            kind: self.kind,
             program: PathBuf::from("/proc/self/exe"),
             keeper: self.keeper.clone(),
         }
@@ -252,7 +254,7 @@ struct Keeper<T> {
     /// The one that the node moves to.
     next: Option<T>,
     generations: Generations,
-    /// The start of a renewal, if another version runs the newest device or the operator asked for one.
+    /// The start of a renewal, if the newest device is outdated or the operator asked for one.
     renew_at: Option<Instant>,
     open: Open<T>,
     forget_key: Box<dyn Fn(u32) + Send>,

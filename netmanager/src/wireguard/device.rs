@@ -37,6 +37,8 @@ pub struct WireGuard {
     name: InterfaceName,
     key: PrivateKey,
     kind: Kind,
+    /// The implementation that a new device would have.
+    selected: Kind,
     supervisor: Supervisor,
 }
 
@@ -66,12 +68,14 @@ impl WireGuard {
             port: config.port,
             mtu: config.mtu,
         });
-        let kind = match config.kind {
-            Some(kind) => kind,
-            // Keep the implementation that already carries traffic.
-            None if supervisor.is_alive()? => Kind::Userspace,
-            None if link::kernel_has_wireguard()? => Kind::Kernel,
-            None => Kind::Userspace,
+        let selected = Kind::select(config.kind)?;
+        // Keep the implementation that already carries traffic.
+        let kind = if supervisor.is_alive()? {
+            Kind::Userspace
+        } else if read(&name, Kind::Kernel).is_ok() {
+            Kind::Kernel
+        } else {
+            selected
         };
         tracing::info!(name = config.name, ?kind, key = %key.public(), "selected the WireGuard implementation");
         Ok(Self {
@@ -79,6 +83,7 @@ impl WireGuard {
             name,
             key,
             kind,
+            selected,
             supervisor,
         })
     }
@@ -89,12 +94,12 @@ impl WireGuard {
         self.key.public()
     }
 
-    /// Whether another version's process carries the device: a next generation would be this version's.
+    /// Whether a next generation would have another implementation, or another version of the process.
     ///
     /// # Errors
     /// When the process cannot be asked for.
     pub fn is_outdated(&self) -> Result<bool, TunnelsError> {
-        Ok(self.kind == Kind::Userspace && self.supervisor.is_outdated()?)
+        Ok(self.kind != self.selected || self.supervisor.is_outdated()?)
     }
 
     #[must_use]
@@ -277,16 +282,17 @@ impl Tunnels for WireGuard {
 
     async fn remove(&mut self) -> Result<(), TunnelsError> {
         match self.kind {
-            Kind::Userspace => {
-                self.supervisor.stop()?;
-                self.remove_dead_socket()
-            }
+            Kind::Userspace => self.supervisor.stop()?,
             Kind::Kernel => {
                 let name = self.name;
-                self.ask("remove", move || backends::kernel::delete_interface(&name))
-                    .await
+                let delete = move || match backends::kernel::delete_interface(&name) {
+                    Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+                    result => result,
+                };
+                self.ask("remove", delete).await?;
             }
         }
+        self.remove_dead_socket()
     }
 }
 
