@@ -25,10 +25,12 @@ use tokio::{sync::watch, task::JoinHandle};
 use crate::routes::ForeignRoute;
 
 mod node;
+mod rename;
 mod rules;
 
 pub use node::NodeEndpointSpec;
 use node::PROTOCOL;
+pub(crate) use rename::KUBERNETES_NAME;
 
 /// The errno values for "already exists" and "not found".
 const EEXIST: i32 = 17;

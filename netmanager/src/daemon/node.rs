@@ -470,6 +470,7 @@ impl Node {
         let wish = NodeEndpointSpec {
             name,
             peer,
+            is_on_kubernetes: self.parts.settings.install.is_some(),
             mtu: self.parts.mtu,
             mesh6: table.mesh.prefix6,
             mesh4: table.mesh.prefix4,

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use netmanager_api::table::Table;
 
 use super::node::{Node, ReconcileError};
-use crate::routes::collision;
+use crate::{links::KUBERNETES_NAME, routes::collision};
 
 impl Node {
     /// The effective table. An IPv6 collision is an error; an IPv4 collision removes IPv4.
@@ -17,7 +17,7 @@ impl Node {
         let mut own: Vec<u32> = self.planner.have().endpoints.keys().copied().collect();
         own.extend(self.parts.tunnel.devices().iter().map(|it| it.ifindex));
         let (name, peer) = &self.parts.settings.endpoint_names;
-        for link in [name, peer] {
+        for link in [name.as_str(), peer, KUBERNETES_NAME] {
             own.extend(
                 self.parts
                     .links

@@ -26,7 +26,7 @@ use netlink_packet_route::{
 };
 use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use super::{EEXIST, Link, Links, LinksError, errno, failed, prefix_of, table_of};
+use super::{EEXIST, KUBERNETES_NAME, Link, Links, LinksError, errno, failed, prefix_of, table_of};
 use crate::{plan::NodeEndpoint, sysctl};
 
 /// Our routing table and our routes' protocol number: "WF", and a number that nobody registered in
@@ -45,6 +45,8 @@ pub struct NodeEndpointSpec {
     pub name: String,
     /// The end with the program.
     pub peer: String,
+    /// Whether `name` is only an alternative name, because Calico would take the addresses.
+    pub is_on_kubernetes: bool,
     /// Largest packet, bytes.
     pub mtu: u32,
     /// The mesh's IPv6 prefix.
@@ -73,8 +75,8 @@ impl Links {
     pub async fn ensure_node(&self, wish: &NodeEndpointSpec) -> Result<NodeEndpoint, LinksError> {
         self.ensure_guards(&wish.prefixes()).await?;
         let (own, peer) = self.ensure_pair(wish).await?;
-        loosen_reverse_path(&wish.name);
-        with_ipv6(&wish.name)?;
+        loosen_reverse_path(&own.name);
+        with_ipv6(&own.name)?;
         self.ensure_addresses(own.ifindex, wish).await?;
         self.ensure_routes(own.ifindex, peer.mac, wish).await?;
         Ok(NodeEndpoint {
@@ -96,6 +98,9 @@ impl Links {
                 .await;
             ignore_existing(result)
                 .map_err(|source| failed(format!("make the veth pair {}", wish.name), source))?;
+        }
+        if wish.is_on_kubernetes {
+            self.hide_from_calico(&wish.name).await?;
         }
         let mut ends = Vec::with_capacity(2);
         for name in [&wish.name, &wish.peer] {
@@ -280,12 +285,9 @@ impl Links {
     /// # Errors
     /// When the kernel refuses for another reason than that there is nothing.
     pub async fn remove_node(&self, name: &str) -> Result<(), LinksError> {
-        let mut first = self.ensure_guards(&[]).await;
-        if let Some(link) = self.by_name(name).await? {
-            let result = self.handle.link().del(link.ifindex).execute().await;
-            first = first.and(result.map_err(|source| failed(format!("remove {name}"), source)));
-        }
-        first
+        let guards = self.ensure_guards(&[]).await;
+        let names = [name, KUBERNETES_NAME].map(str::to_owned);
+        guards.and(self.remove_links(&names).await)
     }
 }
 
