@@ -1126,7 +1126,7 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, delete] }
-  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [delete] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [get, delete] }
   # Only a cluster-wide binding grants this.
   - { apiGroups: [""], resources: [namespaces], verbs: [list] }
 ---
@@ -1408,7 +1408,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "f00cb9f457" }
+      annotations: { checksum/configuration: "debf8f5a34" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}

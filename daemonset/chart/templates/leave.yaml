@@ -40,7 +40,7 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, delete] }
-  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [delete] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [get, delete] }
   # Only a cluster-wide binding grants this.
   - { apiGroups: [""], resources: [namespaces], verbs: [list] }
 {{- if include "weft.isClusterWide" . }}

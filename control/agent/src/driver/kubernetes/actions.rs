@@ -10,7 +10,7 @@ use std::{
 use control_core::name::ServiceName;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
-    core::v1::{Pod, Secret},
+    core::v1::Pod,
 };
 use kube::{
     Api, Client, Error, Resource,
@@ -30,12 +30,12 @@ use super::{
     metadata,
     namespaces::OpenNamespaces,
     observed::DELETION_COST,
+    ownership::{conflict, delete_own},
     request::{ANSWER, gone_is_done, is_rbac_denial, put, rbac_remedy},
+    secrets::{Ownership, Secrets},
     writes::{Kind, Object, Writer},
 };
 
-/// Reason of a refusal that is not the API server's.
-const FOREIGN_NAME: &str = "ForeignName";
 /// Time before a name owned by someone else is checked again.
 const FOREIGN: Duration = Duration::from_secs(30);
 
@@ -134,7 +134,11 @@ impl Actions {
                 let name = object_name(service);
                 lock(&self.applied).remove(&format!("{namespace}/{name}"));
                 let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
-                delete(&deployments, &name, &DeleteParams::background()).await
+                Secrets::new(&self.client, namespace).release(&name).await?;
+                delete_own(&deployments, &name, |it| {
+                    metadata::service(it).as_ref() == Some(service)
+                })
+                .await
             }
         }
     }
@@ -172,15 +176,21 @@ impl Actions {
             .get_metadata_opt(&name)
             .await?
             .map(|it| it.metadata);
-        if found
+        if let Some(found) = found
             .as_ref()
-            .is_some_and(|it| metadata::service(it).as_ref() != Some(service))
+            .filter(|it| metadata::service(it).as_ref() != Some(service))
         {
             lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
-            return Err(refusal(format!(
-                "Deployment {namespace}/{name} exists and is not managed by Weft: delete or \
-                 rename one of them"
-            )));
+            return Err(conflict("Deployment", found));
+        }
+        let secrets = Secrets::new(&self.client, namespace);
+        if found.is_some() && self.applied(&key).is_none() {
+            secrets.give_back(&name).await?;
+        }
+        // No pod may come to mount a user's Secret.
+        let mut is_shared = false;
+        for secret in manifest.secrets(service, "") {
+            is_shared |= secrets.check(&secret).await? == Ownership::Shared;
         }
         let lacks_policy = self.open.borrow().is_cluster_wide();
         if lacks_policy && manifest.is_isolated() {
@@ -188,7 +198,6 @@ impl Actions {
         }
         // It counts as applied only with its Secret.
         let before = lock(&self.applied).remove(&key);
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
         // The login precedes the pods, whose first pull would fail without it. It needs the Deployment as its owner.
         if manifest.has_login() {
             let owner = match &found {
@@ -198,19 +207,22 @@ impl Actions {
                     put(&deployments, &name, &empty).await?.metadata.uid
                 }
             };
-            let (name, login) = manifest.login(service, &owner.unwrap_or_default());
-            put(&secrets, &name, &login).await?;
+            let (_, login) = manifest.login(service, &owner.unwrap_or_default());
+            secrets.put(&login).await?;
         }
         let wanted = manifest.deployment(service, replicas);
         let metadata = put(&deployments, &name, &wanted).await?.metadata;
         let object = Object::of(Kind::Deployment, &metadata);
         if let Some(secret) = manifest.secret(service, &object.uid) {
-            put(&secrets, &name, &secret).await?;
+            secrets.put(&secret).await?;
         }
         let now = (object.uid.clone(), metadata.generation.unwrap_or_default());
         let found = found.and_then(|it| it.uid.zip(it.generation));
         let is_repair = before.is_some() && found != before && found.as_ref() != Some(&now);
-        lock(&self.applied).insert(key, now);
+        // Without the record, each round applies again, and makes Weft's own Secret once the user's has gone.
+        if !is_shared {
+            lock(&self.applied).insert(key, now);
+        }
         if is_repair {
             let note = format!(
                 "it was changed or deleted by hand, and is put back: change the goal of {service} instead"
@@ -238,12 +250,6 @@ where
     K: Clone + DeserializeOwned + fmt::Debug + Resource,
 {
     gone_is_done(api.delete(name, params).await.map(|_| ()))
-}
-
-fn refusal(message: String) -> Error {
-    Error::Api(Box::new(
-        kube::core::Status::failure(&message, FOREIGN_NAME).with_code(403),
-    ))
 }
 
 /// Classifies an error as transient or permanent.

@@ -135,7 +135,7 @@ impl Autoscalers {
             };
             if target.name == name {
                 // The version guards a newer target of its owner's.
-                writes.push(object.write(Op::Apply(json!({
+                writes.push(object.write(Op::Amend(json!({
                     "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
                     "metadata": { "name": object.name, "resourceVersion": autoscaler.resource_version },
                     "spec": { "scaleTargetRef": { "apiVersion": version, "kind": target.kind, "name": format!("{name}{SUFFIX}") } },
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn an_autoscaler_loses_its_target_once_and_is_told_the_way_out() {
         let first = ops("shop", "apps/v1", "Deployment", "site-web");
-        let [Op::Apply(patch), Op::Warn(REASON, note)] = &first[..] else {
+        let [Op::Amend(patch), Op::Warn(REASON, note)] = &first[..] else {
             panic!("{first:?}");
         };
         let way_out = "set autoscale or replicas of shop/site/web";

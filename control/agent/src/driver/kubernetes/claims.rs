@@ -1,6 +1,7 @@
 //! The PersistentVolumeClaims of slots: their list for the leads, and the calls that make and delete them.
 //!
 //! A claim that has a volume is deleted only on a user's order, and one that the leads know as used is never made anew.
+//! A claim that a user has prepared for a slot is only labelled: Weft neither expands nor deletes it.
 
 use control_core::{
     goal::Bytes,
@@ -19,7 +20,7 @@ use serde_json::json;
 
 use super::{
     actions::{Failure, judge},
-    manifest::{Claim, REQUEST, SLOT, VOLUME, claim_name},
+    manifest::{Claim, MANAGED_BY, NAME, PART_OF, REQUEST, SLOT, VOLUME, claim_name},
     metadata,
     observed::{Mirror, bytes},
     request::gone_is_done,
@@ -38,6 +39,7 @@ pub(super) struct CachedClaim {
     /// The capacity of its volume; `None` while it has none.
     capacity: Option<Bytes>,
     pub(super) is_terminating: bool,
+    is_prepared: bool,
 }
 
 /// An event about a claim or a StatefulSet. Of one object's, the greatest is the latest warning.
@@ -74,10 +76,16 @@ pub(super) fn cached(claim: &PersistentVolumeClaim) -> (String, Option<CachedCla
             name: name.clone(),
             uid: metadata.uid.clone().unwrap_or_default(),
             capacity: capacity(claim),
+            is_prepared: is_prepared(claim),
             is_terminating: metadata.deletion_timestamp.is_some(),
         })
     };
     (format!("{namespace}/{name}"), read())
+}
+
+/// Whether a user made it. Weft writes [`REQUEST`] only when it creates a claim.
+fn is_prepared(claim: &PersistentVolumeClaim) -> bool {
+    metadata::annotation(&claim.metadata, REQUEST).is_none()
 }
 
 fn capacity(claim: &PersistentVolumeClaim) -> Option<Bytes> {
@@ -130,7 +138,15 @@ impl CachedClaim {
     }
 
     pub(super) async fn delete(&self, client: Client) -> Result<(), Error> {
-        let claims = Api::namespaced(client, self.service.namespace.as_str());
+        let claims =
+            Api::<PersistentVolumeClaim>::namespaced(client, self.service.namespace.as_str());
+        if self.is_prepared {
+            let labels =
+                json!({ MANAGED_BY: null, NAME: null, PART_OF: null, SLOT: null, VOLUME: null });
+            let patch = Patch::Merge(json!({ "metadata": { "uid": self.uid, "labels": labels } }));
+            let params = PatchParams::default();
+            return gone_is_done(claims.patch(&self.name, &params, &patch).await.map(drop));
+        }
         let same = Preconditions {
             uid: Some(self.uid.clone()),
             resource_version: None,
@@ -211,10 +227,14 @@ fn change(wanted: &Claim, found: &PersistentVolumeClaim) -> Result<Change, Failu
     }
     let requests = spec.resources.and_then(|it| it.requests);
     let requested = requests.and_then(|it| it.get("storage").map(|it| bytes(&it.0)));
-    Ok(match wanted.size > requested.max(Some(capacity)) {
-        true => Change::Grow,
-        false => Change::Label,
-    })
+    match wanted.size > requested.max(Some(capacity)) {
+        true if is_prepared(found) => Err(Failure::Denied(format!(
+            "volumes.{volume}.size: claim {name} is smaller than {}, and Weft did not make it: expand it, or lower the size",
+            wanted.storage()
+        ))),
+        true => Ok(Change::Grow),
+        false => Ok(Change::Label),
+    }
 }
 
 #[cfg(test)]

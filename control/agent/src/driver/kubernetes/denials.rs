@@ -1,8 +1,14 @@
-//! Turns writes that RBAC denies into events. A listed namespace that is deleted and made again lacks the agent's RoleBinding.
+//! Turns writes that RBAC denies, or that meet a user's object, into events.
+//!
+//! A listed namespace that is deleted and made again lacks the agent's RoleBinding.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
+    ownership::{FOREIGN_NAME, is_conflict},
     request::{is_rbac_denial, rbac_remedy},
     writes::{Kind, Object, Op, Write},
 };
@@ -10,16 +16,22 @@ use super::{
 /// Helm may start the agent before it has made all RoleBindings.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The existing objects that the agent may not write, and the imports, for which it writes no existing object.
+/// The warning for each object that the agent may not write.
 #[derive(Debug, Default)]
-pub(super) struct Denials(BTreeSet<Object>);
+pub(super) struct Denials(BTreeMap<Object, Op>);
 
 impl Denials {
     pub(super) fn note(&mut self, outcomes: &[(Object, Result<(), String>)]) {
         for (object, outcome) in outcomes {
+            let Err(error) = outcome else { continue };
+            // For an import, the agent writes no existing object.
             let takes_event = !object.uid.is_empty() || object.kind == Kind::ServiceImport;
-            if takes_event && outcome.as_ref().is_err_and(|it| is_rbac_denial(it)) {
-                self.0.insert(object.clone());
+            if is_conflict(error) {
+                self.0
+                    .insert(object.clone(), Op::Warn(FOREIGN_NAME, error.clone()));
+            } else if takes_event && is_rbac_denial(error) {
+                let note = format!("Weft may not write it: {}", rbac_remedy(&object.namespace));
+                self.0.insert(object.clone(), Op::Warn("Forbidden", note));
             }
         }
     }
@@ -28,10 +40,9 @@ impl Denials {
     pub(super) fn with_warnings(&mut self, mut writes: Vec<Write>) -> Vec<Write> {
         let changes = writes.iter().filter(|it| !matches!(it.op, Op::Warn(..)));
         let pending: BTreeSet<_> = changes.map(|it| &it.object).collect();
-        self.0.retain(|it| pending.contains(it));
-        for object in &self.0 {
-            let note = format!("Weft may not write it: {}", rbac_remedy(&object.namespace));
-            writes.push(object.write(Op::Warn("Forbidden", note)).after(GRACE));
+        self.0.retain(|it, _| pending.contains(it));
+        for (object, warning) in &self.0 {
+            writes.push(object.write(warning.clone()).after(GRACE));
         }
         writes
     }

@@ -1,12 +1,12 @@
 //! The NetworkPolicy behind `egress: none`, in namespaces for which the chart cannot make it.
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::{Api, Client, Error, api::DeleteParams};
+use kube::{Api, Client, Error};
 use serde_json::json;
 
 use super::{
     manifest::{EGRESS, MANAGED_BY, MANAGER},
-    request::{gone_is_done, put},
+    ownership::{delete_own, is_ours, put_own},
 };
 
 /// It differs from the name of the chart's policy, because Helm takes over no object of others.
@@ -20,11 +20,10 @@ pub(super) async fn apply_policy(client: &Client, namespace: &str) -> Result<(),
         "spec": { "podSelector": { "matchLabels": { EGRESS: "none" } }, "policyTypes": ["Egress"] },
     });
     let policies = Api::<NetworkPolicy>::namespaced(client.clone(), namespace);
-    put(&policies, POLICY, &policy).await.map(drop)
+    put_own(&policies, POLICY, &policy).await
 }
 
 pub(super) async fn remove_policy(client: &Client, namespace: &str) -> Result<(), Error> {
     let policies = Api::<NetworkPolicy>::namespaced(client.clone(), namespace);
-    let deleted = policies.delete(POLICY, &DeleteParams::default()).await;
-    gone_is_done(deleted.map(drop))
+    delete_own(&policies, POLICY, is_ours).await
 }

@@ -8,8 +8,15 @@ use serde_json::json;
 
 /// A client whose requests `answer` serves, by path and query. With a code of failure, the text is the message.
 pub(super) fn client(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> Client {
+    by_request(move |request| answer(&request.uri().to_string()))
+}
+
+/// The same, by the whole request.
+pub(super) fn by_request(
+    answer: impl Fn(&Request<Body>) -> (u16, String) + Send + 'static,
+) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (code, text) = answer(&request.uri().to_string());
+        let (code, text) = answer(&request);
         let body = match code {
             200 => text,
             _ => json!({ "kind": "Status", "status": "Failure", "code": code, "message": text })

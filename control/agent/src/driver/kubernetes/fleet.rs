@@ -230,7 +230,7 @@ pub(super) fn choose(
 /// Somebody else's Deployment has the name: nothing is overwritten.
 fn foreign(service: &ServiceName, orders: &BTreeMap<InstanceKey, Order>) -> Plan {
     let reason = format!(
-        "Deployment {}/{} exists and is not managed by Weft: delete or rename one of them",
+        "Deployment {}/{} exists and is not managed by Weft: give the service another name, or keep it out of this cluster",
         service.namespace,
         object_name(service)
     );

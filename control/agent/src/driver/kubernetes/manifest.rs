@@ -21,13 +21,14 @@ use control_core::{
 use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
 
+pub(super) use self::{
+    image::login_name,
+    security::{ImageUser, Profile},
+    slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name, slot_secret_name},
+};
 use self::{
     security::Security,
     slot::{Slot, slot_labels},
-};
-pub(super) use self::{
-    security::{ImageUser, Profile},
-    slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name},
 };
 
 pub(super) mod host_aliases;
@@ -259,7 +260,7 @@ impl Manifest {
         }
         let login = image::login(run)?;
         if login.is_some() {
-            spec["imagePullSecrets"] = json!([{ "name": image::login_name(&name) }]);
+            spec["imagePullSecrets"] = json!([{ "name": login_name(&name) }]);
         }
         let (key, value) = match attach {
             Attach::Chained => (ATTACH, "true"),
@@ -386,11 +387,20 @@ impl Manifest {
 
     /// The name and manifest of the Secret with its logins, owned like [`Manifest::secret`].
     pub(super) fn login(&self, service: &ServiceName, owner: &str) -> (String, Value) {
-        let name = image::login_name(&self.secret_name(service));
+        let name = login_name(&self.secret_name(service));
         let data = json!({ ".dockerconfigjson": self.login });
         let mut secret = self.owned_secret(service, (&name, owner), data);
         secret["type"] = json!("kubernetes.io/dockerconfigjson");
         (name, secret)
+    }
+
+    /// All its Secrets, the login first.
+    pub(super) fn secrets(&self, service: &ServiceName, owner: &str) -> Vec<Value> {
+        let login = self.has_login().then(|| self.login(service, owner).1);
+        login
+            .into_iter()
+            .chain(self.secret(service, owner))
+            .collect()
     }
 
     fn owned_secret(&self, service: &ServiceName, (name, uid): (&str, &str), data: Value) -> Value {
@@ -413,7 +423,10 @@ impl Manifest {
 }
 
 fn secret_name(service: &ServiceName, slot: Option<&Slot>) -> String {
-    slot.map_or_else(|| object_name(service), |it| it.secret_name(service))
+    slot.map_or_else(
+        || object_name(service),
+        |it| slot_secret_name(service, (it.instance, it.epoch)),
+    )
 }
 
 /// The Secret's data, and the mapping of its keys to files.

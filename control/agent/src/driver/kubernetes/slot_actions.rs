@@ -4,17 +4,10 @@ use std::fmt;
 
 use control_core::name::ServiceName;
 use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{Pod, Secret},
-    },
+    api::{apps::v1::StatefulSet, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::{
-    Api, Client, Error, Resource,
-    api::{DeleteParams, Preconditions},
-};
-use serde::de::DeserializeOwned;
+use kube::{Api, Client, Error};
 use tokio::{sync::watch, time::timeout};
 
 use super::{
@@ -22,11 +15,13 @@ use super::{
     claims::{self, CachedClaim},
     egress,
     fleet::InstanceKey,
-    manifest::{INSTANCE, Manifest, set_name},
+    manifest::{INSTANCE, Manifest, set_name, slot_secret_name},
     metadata,
     namespaces::OpenNamespaces,
     observed::life,
-    request::{ANSWER, gone_is_done, put},
+    ownership::delete_own,
+    request::{ANSWER, put},
+    secrets::Secrets,
     slots::{SetState, SlotStep, Written},
 };
 
@@ -76,7 +71,7 @@ impl SlotActions {
         let slot = manifest.slot().expect("only orders with claims come here");
         let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
         let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        let secrets = Secrets::new(&self.client, namespace);
         let failed = |error: Error| judge(service, &error);
         // The plan may stem from a cache that lags.
         let found = sets.get_metadata_opt(&name).await.map_err(failed)?;
@@ -84,8 +79,8 @@ impl SlotActions {
         match found.as_ref().map(|it| instance(service, it)) {
             Some(None) => {
                 return Err(Failure::Denied(format!(
-                    "StatefulSet {namespace}/{name} exists and is not managed by Weft: delete or \
-                     rename one of them"
+                    "StatefulSet {namespace}/{name} exists and is not managed by Weft: keep the \
+                     service out of this cluster, or give it another name and with that new volumes"
                 )));
             }
             Some(Some((_, epoch))) if epoch != key.1 => {
@@ -101,7 +96,11 @@ impl SlotActions {
         }
         // The set comes first, without a pod: a template that is refused leaves no claim, and the Secrets need an owner.
         let owner = match found {
-            Some(found) => found.uid,
+            Some(found) => {
+                let name = manifest.secret_name(service);
+                secrets.give_back(&name).await.map_err(failed)?;
+                found.uid
+            }
             None => {
                 let empty = manifest.stateful_set(service, slot, 0);
                 put(&sets, &name, &empty)
@@ -115,13 +114,8 @@ impl SlotActions {
         for claim in &slot.claims {
             claims::provide(self.client.clone(), (service, key.0), claim).await?;
         }
-        if manifest.has_login() {
-            let (name, login) = manifest.login(service, &owner);
-            put(&secrets, &name, &login).await.map_err(failed)?;
-        }
-        if let Some(secret) = manifest.secret(service, &owner) {
-            let name = manifest.secret_name(service);
-            put(&secrets, &name, &secret).await.map_err(failed)?;
+        for secret in manifest.secrets(service, &owner) {
+            secrets.put(&secret).await.map_err(failed)?;
         }
         let wanted = manifest.stateful_set(service, slot, 1);
         let applied = put(&sets, &name, &wanted).await.map_err(failed)?.metadata;
@@ -136,10 +130,13 @@ impl SlotActions {
     async fn delete(&self, service: &ServiceName, key: InstanceKey) -> Result<(), Error> {
         let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
         let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
-        delete_own(&sets, &name, (service, key)).await?;
+        let secrets = Secrets::new(&self.client, namespace);
+        secrets.release(&slot_secret_name(service, key)).await?;
+        let is_own = |it: &ObjectMeta| instance(service, it) == Some(key);
+        delete_own(&sets, &name, is_own).await?;
         // The garbage collector would do it later, and never for a pod that a user has orphaned.
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
-        delete_own(&pods, &format!("{name}-0"), (service, key)).await
+        delete_own(&pods, &format!("{name}-0"), is_own).await
     }
 }
 
@@ -151,24 +148,4 @@ fn no_answer() -> Failure {
 fn instance(service: &ServiceName, object: &ObjectMeta) -> Option<InstanceKey> {
     let key = life(metadata::annotation(object, INSTANCE)?);
     key.filter(|_| metadata::service(object).as_ref() == Some(service))
-}
-
-/// Deletes the object of this name if it belongs to the instance.
-async fn delete_own<K>(
-    api: &Api<K>,
-    name: &str,
-    (service, key): (&ServiceName, InstanceKey),
-) -> Result<(), Error>
-where
-    K: Clone + DeserializeOwned + fmt::Debug + Resource,
-{
-    let found = api.get_metadata_opt(name).await?.map(|it| it.metadata);
-    let Some(found) = found.filter(|it| instance(service, it) == Some(key)) else {
-        return Ok(());
-    };
-    let params = DeleteParams::background().preconditions(Preconditions {
-        uid: found.uid,
-        resource_version: None,
-    });
-    gone_is_done(api.delete(name, &params).await.map(drop))
 }

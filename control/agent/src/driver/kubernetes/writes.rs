@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use control_core::goal::{KIND, crd};
 use futures::{StreamExt, stream};
 use k8s_openapi::{
-    api::core::v1::{ObjectReference, Pod},
+    api::core::v1::{Endpoints, ObjectReference, Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     backoff::Backoff,
     manifest::MANAGER,
+    ownership::{check, put_own},
     request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
 use crate::lead::chain;
@@ -47,6 +48,7 @@ pub(super) enum Kind {
     Namespace,
     Node,
     Pod,
+    Secret,
     Service,
     ServiceExport,
     ServiceImport,
@@ -63,6 +65,7 @@ impl Kind {
             Self::Namespace => ("", "v1", "Namespace"),
             Self::Node => ("", "v1", "Node"),
             Self::Pod => ("", "v1", "Pod"),
+            Self::Secret => ("", "v1", "Secret"),
             Self::Service => ("", "v1", "Service"),
             Self::ServiceExport => ("multicluster.x-k8s.io", "v1beta1", "ServiceExport"),
             Self::ServiceImport => ("multicluster.x-k8s.io", "v1beta1", "ServiceImport"),
@@ -107,8 +110,10 @@ impl Object {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Op {
-    /// Server-side apply of the whole object.
+    /// Server-side apply of the whole object, unless somebody else's has the name.
     Apply(Value),
+    /// Server-side apply of some fields of a user's object.
+    Amend(Value),
     /// A merge patch of its metadata.
     Metadata(Value),
     /// A condition without a time of transition gets the time of the write.
@@ -158,7 +163,16 @@ impl Writer {
             ..PatchParams::default()
         };
         gone_is_done(match op {
-            Op::Apply(wanted) => put(&api, name, wanted).await.map(drop),
+            Op::Apply(wanted) => {
+                // Kubernetes deletes the Endpoints of a Service's name with it.
+                if object.kind == Kind::Service {
+                    let endpoints =
+                        Api::<Endpoints>::namespaced(self.client.clone(), &object.namespace);
+                    check(&endpoints, "Endpoints", name).await?;
+                }
+                put_own(&api, name, wanted).await
+            }
+            Op::Amend(wanted) => put(&api, name, wanted).await.map(drop),
             Op::Metadata(metadata) => {
                 let patch = Patch::Merge(json!({ "metadata": metadata }));
                 api.patch(name, &params, &patch).await.map(drop)

@@ -85,3 +85,20 @@ fn a_claim_is_reported_by_its_slot_and_a_pending_one_says_why() {
     copy["metadata"]["name"] = json!("backup");
     assert!(read(copy).is_none());
 }
+
+#[tokio::test]
+async fn a_claim_that_a_user_prepared_is_neither_expanded_nor_deleted() {
+    let mut prepared = parsed(bound());
+    prepared.metadata.annotations = None;
+    assert!(matches!(
+        change(&wanted(4, "fast"), &prepared),
+        Err(Failure::Denied(_))
+    ));
+    for (claim, method) in [(prepared, "PATCH"), (parsed(bound()), "DELETE")] {
+        let client = fake_api::by_request(move |request| {
+            assert_eq!(request.method(), method);
+            (200, bound().to_string())
+        });
+        cached(&claim).1.unwrap().delete(client).await.unwrap();
+    }
+}

@@ -5,7 +5,7 @@ use control_core::assignment::Run;
 use serde_json::{Value, json};
 
 /// The Secret with a service's logins. No name of a service has a dot.
-pub(super) fn login_name(object_name: &str) -> String {
+pub(in super::super) fn login_name(object_name: &str) -> String {
     format!("{object_name}.pull")
 }
 

@@ -43,6 +43,14 @@ pub(in super::super) fn set_name(service: &ServiceName, instance: u32) -> String
     format!("{}-{instance}", object_name(service))
 }
 
+/// The name of an instance's Secret. The garbage collector may still be deleting that of the previous epoch.
+pub(in super::super) fn slot_secret_name(
+    service: &ServiceName,
+    (instance, epoch): (u32, u64),
+) -> String {
+    format!("{}.{instance}.{epoch}", object_name(service))
+}
+
 /// No part has a dot, so no two volumes share a name.
 pub(in super::super) fn claim_name(service: &ServiceName, instance: u32, volume: &Name) -> String {
     let (application, service) = (&service.application, &service.service);
@@ -106,11 +114,6 @@ impl Slot {
             epoch,
             claims: runtime.local_volumes().map(claim).collect(),
         }))
-    }
-
-    /// The name of its Secret. The garbage collector may still be deleting that of the previous epoch.
-    pub(super) fn secret_name(&self, service: &ServiceName) -> String {
-        format!("{}.{}.{}", object_name(service), self.instance, self.epoch)
     }
 }
 
