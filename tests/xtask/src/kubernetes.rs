@@ -16,7 +16,6 @@ use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbe
 pub(crate) use self::{
     figures::bench,
     image::{ImageArgs, release_image},
-    programs::is_possible,
 };
 use crate::{build, demo::report::Report, mixed};
 
@@ -28,6 +27,8 @@ pub(crate) enum Kubernetes {
     Down,
     /// Runs the commands of docs/kubernetes.md, each claim checked.
     Demo,
+    /// One short story, from install to uninstall.
+    Smoke,
     /// The demo, and faults.
     Test,
     /// Runs the longer stories, one after the other on a fresh installation.
@@ -88,8 +89,9 @@ impl Kubernetes {
                 }
                 Ok(())
             }
-            Self::Demo => tell(Scope::Demo),
-            Self::Test => tell(Scope::Faults),
+            Self::Demo => tell(|bed| stories::tell(bed, Scope::Demo)),
+            Self::Smoke => tell(stories::smoke),
+            Self::Test => tell(|bed| stories::tell(bed, Scope::Faults)),
             Self::Stories { names, base, end } => end.finish(named(names, base.as_deref())?),
             Self::Conformance { filter, end } => end.finish(conformance::run(filter)?),
             Self::Upgrade => upgrade(),
@@ -98,14 +100,14 @@ impl Kubernetes {
     }
 }
 
-fn tell(scope: Scope) -> Result<()> {
+fn tell(story: stories::Story) -> Result<()> {
     let built = build::debug()?;
     let testbed = Testbed::up(&built, Report::new(false))?;
     testbed.check("the CRD and install.yaml are up to date", || {
         rendered::check(&built, &programs()?).map(|()| "")
     });
     testbed.check("every story ran to its end", || {
-        stories::tell(&testbed, scope).map(|()| "")
+        story(&testbed).map(|()| "")
     });
     testbed.report.print();
     verdict(&testbed.report)

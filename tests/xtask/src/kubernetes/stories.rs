@@ -12,6 +12,7 @@ mod dry_runs;
 mod exec;
 mod failed_install;
 mod faults;
+mod foreign;
 mod goals;
 mod host;
 mod image_user;
@@ -53,10 +54,9 @@ pub(super) enum Scope {
     Faults,
 }
 
-/// Claims that need only the installed mesh, and leave it as it was.
 pub(super) type Story = fn(&Testbed) -> Result<()>;
 
-/// The stories of `cargo xtask kubernetes stories`, in their order.
+/// The stories of `cargo xtask kubernetes stories`, in their order. Each needs only the installed mesh, and leaves it as it was.
 pub(super) const NAMED: &[(&str, Story)] = &[
     ("multicluster", multicluster::show),
     ("dry-runs", dry_runs::show),
@@ -95,6 +95,27 @@ pub(super) const OF_TEST: &[(&str, Story)] = &[
     }),
     ("failed-install", failed_install::show),
 ];
+
+/// The manual without moves and upgrade, beside a user's objects.
+pub(super) fn smoke(bed: &Testbed) -> Result<()> {
+    let before = chart::node_states(bed)?;
+    install(bed)?;
+    join(bed)?;
+    bed.report.step("an annotated Service and a goal");
+    bed.follow("Annotate")?;
+    foreign::make(bed)?;
+    pods::start(&bed.berlin, &[pods::idle("client", "n1")])?;
+    bed.follow("Apply")?;
+    bed.soon("the Service answers from both clusters", || {
+        annotated::both_answer(bed)
+    })?;
+    bed.soon("the goal's VIP answers", || goals::serves(bed, load::SITE))?;
+    foreign::is_refused(bed)?;
+    foreign::calico_picks_the_nodes_link(bed);
+    chart::uninstall(bed, &before)?;
+    foreign::are_intact(bed);
+    Ok(())
+}
 
 pub(super) fn tell(bed: &Testbed, scope: Scope) -> Result<()> {
     // As hardened images have it.

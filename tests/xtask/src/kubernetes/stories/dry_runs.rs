@@ -47,8 +47,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
 }
 
 fn generate(bed: &Testbed) -> Result<Vec<Value>> {
-    // One package alone would have other features, and build all dependencies again.
-    let programs = build::test_programs(&["--workspace", "--lib"])?;
+    let programs = build::test_programs()?;
     let agent = programs.iter().find(|it| it.name == "weft_agent");
     let agent = agent.context("cargo built no tests of the agent")?;
     let path = bed.folder.join("generated.jsonl");

@@ -47,7 +47,10 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         Ok(())
     })?;
     load::under(bed, &[(SITE, 50)], || {
-        berlin.weft(&format!("migrate --wait {SLOT} --to {CLUSTER}"), "")?;
+        berlin.weft(
+            &format!("migrate --wait --no-trial {SLOT} --to {CLUSTER}"),
+            "",
+        )?;
         bed.soon("the site runs in a container there, and in no pod", || {
             pods::ready(berlin, SITE_PODS, 0)?;
             let root = berlin.weft(&format!("exec {SITE} -- ls /bin/busybox /bin/nginx"), "")?;

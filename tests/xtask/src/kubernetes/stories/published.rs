@@ -63,7 +63,7 @@ fn addresses(bed: &Testbed, cluster: &Cluster) -> Result<Vec<String>> {
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report.step("published ports");
     let berlin = &bed.berlin;
-    let apply = |port| berlin.weft("apply --wait -f -", &goal(port));
+    let apply = |port| berlin.weft("apply --wait --no-trial -f -", &goal(port));
     bed.check("a namespace publishes only once an admin allows it", || {
         refuses(apply(NODE_PORT), "weft publish allow shop")
     });

@@ -1,10 +1,11 @@
-//! `helm upgrade` from the chart and programs of the last release. One cluster only: that release cannot cross the NATs.
+//! `helm upgrade` from the chart and programs of the last release. One cluster suffices.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{
     chart::is_in_mesh,
+    foreign::{self, BLOG_PODS},
     goals::{self, SITE_PODS},
     load::{self, NGINX, SITE},
     pods, says, services,
@@ -35,6 +36,7 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
             pods::ready(berlin, SITE_PODS, 1)?,
             pods::ready(berlin, "app=nginx", 1)?,
             pods::ready(berlin, TUNNELS, NODES.len())?,
+            pods::ready(berlin, BLOG_PODS, 1)?,
         ])
     };
     let before = (vips()?, running()?);
@@ -54,6 +56,8 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
         Ok("")
     });
     bed.check("weft logs shows a pod's output", || services::logs(berlin));
+    foreign::calico_picks_the_nodes_link(bed);
+    foreign::is_given_back(bed)?;
 
     bed.report.step("the tunnels get the new image");
     bed.shell(&format!("{UPGRADE} --set node.tunnelImage={NEXT_IMAGE}"))?;
@@ -72,6 +76,8 @@ fn install(bed: &Testbed, commit: &str) -> Result<()> {
     for node in NODES {
         let import = format!("ctr -n k8s.io images import '{}'", archive.display());
         bed.berlin.on(node, &import)?;
+        // Before Linux 6.2, a link in use is renamed only beside Calico's.
+        bed.berlin.on(node, "ip link add cali0 type veth")?;
     }
     let _checkout = Checkout::make(bed.folder.join("release"), commit)?;
     bed.shell(
@@ -92,7 +98,11 @@ fn install(bed: &Testbed, commit: &str) -> Result<()> {
         "kubectl apply -f release/examples/kubernetes/nginx.yaml -f release/examples/kubernetes/site.yaml
         kubectl -n shop annotate service nginx weft.dev/policies=balanced",
     )?;
+    foreign::make(bed)?;
     pods::start(&bed.berlin, &[pods::idle("client", "n1")])?;
+    bed.soon("the release runs a goal with a user's Secret", || {
+        pods::ready(&bed.berlin, BLOG_PODS, 1).map(drop)
+    })?;
     bed.soon("a goal and an annotated Service answer", || answer(bed))
 }
 
