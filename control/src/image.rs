@@ -59,7 +59,7 @@ pub(crate) enum Images {
     },
 }
 
-/// The store; that of the package's agent or worker without these options.
+/// The store; without these options that of the package's agent or worker, or else of the only lab.
 #[derive(Debug, Args)]
 pub(crate) struct Location {
     /// The local driver's data directory: driver.local.data_dir, or STATE/instances.
@@ -68,6 +68,9 @@ pub(crate) struct Location {
     /// The agent's or the worker's file, for driver.local.data_dir and driver.local.images.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The lab whose nodes have the images; by default the only one, on a host without an agent or worker.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["data_dir", "config"])]
+    lab: Option<String>,
 }
 
 impl Images {
@@ -192,7 +195,17 @@ impl LocalSection {
 impl Location {
     fn open(&self) -> anyhow::Result<(Store, Settings)> {
         let units = UNITS.map(|(file, state)| (Path::new(file), Path::new(state)));
-        let (data_dir, settings) = self.resolve(&units)?;
+        let has_own = self.data_dir.is_some()
+            || self.config.is_some()
+            || units.iter().any(|(_, state)| state.is_dir());
+        let (data_dir, settings) = if (self.lab.is_some() || !has_own)
+            && let Some((id, dir)) = weft_lab::image_data_dir(self.lab.as_deref())?
+        {
+            eprintln!("using lab {id}");
+            (dir, Settings::default())
+        } else {
+            self.resolve(&units)?
+        };
         Ok((Store::open(&data_dir.join("images"))?, settings))
     }
 
@@ -242,7 +255,12 @@ mod tests {
         let units = [(&*agent_file, &*agent), (&*worker_file, &*worker)];
         let resolve = |config: Option<&PathBuf>, data_dir: Option<&PathBuf>| {
             let (config, data_dir) = (config.cloned(), data_dir.cloned());
-            let found = Location { data_dir, config }.resolve(&units);
+            let found = Location {
+                data_dir,
+                config,
+                lab: None,
+            }
+            .resolve(&units);
             found.map_err(|error| format!("{error:#}"))
         };
         let plain = "driver: { local: { nodes: [], images: { reserve_percent: 9 } } }";

@@ -1,5 +1,5 @@
-//! Resolves lead addresses and credentials: flags first, then environment variables, then the current context. An
-//! explicitly named context overrides the variables.
+//! Resolves lead addresses and credentials: flags first, then environment variables, then the current context, then
+//! the only lab. An explicitly named context overrides the variables.
 
 use std::{
     collections::BTreeSet,
@@ -19,6 +19,7 @@ use netmanager_api::{
     },
 };
 use rustls::ClientConfig;
+use weft_lab::HostAccess;
 
 use crate::context::{Context, Contexts};
 
@@ -27,6 +28,8 @@ use crate::context::{Context, Contexts};
 pub(crate) struct Leads {
     pub(crate) leads: Vec<HostPort>,
     asker: CredentialSource,
+    /// The lab that `leads` lead into. The addresses that its leads advertise mean other machines on the host.
+    pub(crate) lab: Option<Box<HostAccess>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +77,7 @@ struct Flags {
     /// The mesh's ca.crt, for a token.
     #[arg(long, value_name = "FILE", env = "WEFT_CA")]
     ca: Option<PathBuf>,
-    /// A context of the configuration file (weft context); overrides the environment variables.
+    /// A context of the configuration file (weft context), or lab-ID; overrides the environment variables.
     #[arg(long, value_name = "NAME", env = "WEFT_CONTEXT")]
     context: Option<String>,
 }
@@ -113,9 +116,22 @@ impl Flags {
         contexts: impl FnOnce() -> anyhow::Result<Contexts>,
     ) -> anyhow::Result<Leads> {
         let asks = self.token.is_some() || self.credentials.is_some();
+        let mut lab = None;
         let (named, current) = match &self.context {
-            Some(name) => (Some(contexts()?.get(name)?), None),
-            None if self.leads.is_empty() || !asks => (None, contexts()?.current()?),
+            Some(name) => match (contexts()?.get(name), name.strip_prefix("lab-")) {
+                (Err(unknown), Some(id)) => {
+                    lab = Some(HostAccess::find(Some(id))?.ok_or(unknown)?);
+                    (lab.as_ref().map(context_of_lab), None)
+                }
+                (named, _) => (Some(named?), None),
+            },
+            None if self.leads.is_empty() || !asks => match contexts()?.current()? {
+                None if self.leads.is_empty() && !asks => {
+                    lab = HostAccess::find(None)?.inspect(|it| eprintln!("using lab {}", it.id()));
+                    (None, lab.as_ref().map(context_of_lab))
+                }
+                current => (None, current),
+            },
             None => (None, None),
         };
         let known = named.as_ref().or(current.as_ref());
@@ -131,7 +147,11 @@ impl Flags {
             );
         }
         let asker = self.asker(is_typed, named.as_ref(), current.as_ref())?;
-        Ok(Leads { leads, asker })
+        Ok(Leads {
+            leads,
+            asker,
+            lab: lab.map(Box::new),
+        })
     }
 
     fn asker(
@@ -177,6 +197,14 @@ impl Flags {
     }
 }
 
+fn context_of_lab(lab: &HostAccess) -> Context {
+    Context {
+        leads: lab.leads.iter().map(|&it| it.into()).collect(),
+        credentials: Some(lab.credentials.clone()),
+        ..Context::default()
+    }
+}
+
 fn of_context(context: Option<&Context>) -> anyhow::Result<CredentialSource> {
     let none = Context::default();
     match context.unwrap_or(&none) {
@@ -217,7 +245,11 @@ pub(crate) struct RequestAuth {
 impl Leads {
     pub(crate) fn by_certificate(leads: Vec<HostPort>, dir: PathBuf) -> Self {
         let asker = CredentialSource::Certificate(dir);
-        Self { leads, asker }
+        Self {
+            leads,
+            asker,
+            lab: None,
+        }
     }
 
     /// The file with this client's certificate; `None` with a token.
@@ -321,6 +353,7 @@ pub(crate) mod tests {
         fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
         let leads = Leads {
             leads: Vec::new(),
+            lab: None,
             asker: CredentialSource::Token {
                 token: Token::File(token.clone()),
                 ca: dir.join("ca/ca.crt"),
@@ -362,7 +395,7 @@ pub(crate) mod tests {
                 Path::new("/etc/weft"),
             )
         };
-        let Leads { leads, asker } = flags.settle(|name| typed.contains(&name), contexts)?;
+        let Leads { leads, asker, .. } = flags.settle(|name| typed.contains(&name), contexts)?;
         let asker = match asker {
             CredentialSource::Certificate(dir) => dir.display().to_string(),
             CredentialSource::Token { token, ca } => format!("{token:?} {}", ca.display()),

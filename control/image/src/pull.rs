@@ -14,6 +14,7 @@ mod registry;
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Write},
+    net::IpAddr,
     path::PathBuf,
     process::{self, Child, Command, ExitCode, Stdio},
     sync::mpsc::{self, Receiver, TryRecvError},
@@ -25,7 +26,9 @@ use control_core::image::ResolvedImage;
 use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, ErrorKind, Image, Request, Settings, Store, error::PathContext};
+use crate::{
+    Error, ErrorKind, Image, Request, Settings, Store, error::PathContext, reference::ip_of,
+};
 
 /// Each change of the progress becomes an entry of the leads' log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,6 +42,16 @@ pub struct PullJob {
     pub request: Request,
     /// The network namespace to pull in, instead of the spawning thread's.
     pub netns: Option<PathBuf>,
+}
+
+impl PullJob {
+    /// The address of the mirror or registry that is asked first, unless it has a name.
+    #[must_use]
+    pub fn first_address(&self) -> Option<IpAddr> {
+        let registry = self.request.reference().ok()?.registry;
+        let mirrors = self.settings.mirrors_of(&registry).ok()?;
+        ip_of(mirrors.first().map_or(&registry, |it| &it.host))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -102,8 +102,12 @@ pub(crate) fn is_registry(text: &str) -> bool {
 }
 
 pub(crate) fn is_loopback(registry: &str) -> bool {
-    let host = split_port(registry).0.trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    split_port(registry).0 == "localhost" || ip_of(registry).is_some_and(|ip| ip.is_loopback())
+}
+
+/// `None` for a registry with a name.
+pub(crate) fn ip_of(registry: &str) -> Option<IpAddr> {
+    split_port(registry).0.trim_matches(['[', ']']).parse().ok()
 }
 
 pub(crate) fn is_path(path: &str) -> bool {

@@ -175,6 +175,9 @@ fn layer_id(diff_id: &Digest) -> &str {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Store {
     root: PathBuf,
+    /// The beginning of the names of this user's leases, if the store has several users.
+    #[serde(default)]
+    lease_prefix: String,
 }
 
 impl Store {
@@ -189,7 +192,19 @@ impl Store {
             create(&root.join(name), 0o700)?;
         }
         create(&root.join(EMPTY), 0o755)?;
-        Ok(Self { root })
+        Ok(Self {
+            root,
+            lease_prefix: String::new(),
+        })
+    }
+
+    /// Keeps the leases of `user` apart from those of the other agents and workers that share the store.
+    #[must_use]
+    pub fn shared_by(self, user: &str) -> Self {
+        Self {
+            lease_prefix: key(user),
+            ..self
+        }
     }
 
     /// Leases a stored image to `holder`, without the network. `None` means that it takes a [`Pull`](crate::Pull).
@@ -229,7 +244,9 @@ impl Store {
         let _lock = self.lock()?;
         for (name, path) in children(&self.root.join(LEASES))? {
             if let Some((holder, image)) = name.split_once('.')
-                && is_ended(holder)
+                && holder
+                    .strip_prefix(&self.lease_prefix)
+                    .is_some_and(&is_ended)
             {
                 self.touch(image);
                 remove(&path)?;
@@ -314,7 +331,7 @@ impl Store {
     }
 
     fn lease_path(&self, holder: &str, record: &Record) -> PathBuf {
-        let name = format!("{}.{}", key(holder), record.key());
+        let name = format!("{}{}.{}", self.lease_prefix, key(holder), record.key());
         self.root.join(LEASES).join(name)
     }
 

@@ -12,7 +12,7 @@ use crate::{
     error::LabError,
     faults::{self, Traffic},
     folder::{Lab, ids},
-    hello,
+    gateway, hello,
     mock::Mock,
     process,
     scenario::Run,
@@ -149,6 +149,13 @@ pub enum LabCommand {
     },
     /// Serves a synthetic microservice for scenarios, with a service time and calls to other services.
     Mock(Mock),
+    /// The gateway to the host, started by `up`.
+    #[command(hide = true)]
+    Gateway {
+        /// Selects the lab.
+        #[command(flatten)]
+        lab: LabSelector,
+    },
     /// The WAN's forwarder, started by `up`.
     #[command(hide = true)]
     Wan {
@@ -208,9 +215,18 @@ pub struct Up {
     /// The folder of Weft's binaries; by default that of this program.
     #[arg(long)]
     binaries: Option<PathBuf>,
-    /// The timeout for the lab to become ready, as in 90s or 5m.
-    #[arg(long, alias = "within", value_name = "TIME", default_value = "1m", value_parser = control_core::goal::time::seconds)]
-    timeout: u64,
+    /// The timeout for the lab to become ready, as in 90s; by default 15m, unless a program keeps exiting.
+    #[arg(long, alias = "within", value_name = "TIME", value_parser = control_core::goal::time::seconds)]
+    timeout: Option<u64>,
+    /// Let instances and machines reach what this host reaches, by TCP and UDP over IPv4.
+    #[arg(long)]
+    internet: bool,
+    /// Open no port on this host and pull no image through it; each agent and worker keeps its own images.
+    #[arg(long, env = "WEFT_LAB_ISOLATED", conflicts_with = "internet")]
+    isolated: bool,
+    /// The nodes' WireGuard; auto takes the kernel's if there is one.
+    #[arg(long, default_value = "auto", value_parser = ["auto", "kernel", "userspace"])]
+    wireguard: String,
     #[command(flatten)]
     output: Output,
 }
@@ -223,7 +239,10 @@ impl LabCommand {
     pub fn run(self) -> Result<(), LabError> {
         let needs_root = !matches!(
             self,
-            Self::Hello { .. } | Self::Mock(_) | Self::Run(Run { dry_run: true, .. })
+            Self::Hello { .. }
+                | Self::Ui { .. }
+                | Self::Mock(_)
+                | Self::Run(Run { dry_run: true, .. })
         );
         if needs_root && !nix::unistd::geteuid().is_root() {
             return Err(LabError::NotRoot);
@@ -271,6 +290,7 @@ impl LabCommand {
             Self::Down { .. } => down::down(TeardownScope::Only),
             Self::Hello { port } => hello::serve(port),
             Self::Mock(mock) => mock.serve(),
+            Self::Gateway { lab } => gateway::run(&lab.find()?),
             Self::Wan { lab } => wan::run(&lab.find()?.id),
         }
     }
@@ -278,7 +298,7 @@ impl LabCommand {
 
 impl LabSelector {
     fn find(&self) -> Result<Lab, LabError> {
-        Lab::find(self.lab.as_deref())
+        Lab::find(self.lab.as_deref().filter(|id| !id.is_empty()))
     }
 }
 
@@ -291,6 +311,8 @@ impl Up {
         for delay in &self.delays {
             spec.set_delay(delay)?;
         }
+        spec.has_internet = self.internet;
+        spec.wireguard = Some(self.wireguard.clone()).filter(|it| it != "auto");
         let binaries = match &self.binaries {
             Some(dir) => fs::canonicalize(dir).map_err(LabError::file(dir))?,
             None => up::own_folder()?,
@@ -300,14 +322,15 @@ impl Up {
             binaries,
             owner: self.owner,
             lease_s: self.lease,
-            timeout: Duration::from_secs(self.timeout),
+            timeout: self.timeout.map(Duration::from_secs),
+            is_isolated: self.isolated,
         })?;
         if self.owner.is_none() {
             up::detach(&lab)?;
         }
         status::print(&[match self.output.format() {
             Format::Json => json!({ "lab": lab.id, "dir": lab.dir }).to_string(),
-            Format::Table => hello::first_steps(&lab, &lab.manifest()?.spec)?,
+            Format::Table => hello::first_steps(&lab, &lab.manifest()?)?,
         }])
     }
 }

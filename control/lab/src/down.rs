@@ -20,13 +20,13 @@ use nix::{
 use crate::{
     command::ambiguous,
     error::LabError,
-    folder::{LABS, Lab},
+    folder::{DATA, LABS, Lab},
     ip,
     process::{self, LabProcess},
 };
 
 /// Timeout for killed processes to disappear.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The socket directory of userspace WireGuard devices.
 const UAPI: &str = "/var/run/wireguard";
 const CGROUPS: &str = "/sys/fs/cgroup";
@@ -65,7 +65,7 @@ pub(crate) fn one(lab: &Lab) -> Result<(), LabError> {
     let mut errors = Vec::new();
     let mut step = |result: Result<(), LabError>| errors.extend(result.err());
     step(kill_all(lab));
-    for mount in mounts(&lab.dir) {
+    for mount in [mounts(&lab.dir), mounts(&lab.data)].concat() {
         step(
             umount2(&mount, MntFlags::MNT_DETACH)
                 .map_err(LabError::system(format!("unmount {}", mount.display()))),
@@ -82,9 +82,11 @@ pub(crate) fn one(lab: &Lab) -> Result<(), LabError> {
             step(gone(fs::remove_file(&socket)).map_err(LabError::file(&socket)));
         }
     }
-    step(gone(fs::remove_dir_all(&lab.dir)).map_err(LabError::file(&lab.dir)));
-    // The last lab takes the folder with it; while there are others it is not empty.
-    let _ = fs::remove_dir(LABS);
+    for (dir, parent) in [(&lab.data, DATA), (&lab.dir, LABS)] {
+        step(gone(fs::remove_dir_all(dir)).map_err(LabError::file(dir)));
+        // The last lab takes the folder with it; while there are others it is not empty.
+        let _ = fs::remove_dir(parent);
+    }
     several(errors)
 }
 
@@ -157,12 +159,13 @@ fn end(found: &LabProcess) -> Result<(), LabError> {
 
 /// The mount points in and below `dir`, innermost first.
 fn mounts(dir: &Path) -> Vec<PathBuf> {
+    let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     let text = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mut mounts: Vec<PathBuf> = text
         .lines()
         .filter_map(|line| line.split_whitespace().nth(4))
         .map(PathBuf::from)
-        .filter(|path| path.starts_with(dir))
+        .filter(|path| path.starts_with(&dir))
         .collect();
     mounts.reverse();
     mounts

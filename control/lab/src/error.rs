@@ -12,7 +12,9 @@ pub enum LabError {
         #[source]
         source: io::Error,
     },
-    #[error("a lab is made of network namespaces, which only root can make: run as root")]
+    #[error(
+        "a lab is made of network namespaces, which only root can make and enter: run as root, or with sudo"
+    )]
     NotRoot,
     /// A program could not be started at all.
     #[error("failed to start {program}")]
@@ -106,6 +108,26 @@ pub enum LabError {
         /// The last lines of the logs.
         logs: String,
     },
+    #[error("the lab's {kind} on {machine} keeps exiting:\n{logs}")]
+    Exited {
+        machine: String,
+        kind: &'static str,
+        logs: String,
+    },
+    #[error("the labs {ids} are up: select one with WEFT_LAB=ID")]
+    SeveralLabs { ids: String },
+    #[error(
+        "lab {id} has no gateway to this host: run the command inside it, with weft lab exec --lab {id} wan -- weft ..."
+    )]
+    NoGateway { id: String },
+    #[error("lab {id} belongs to another user: run the command with sudo")]
+    ForeignLab { id: String },
+    #[error(
+        "each agent and worker of lab {id} has its own images: name one with --data-dir STATE/instances"
+    )]
+    NoSharedImages { id: String },
+    #[error("a lab's images belong to root: run the command with sudo")]
+    ImagesNeedRoot,
     #[error("the lab command was interrupted by a signal")]
     Interrupted,
     #[error("the leads have not elected a leader")]

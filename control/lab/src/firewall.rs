@@ -6,14 +6,38 @@
 use crate::{
     error::LabError,
     faults::{Cut, Traffic},
-    spec::{Family, Kind, Network, Site, Spec},
+    gateway::OUTBOUND_PROXY,
+    spec::{Family, Kind, Network, PUBLIC_IPV4, Site, Spec},
     tool::Tool,
 };
+
+/// A NAT with random ports maps UDP to the upper half of the ports, above those of the tunnels.
+const FIRST_RANDOM_PORT: usize = 1 << 15;
 
 /// Replaces the lab's table in a namespace by these chains.
 pub(crate) fn apply(netns: &str, chains: &str) -> Result<(), LabError> {
     let script = format!("table inet lab\ndelete table inet lab\ntable inet lab {{\n{chains}}}\n");
     Tool::NFT.run_in(netns, &["-f", "-"], &script)
+}
+
+/// Marks TCP and UDP to addresses outside the lab and hands them to the gateway, in a table that cuts leave alone.
+pub(crate) fn divert_outbound(netns: &str, spec: &Spec, mark: u8) -> Result<(), LabError> {
+    // Nodes try each other's private addresses, which the host's LAN may have too.
+    let lans = spec.sites.iter().filter(|it| it.translates(Family::Ipv4));
+    let lans = lans.map(|site| format!("ip daddr {} accept", site.gateway(Family::Ipv4).trunc()));
+    let divert = format!(
+        "iifname != lo ip daddr != {PUBLIC_IPV4} meta l4proto {{ tcp, udp }} tproxy to {OUTBOUND_PROXY} meta mark set {mark}"
+    );
+    let chain = chain(
+        "filter",
+        "prerouting",
+        &Vec::from_iter(lans.chain([divert])),
+    );
+    Tool::NFT.run_in(
+        netns,
+        &["-f", "-"],
+        &format!("table ip outbound {{\n{chain}}}\n"),
+    )
 }
 
 /// A base chain; `kind` is `filter` or `nat`.
@@ -66,7 +90,10 @@ fn translation(spec: &Spec, site: &Site) -> String {
     let (mut inbound, mut outbound) = (Vec::new(), Vec::new());
     let port = spec.lead_port();
     let ports = match site.network {
-        Network::RandomNat => " fully-random",
+        Network::RandomNat => {
+            outbound.extend(random_udp_ports(spec, site));
+            " fully-random"
+        }
         _ => "",
     };
     for machine in spec.machines_at(site) {
@@ -85,6 +112,23 @@ fn translation(spec: &Spec, site: &Site) -> String {
         }
     }
     chain("nat", "prerouting", &inbound) + &chain("nat", "postrouting", &outbound)
+}
+
+/// Gives each destination site a range of ports. A peer tries the tunnels' ports and those that other sites have seen, so
+/// it never hits its own by chance.
+fn random_udp_ports(spec: &Spec, site: &Site) -> impl Iterator<Item = String> {
+    let (lan, public) = (
+        site.gateway(Family::Ipv4).trunc(),
+        site.router(Family::Ipv4),
+    );
+    let width = FIRST_RANDOM_PORT / spec.sites.len();
+    spec.sites.iter().enumerate().map(move |(index, to)| {
+        let first = FIRST_RANDOM_PORT + index * width;
+        let (number, last) = (to.number, first + width - 1);
+        format!(
+            "ip saddr {lan} ip daddr & 0.0.255.0 == 0.0.{number}.0 meta l4proto udp snat ip to {public}:{first}-{last} fully-random"
+        )
+    })
 }
 
 /// The chain of the WAN's namespace.

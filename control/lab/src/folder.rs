@@ -3,14 +3,19 @@
 //! ```text
 //!  /run/weft-lab/ID/manifest.json     written before anything else is made
 //!                  /log/NAME.log      what the processes say
-//!                  /ca  /credentials/NAME  /config  /lead/NAME  /agent/NAME  /node/NAME  /worker/NAME
+//!                  /ca  /credentials/NAME  /config  /agent/NAME  /node/NAME  /worker/NAME
 //!                  /bpf               a bpffs of the lab's own
+//!                  /host.netns        the host's network namespace
+//!                  /gateway.json      the addresses on the host's loopback
+//!  /var/lib/weft-lab/ID/images  /lead/NAME  /agent/NAME/state  /worker/NAME/state
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs,
     hash::{BuildHasher, Hasher, RandomState},
     io::ErrorKind,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -19,12 +24,17 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::LabError,
     faults::Cut,
-    process::{self, ProcessId},
+    process::{self, NetnsId, ProcessId},
     spec::Spec,
 };
 
 /// The parent directory of all labs.
 pub(crate) const LABS: &str = "/run/weft-lab";
+/// The same for their data, because `/run` is usually small and `noexec`.
+pub(crate) const DATA: &str = "/var/lib/weft-lab";
+/// The file in a lab's folder on which the host's network namespace is mounted.
+pub(crate) const HOST_NETNS: &str = "host.netns";
+const ID_LENGTH: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -37,6 +47,9 @@ pub(crate) struct Manifest {
     pub(crate) programs: Vec<Program>,
     #[serde(default)]
     pub(crate) cuts: Vec<Cut>,
+    /// The network namespace in which the lab was made; `None` if the lab is isolated from it.
+    #[serde(default)]
+    pub(crate) host: Option<NetnsId>,
 }
 
 /// A program of the lab, running or not.
@@ -44,7 +57,7 @@ pub(crate) struct Manifest {
 pub(crate) struct Program {
     /// The machine it runs on; the program's name too.
     pub(crate) machine: String,
-    /// The binary's name and its arguments.
+    /// The binary's name or absolute path, and its arguments.
     pub(crate) command: Vec<String>,
 }
 
@@ -53,6 +66,7 @@ pub(crate) struct Program {
 pub(crate) struct Lab {
     pub(crate) id: String,
     pub(crate) dir: PathBuf,
+    pub(crate) data: PathBuf,
 }
 
 impl Lab {
@@ -76,23 +90,27 @@ impl Lab {
         Self {
             id: id.to_owned(),
             dir: Path::new(LABS).join(id),
+            data: Path::new(DATA).join(id),
         }
     }
 
-    /// Every lab that has a folder, by ID.
+    /// Every lab that has a folder, by ID. After a reboot that is only the one for data.
     pub(crate) fn all() -> Result<Vec<Self>, LabError> {
-        let entries = match fs::read_dir(LABS) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(LabError::file(LABS)(error)),
-        };
-        let mut labs: Vec<Self> = entries
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .map(|id| Self::of(&id))
-            .collect();
-        labs.sort_by(|a, b| a.id.cmp(&b.id));
-        Ok(labs)
+        let mut ids = BTreeSet::new();
+        for parent in [LABS, DATA] {
+            match fs::read_dir(parent) {
+                Ok(entries) => ids.extend(
+                    entries
+                        .flatten()
+                        .flat_map(|it| it.file_name().into_string()),
+                ),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(LabError::file(parent)(error)),
+            }
+        }
+        // A disk that is mounted there has `lost+found`.
+        ids.retain(|id| id.len() == ID_LENGTH);
+        Ok(ids.iter().map(|id| Self::of(id)).collect())
     }
 
     /// The lab of this ID, or the only one that is not dead.
@@ -128,15 +146,21 @@ impl Lab {
         serde_json::from_slice(&text).map_err(|source| LabError::Manifest { path, source })
     }
 
-    /// Replaces the manifest atomically.
     pub(crate) fn write(&self, manifest: &Manifest) -> Result<(), LabError> {
-        let path = self.path("manifest.json");
-        let new = self.path("manifest.new");
-        let text = serde_json::to_vec_pretty(manifest).map_err(|source| LabError::Manifest {
+        self.replace("manifest.json", manifest)
+    }
+
+    /// Replaces a JSON file atomically. All users can read it, whatever the umask.
+    pub(crate) fn replace(&self, name: &str, content: &impl Serialize) -> Result<(), LabError> {
+        let path = self.path(name);
+        let new = path.with_extension("new");
+        let text = serde_json::to_vec_pretty(content).map_err(|source| LabError::Manifest {
             path: path.clone(),
             source,
         })?;
-        fs::write(&new, text).map_err(LabError::file(&new))?;
+        fs::write(&new, text)
+            .and_then(|()| fs::set_permissions(&new, fs::Permissions::from_mode(0o644)))
+            .map_err(LabError::file(&new))?;
         fs::rename(&new, &path).map_err(LabError::file(&path))
     }
 
@@ -163,6 +187,16 @@ impl Lab {
         let path = self.path(inside);
         fs::create_dir_all(&path).map_err(LabError::file(&path))?;
         Ok(path)
+    }
+
+    /// The same on the disk.
+    pub(crate) fn data_folder(&self, inside: impl AsRef<Path>) -> Result<PathBuf, LabError> {
+        self.folder(self.data.join(inside))
+    }
+
+    /// The image store of all nodes. It is missing if each agent and worker keeps its own.
+    pub(crate) fn images(&self) -> PathBuf {
+        self.data.join("images")
     }
 
     /// The run directories of the lab's agents and workers.
@@ -203,7 +237,7 @@ fn random_id() -> String {
     for alphabet in [&b"bcdfghjkmnpqrstvwxz"[..], b"bcdfghjkmnpqrstvwxz23456789"]
         .into_iter()
         .cycle()
-        .take(4)
+        .take(ID_LENGTH)
     {
         let length = alphabet.len() as u64;
         id.push(char::from(

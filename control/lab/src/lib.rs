@@ -9,10 +9,11 @@
 //! Each name is a network namespace. The lab makes the machines, the links between them, NATs and the WAN's delays;
 //! everything that runs in them is the product's own binary doing its job. Labs run beside each other: each
 //! has an ID, and whatever the lab makes carries it (the namespaces `weft-ID-...`, which hold all its processes, and
-//! everything else below the lab's folder), so that one is taken down by its ID alone, also when whoever made it was
+//! everything else below the lab's folders), so that one is taken down by its ID alone, also when whoever made it was
 //! killed.
 #![forbid(unsafe_code)]
 
+mod access;
 mod attach;
 mod command;
 mod down;
@@ -21,6 +22,7 @@ mod error;
 mod faults;
 mod firewall;
 mod folder;
+mod gateway;
 mod hello;
 mod http;
 mod interrupt;
@@ -38,6 +40,7 @@ mod ui;
 mod up;
 mod wan;
 
+pub use access::{HostAccess, image_data_dir};
 pub use command::LabCommand;
 pub use error::LabError;
 pub use ui::inside_wan;

@@ -11,12 +11,14 @@ use crate::{
     folder::Lab,
     ip,
     process::inside,
-    spec::{Family, Layout, Machine, Site, Spec},
+    spec::{Family, Layout, Machine, PUBLIC_IPV4, Site, Spec},
     wan::DEVICE,
 };
 
 /// The routing table in the WAN's namespace that leads into the delays.
 const DELAYED: u8 = 100;
+/// The routing table there that leads into the gateway, and the mark of its packets.
+const OUTBOUND: u8 = 101;
 
 /// Makes everything that `spec` names; what exists already is an error.
 pub(crate) fn make(lab: &Lab, spec: &Spec) -> Result<(), LabError> {
@@ -92,9 +94,9 @@ fn set(name: &str, value: &str) -> Result<(), LabError> {
 /// The destinations that machines and routers send towards the WAN.
 fn upstream(spec: &Spec, family: Family) -> &'static str {
     match (spec.layout, family) {
-        (Layout::Flat, _) => "100.64.0.0/10",
-        (Layout::Internet, Family::Ipv4) => "0.0.0.0/0",
-        (Layout::Internet, Family::Ipv6) => "::/0",
+        (Layout::Flat, _) if !spec.has_internet => PUBLIC_IPV4,
+        (_, Family::Ipv4) => "0.0.0.0/0",
+        (_, Family::Ipv6) => "::/0",
     }
 }
 
@@ -117,6 +119,14 @@ fn wan(lab: &Lab, spec: &Spec) -> Result<(), LabError> {
     ip::inside(&netns, &[&links[..], &routes].concat())?;
     if has_ipv6(spec) {
         ip::inside_ipv6(&netns, &routes)?;
+    }
+    if spec.has_internet {
+        let lines = [
+            format!("route add local default dev lo table {OUTBOUND}"),
+            format!("rule add fwmark {OUTBOUND} lookup {OUTBOUND}"),
+        ];
+        ip::inside(&netns, &lines)?;
+        firewall::divert_outbound(&netns, spec, OUTBOUND)?;
     }
     Ok(())
 }
@@ -171,7 +181,7 @@ fn number_router(lab: &Lab, spec: &Spec, site: &Site) -> Result<(), LabError> {
     }
 }
 
-/// A machine with one interface `eth0` on its site's LAN, and no way out of the lab.
+/// A machine with one interface `eth0` on its site's LAN.
 fn lan_machine(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<(), LabError> {
     let netns = namespace(lab, spec, &machine.name, Forwarding::Off)?;
     let (router, port) = (lab.netns(&machine.site.router_name()), machine.host);

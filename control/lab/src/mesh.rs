@@ -4,14 +4,14 @@ use std::{
     env, fs,
     net::{Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Child, Command},
 };
 
 use serde_json::{Value, json};
 
 use crate::{
     error::LabError,
-    folder::{Lab, Manifest, Program},
+    folder::{HOST_NETNS, Lab, Manifest, Program},
     process::{MARK, Start, inside},
     spec::{AGENT_PORT, Family, Kind, Layout, Machine, Spec},
 };
@@ -92,20 +92,43 @@ pub(crate) fn prepare(
             }
         }
     }
+    if manifest.host.is_some() {
+        // The lab's binaries may be of a release without a gateway.
+        let own = env::current_exe().map_err(LabError::file("/proc/self/exe"))?;
+        programs.push(Program {
+            machine: "wan".to_owned(),
+            command: words(&[&text(&own), "lab", "gateway", "--lab", &lab.id]),
+        });
+    }
     Ok(programs)
 }
 
 /// Starts a program in its machine, detached, with its log.
-pub(crate) fn start(lab: &Lab, manifest: &Manifest, program: &Program) -> Result<(), LabError> {
+pub(crate) fn start(lab: &Lab, manifest: &Manifest, program: &Program) -> Result<Child, LabError> {
     let (binary, arguments) = program
         .command
         .split_first()
         .expect("every program of the lab has a binary");
+    let mut environment = environment(lab, manifest);
+    // Variables, because agents of earlier releases refuse unknown fields in their file.
+    if manifest.host.is_some() {
+        let mut proxies = ["HTTPS_PROXY", "https_proxy"]
+            .into_iter()
+            .flat_map(env::var);
+        environment.extend([
+            ("WEFT_LAB_IMAGES", text(&lab.images())),
+            ("WEFT_LAB_HOST_NETNS", text(&lab.path(HOST_NETNS))),
+            (
+                "WEFT_LAB_HOST_PROXY",
+                proxies.find(|it| !it.is_empty()).unwrap_or_default(),
+            ),
+        ]);
+    }
     Start {
         netns: lab.netns(&program.machine),
         program: manifest.binaries.join(binary),
         arguments,
-        environment: &environment(lab, manifest),
+        environment: &environment,
         log: lab.path(format!("log/{}.log", program.machine)),
     }
     .detached()
@@ -188,7 +211,7 @@ fn lead(
     let tokens = SocketAddr::new(listen, TOKEN_PORT).to_string();
     let listen = SocketAddr::new(listen, port).to_string();
     let mesh = lab.path("ca/mesh.json");
-    let data = lab.folder(format!("lead/{name}"))?;
+    let data = lab.data_folder(format!("lead/{name}"))?;
     let mut command = words(&[
         "weft",
         "lead",
@@ -256,7 +279,7 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     for lead in spec.lead_addresses(&site.families) {
         command.extend(words(&["--lead", &lead.to_string()]));
     }
-    let state = lab.folder(format!("agent/{}/state", site.name))?;
+    let state = lab.data_folder(format!("agent/{}/state", site.name))?;
     let listen = SocketAddr::new(machine.address(), AGENT_PORT).to_string();
     command.extend(words(&["--listen", &listen, "--state", &text(&state)]));
     Ok(command)
@@ -269,7 +292,7 @@ fn worker(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<S
     let config = lab.path(format!("config/{name}.yaml"));
     let content = json!({ "driver": driver });
     fs::write(&config, format!("{content:#}\n")).map_err(LabError::file(&config))?;
-    let state = lab.folder(format!("{folder}/state"))?;
+    let state = lab.data_folder(format!("{folder}/state"))?;
     let mut command = words(&["weft", "worker", "--config", &text(&config)]);
     command.extend(words(&["--credentials", &credentials(lab, name)]));
     command.extend(words(&["--agent", &agent_address(spec, machine)]));
@@ -360,6 +383,9 @@ fn node(lab: &Lab, spec: &Spec, machine: &Machine<'_>) -> Result<Vec<String>, La
         command.extend(words(&["--underlay", &machine.address().to_string()]));
     }
     command.extend(words(&["--tunnel-device", &device]));
+    if let Some(choice) = &spec.wireguard {
+        command.extend(words(&["--wireguard", choice]));
+    }
     Ok(command)
 }
 
@@ -368,7 +394,7 @@ pub(crate) fn socket(lab: &Lab, node: &str) -> PathBuf {
     lab.path(format!("node/{node}/cni.sock"))
 }
 
-fn credentials(lab: &Lab, name: &str) -> String {
+pub(crate) fn credentials(lab: &Lab, name: &str) -> String {
     text(&lab.path(format!("credentials/{name}")))
 }
 
@@ -397,6 +423,7 @@ mod tests {
         let lab = Lab {
             id: "test".to_owned(),
             dir: dir.path().to_owned(),
+            data: dir.path().to_owned(),
         };
         let machine = spec.machine(name);
         let command = match machine.kind {
@@ -418,6 +445,15 @@ mod tests {
             node.ends_with("--underlay 100.64.3.12 --tunnel-device wltest3-12"),
             "{node}"
         );
+    }
+
+    #[test]
+    fn nodes_get_a_choice_of_wireguard() {
+        let spec = Spec {
+            wireguard: Some("kernel".to_owned()),
+            ..Spec::default()
+        };
+        assert!(command_line(&spec, "fog-1").ends_with("--wireguard kernel"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
     io,
     os::unix::{fs::MetadataExt, process::CommandExt},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     thread,
 };
 
@@ -22,6 +22,7 @@ use crate::{error::LabError, folder::Lab};
 pub(crate) const MARK: &str = "WEFT_LAB";
 /// The directory of iproute2's named namespaces.
 pub(crate) const NAMES: &str = "/run/netns";
+pub(crate) const OWN_NETNS: &str = "/proc/thread-self/ns/net";
 
 /// A PID with its start time, because PIDs are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,7 +48,7 @@ impl LabProcess {
     pub(crate) fn runs(&self, command: &[String]) -> bool {
         match (self.command.split_first(), command.split_first()) {
             (Some((path, own)), Some((binary, arguments))) => {
-                Path::new(path).file_name() == Some(binary.as_ref()) && own == arguments
+                Path::new(path).file_name() == Path::new(binary).file_name() && own == arguments
             }
             _ => false,
         }
@@ -88,7 +89,7 @@ impl Instance {
 }
 
 /// A network namespace's identity: device and inode of its nsfs file.
-type NetnsId = (u64, u64);
+pub(crate) type NetnsId = (u64, u64);
 
 /// The process of this number, now.
 pub(crate) fn of(pid: i32) -> Option<ProcessId> {
@@ -172,11 +173,13 @@ fn namespaces(lab: &Lab) -> BTreeMap<NetnsId, (String, Option<String>)> {
 fn logging_machines(lab: &Lab) -> impl Iterator<Item = (NetnsId, String)> {
     let logs = lab.path("log");
     let outside = ["/proc/1/ns/net", "/proc/self/ns/net"].map(|path| netns_of(Path::new(path)));
+    let host = lab.manifest().ok().and_then(|it| it.host);
     pids().filter_map(move |pid| {
         let log = fs::read_link(format!("/proc/{pid}/fd/2")).ok()?;
         let machine = log.strip_prefix(&logs).ok()?.file_stem()?.to_str()?;
         let netns = netns_of_process(pid)?;
-        (!outside.contains(&Some(netns))).then(|| (netns, machine.to_owned()))
+        (!outside.contains(&Some(netns)) && host != Some(netns))
+            .then(|| (netns, machine.to_owned()))
     })
 }
 
@@ -217,7 +220,7 @@ pub(crate) fn names(prefix: &str) -> Vec<String> {
     names
 }
 
-fn netns_of(path: &Path) -> Option<NetnsId> {
+pub(crate) fn netns_of(path: &Path) -> Option<NetnsId> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino()))
 }
@@ -226,7 +229,7 @@ fn netns_of_process(pid: i32) -> Option<NetnsId> {
     netns_of(Path::new(&format!("/proc/{pid}/ns/net")))
 }
 
-/// Makes the calling thread a part of the named namespace.
+/// Makes the calling thread a part of the namespace with this name or absolute path.
 pub(crate) fn enter(netns: &str) -> Result<(), LabError> {
     let path = Path::new(NAMES).join(netns);
     let file = File::open(&path).map_err(LabError::file(&path))?;
@@ -262,7 +265,7 @@ pub(crate) struct Start<'a> {
 
 impl Start<'_> {
     /// Starts it, detached: it outlives this process and its terminal.
-    pub(crate) fn detached(&self) -> Result<(), LabError> {
+    pub(crate) fn detached(&self) -> Result<Child, LabError> {
         let log = File::options()
             .create(true)
             .append(true)
@@ -279,7 +282,6 @@ impl Start<'_> {
                 .process_group(0)
                 .current_dir("/")
                 .spawn()
-                .map(drop)
                 .map_err(|source: io::Error| LabError::Start {
                     program: self.program.display().to_string(),
                     source,
@@ -290,7 +292,7 @@ impl Start<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::{io::Read, process::Child};
+    use std::io::Read;
 
     use super::*;
 
@@ -325,6 +327,7 @@ mod tests {
         Lab {
             id: format!("test{}", std::process::id()),
             dir: dir.canonicalize().unwrap(),
+            data: dir.to_owned(),
         }
     }
 

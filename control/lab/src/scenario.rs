@@ -82,7 +82,8 @@ impl Run {
             binaries,
             owner: None,
             lease_s: scenario.document.lease().as_secs(),
-            timeout: runner::SETUP_TIMEOUT,
+            timeout: None,
+            is_isolated: false,
         })?;
         let outcome = self.run_in(&lab, &scenario);
         let cleanup = if self.keep {

@@ -13,7 +13,7 @@ use control_core::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(crate) use self::{
-    address::{GENERATIONS, site_of},
+    address::{GENERATIONS, PUBLIC_IPV4, site_of},
     facts::Facts,
     network::{Family, Network},
 };
@@ -39,6 +39,12 @@ pub(crate) struct Spec {
     /// Further fields of `driver.local` for every agent and worker.
     #[serde(default)]
     pub(crate) local: serde_json::Map<String, serde_json::Value>,
+    /// The gateway carries the traffic to addresses outside the lab.
+    #[serde(default)]
+    pub(crate) has_internet: bool,
+    /// The NetManagers' `--wireguard`, unless it is their default: earlier releases lack the flag.
+    #[serde(default)]
+    pub(crate) wireguard: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +171,8 @@ impl Default for Spec {
             layout: Layout::Flat,
             no_relay: false,
             local: serde_json::Map::new(),
+            has_internet: false,
+            wireguard: None,
         }
     }
 }

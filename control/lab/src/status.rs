@@ -13,6 +13,7 @@ use crate::{
     error::LabError,
     faults::Cut,
     folder::{Lab, Manifest},
+    gateway::Forwarded,
     mesh,
     process::{self, LabProcess},
     spec::{Machine, Site, Spec},
@@ -23,7 +24,7 @@ struct Row {
     machine: String,
     /// The node of the pod that it is in.
     node: Option<String>,
-    /// `lead`, `agent`, `worker`, `netmanager`, `tunnel`, `paths`, `wan` or `instance`.
+    /// `lead`, `agent`, `worker`, `netmanager`, `tunnel`, `paths`, `wan`, `gateway`, `instance` or `helper`.
     kind: &'static str,
     pid: i32,
     command: String,
@@ -47,8 +48,9 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
     rows.sort_by(|a, b| (a.kind, &a.machine, a.pid).cmp(&(b.kind, &b.machine, b.pid)));
     // A lab that lost its manifest may still have processes.
     let manifest = lab.manifest().ok();
+    let ports = Forwarded::read(lab).unwrap_or_default().ports;
     if format == Format::Json {
-        let mut status = json!({ "lab": lab.id, "processes": rows });
+        let mut status = json!({ "lab": lab.id, "processes": rows, "ports": ports });
         if let Some(Manifest { spec, cuts, .. }) = &manifest {
             status["sites"] = spec.sites.iter().map(|it| site_json(spec, it)).collect();
             status["leads"] = json!(mesh::lead_addresses(spec));
@@ -60,6 +62,7 @@ pub(crate) fn show(lab: &Lab, format: Format) -> Result<(), LabError> {
     if let Some(manifest) = &manifest {
         lines.extend(site_lines(&manifest.spec));
         lines.extend(cut_lines(&manifest.cuts));
+        lines.extend(ports.iter().map(ToString::to_string));
         lines.push(String::new());
     }
     lines.push(format!(
@@ -158,7 +161,10 @@ fn row(found: &LabProcess) -> Row {
     Row {
         machine: found.machine.clone(),
         node: found.node.clone(),
-        kind: kind(&found.command),
+        kind: match found.node {
+            Some(_) => "instance",
+            None => kind(&found.command),
+        },
         pid,
         command: command.join(" "),
         rss_kib: kib("VmRSS:"),
@@ -167,7 +173,7 @@ fn row(found: &LabProcess) -> Row {
     }
 }
 
-/// Derives a process's role from its command line.
+/// Derives the role of a process outside the instances from its command line.
 pub(crate) fn kind(command: &[String]) -> &'static str {
     let binary = command.first().map(|path| {
         Path::new(path)
@@ -181,10 +187,11 @@ pub(crate) fn kind(command: &[String]) -> &'static str {
         (Some("weft"), ["agent", ..]) => "agent",
         (Some("weft"), ["worker", ..]) => "worker",
         (Some("weft"), ["lab", "wan"]) => "wan",
+        (Some("weft"), ["lab", "gateway"]) => "gateway",
         (Some("weft-netmanager"), ["run", ..]) => "netmanager",
         (Some("weft-netmanager"), ["tunnel", ..]) => "tunnel",
         (Some("weft-netmanager"), ["paths", ..]) => "paths",
-        _ => "instance",
+        _ => "helper",
     }
 }
 
@@ -241,8 +248,8 @@ mod tests {
             ("/t/weft-netmanager tunnel --name wl0", "tunnel"),
             ("/t/weft-netmanager paths --state s", "paths"),
             ("/t/weft lab wan --lab abcd", "wan"),
-            ("bookinfo load", "instance"),
-            ("", "instance"),
+            ("/usr/bin/cat", "helper"),
+            ("", "helper"),
         ] {
             let command: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
             assert_eq!(kind(&command), want, "{line}");

@@ -73,6 +73,7 @@ pub(crate) fn parse(text: &str) -> Result<Spec, GoalErrors> {
         layout: Layout::Internet,
         no_relay: document.relay == Some(false),
         local: document.local.clone().unwrap_or_default(),
+        ..Spec::default()
     };
     if let Some(delay) = document.default_delay {
         spec.default_delay_us = check.delay_us("default_delay", delay.0);

@@ -22,7 +22,11 @@ impl UiFlags {
     pub(crate) fn exec(&self, lab: &Lab) -> Result<(), LabError> {
         let manifest = lab.manifest()?;
         let mut command = mesh::client(lab, &manifest, &manifest.binaries.join("weft"));
-        let source = subcommand(&mut command, lab)
+        match nix::unistd::geteuid().is_root() {
+            true => subcommand(&mut command, lab),
+            false => command.args(["ui", "--context", &format!("lab-{}", lab.id)]),
+        };
+        let source = command
             .args(self.no_open.then_some("--no-open"))
             .args(self.port.map(|port| format!("--port={port}")))
             .exec();

@@ -1,24 +1,35 @@
 //! Creates a lab, starts its programs and waits until the mesh is ready.
 
 use std::{
-    env, io,
-    path::PathBuf,
+    env, fs, io,
+    path::{Path, PathBuf},
+    process::Child,
     time::{Duration, Instant},
 };
 
-use nix::mount::{MsFlags, mount};
+use nix::{
+    mount::{MsFlags, mount},
+    sys::stat::{Mode, umask},
+};
 use serde_json::Value;
 
 use crate::{
-    down,
+    access, down,
     error::LabError,
-    folder::{Lab, Manifest},
+    folder::{HOST_NETNS, Lab, Manifest},
+    gateway::Forwarded,
     interrupt, machines, mesh,
-    process::{self, LabProcess},
+    process::{self, LabProcess, OWN_NETNS},
     spec::{Layout, Spec},
     status,
     tool::Tool,
 };
+
+/// The default timeout. It ends only a lab that hangs: one whose programs fail ends sooner.
+const READY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// A program may time out while a slow machine starts all others, so it is restarted as a service manager would.
+const MAX_STARTS: u8 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Options {
@@ -27,14 +38,22 @@ pub(crate) struct Options {
     /// The PID of the lab's owner; by default this process.
     pub(crate) owner: Option<i32>,
     pub(crate) lease_s: u64,
-    pub(crate) timeout: Duration,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) is_isolated: bool,
 }
 
 /// Returns a ready lab, or removes the parts that it has made.
 pub(crate) fn create(options: Options) -> Result<Lab, LabError> {
     mesh::check_binaries(&options.binaries)?;
-    if options.spec.layout == Layout::Internet {
+    if options.spec.layout == Layout::Internet || options.spec.has_internet {
         Tool::NFT.check()?;
+    }
+    // The user behind sudo and the instances' users must be able to enter the folders.
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    for lab in Lab::all()?.iter().filter(|lab| !lab.dir.exists()) {
+        if let Err(error) = down::one(lab) {
+            tracing::warn!(lab = lab.id, %error, "failed to remove the data of a lab from before the reboot");
+        }
     }
     let own = i32::try_from(std::process::id()).ok();
     let mut manifest = Manifest {
@@ -43,10 +62,11 @@ pub(crate) fn create(options: Options) -> Result<Lab, LabError> {
         binaries: options.binaries,
         programs: Vec::new(),
         cuts: Vec::new(),
+        host: process::netns_of(Path::new(OWN_NETNS)).filter(|_| !options.is_isolated),
     };
     let lab = Lab::create(&manifest)?;
     let made = make(&lab, &mut manifest, options.lease_s)
-        .and_then(|()| wait_ready(&lab, &manifest, options.timeout));
+        .and_then(|()| start(&lab, &manifest, options.timeout.unwrap_or(READY_TIMEOUT)));
     if made.is_err() {
         // Report the original error.
         if let Err(error) = down::one(&lab) {
@@ -79,11 +99,14 @@ fn make(lab: &Lab, manifest: &mut Manifest, lease_s: u64) -> Result<(), LabError
         bpffs.display()
     )))?;
     manifest.programs = mesh::prepare(lab, manifest, lease_s)?;
-    lab.write(manifest)?;
-    for program in &manifest.programs {
-        mesh::start(lab, manifest, program)?;
+    if manifest.host.is_some() {
+        let (file, none) = (lab.path(HOST_NETNS), None::<&str>);
+        fs::write(&file, "").map_err(LabError::file(&file))?;
+        mount(Some(OWN_NETNS), &file, none, MsFlags::MS_BIND, none)
+            .map_err(LabError::system("mount the host's network namespace"))?;
+        access::grant_to_sudo_user(lab)?;
     }
-    Ok(())
+    lab.write(manifest)
 }
 
 /// The folder that this program is in.
@@ -94,10 +117,30 @@ pub(crate) fn own_folder() -> Result<PathBuf, LabError> {
     })
 }
 
-/// Waits until every cluster and node is ready, as the leads see it.
-fn wait_ready(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), LabError> {
+/// Starts the programs and waits until every node is ready, as the leads see it.
+fn start(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), LabError> {
+    let mut running: Vec<(Option<Child>, u8)> = Vec::new();
+    running.resize_with(manifest.programs.len(), Default::default);
     let start = Instant::now();
     loop {
+        for (program, (child, starts)) in manifest.programs.iter().zip(&mut running) {
+            if child
+                .as_mut()
+                .is_some_and(|it| matches!(it.try_wait(), Ok(None)))
+            {
+                continue;
+            }
+            if *starts == MAX_STARTS {
+                return Err(LabError::Exited {
+                    machine: program.machine.clone(),
+                    kind: status::kind(&program.command),
+                    logs: status::last_words(lab, manifest),
+                });
+            }
+            *child = Some(mesh::start(lab, manifest, program)?);
+            *starts += 1;
+        }
+        let asked = Instant::now();
         let missing = match missing(lab, manifest) {
             Ok(None) => return Ok(()),
             Ok(Some(missing)) => missing,
@@ -111,12 +154,16 @@ fn wait_ready(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), La
                 logs: status::last_words(lab, manifest),
             });
         }
-        interrupt::sleep(Duration::from_millis(100))?;
+        // Asking must not take a slow machine's CPU from the programs.
+        interrupt::sleep(asked.elapsed().clamp(POLL_INTERVAL, 10 * POLL_INTERVAL))?;
     }
 }
 
 /// Describes the parts that are not ready yet.
 fn missing(lab: &Lab, manifest: &Manifest) -> Result<Option<String>, LabError> {
+    if manifest.host.is_some() && Forwarded::read(lab).is_none() {
+        return Ok(Some("the gateway has not started".to_owned()));
+    }
     let answer = mesh::ask(lab, manifest, &["get", "nodes", "-o", "json"])?;
     let answer: Value = serde_json::from_str(&answer).map_err(|source| LabError::Manifest {
         path: "weft get nodes -o json".into(),

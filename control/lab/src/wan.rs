@@ -36,6 +36,10 @@ use crate::{
 pub const DEVICE: &str = "wan";
 /// The largest packet, bytes: that of an Ethernet LAN, and room.
 const LARGEST: usize = 2048;
+/// The packets that one pass reads, so that senders who outpace the forwarder cannot keep it from delivering.
+const BATCH: usize = 256;
+/// One thread carries the packets of all processes. With an equal share of a busy CPU it would fall behind by seconds.
+const NICE: i32 = -15;
 
 /// The one-way delay from one site to another, if the WAN joins them.
 type Delays = Box<dyn Fn(u8, u8) -> Option<Duration>>;
@@ -98,6 +102,9 @@ fn sites(packet: &[u8]) -> Option<(u8, u8)> {
 pub(crate) fn run(lab: &str) -> Result<(), LabError> {
     let spec = Lab::find(Some(lab))?.manifest()?.spec;
     tracing::info!(delays = ?spec.delays, "the lab's WAN emulator is forwarding packets between sites");
+    if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+        tracing::warn!(%error, "failed to raise the WAN emulator's priority: delays grow on a busy machine");
+    }
     forward(&mut Wan::new(spec))
 }
 
@@ -131,7 +138,7 @@ fn pass(device: &SyncDevice, wan: &mut Wan) -> io::Result<()> {
             device,
             wan.next().map(|due| due.saturating_sub(start.elapsed())),
         )?;
-        loop {
+        for _ in 0..BATCH {
             match device.recv(&mut buffer) {
                 Ok(length) => wan.take(&buffer[..length], start.elapsed()),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,

@@ -157,7 +157,7 @@ pub(super) async fn snapshot<'a>(
     let named = leads.leads.iter().map(|it| ask(it.clone(), Origin::User));
     let (mut probes, mut clients): (Vec<_>, Vec<_>) = join_all(named).await.into_iter().unzip();
     // The membership has the addresses for certificates; tokens are taken at other ports.
-    if auth.bearer.is_none() {
+    if auth.bearer.is_none() && leads.lab.is_none() {
         let others = unasked(&probes).into_iter();
         for (probe, client) in join_all(others.map(|it| ask(it, Origin::Membership))).await {
             probes.push(probe);

@@ -115,7 +115,7 @@ impl Proxy {
         all.extend(
             members
                 .iter()
-                .filter(|it| !self.leads.leads.contains(it))
+                .filter(|it| self.leads.lab.is_none() && !self.leads.leads.contains(it))
                 .cloned(),
         );
         all

@@ -17,7 +17,7 @@
 //!                     output.rs  copies the output of all instances into their logs
 //! ```
 //!
-//! No module imports one that imports it, and none imports from this file (`tests/tests/module_cycles.rs`).
+//! No module imports one that imports it, and none imports from this file (`tests/tests/workspace/module_cycles.rs`).
 //!
 //! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
 //! is needed to take one over is in its folder. One driver works on a run directory at a time.
@@ -39,6 +39,7 @@ mod error;
 pub(crate) mod fence;
 mod image_volumes;
 mod job;
+mod lab;
 pub(crate) mod launch;
 mod listening;
 mod logs;

@@ -48,6 +48,19 @@ fn collection_spares_leased_loaded_and_recent_images_and_shared_layers() {
 }
 
 #[test]
+fn a_user_of_a_shared_store_ends_only_its_own_leases() {
+    let mut host = Host::new();
+    host.store = host.store.clone().shared_by("cloud");
+    host.load(&archive("app:a", &[]), None).unwrap();
+    host.stored("app:a");
+    for (user, is_in_use) in [("edge", true), ("cloud", false)] {
+        let store = host.store.clone().shared_by(user);
+        store.retain(&BTreeSet::new()).unwrap();
+        assert_eq!(store.list().unwrap()[0].is_in_use, is_in_use);
+    }
+}
+
+#[test]
 fn a_loaded_image_goes_only_by_name_or_with_all_and_never_in_use() {
     let host = Host::new();
     for tag in ["a", "b", "c"] {

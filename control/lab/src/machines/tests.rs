@@ -33,6 +33,7 @@ impl Testbed {
             binaries: PathBuf::new(),
             programs: Vec::new(),
             cuts: Vec::new(),
+            host: None,
         };
         let testbed = Self(Lab::create(&manifest).unwrap());
         make(&testbed.0, spec).unwrap();
@@ -183,12 +184,12 @@ fn each_network_behaves_as_it_is_named() {
     let on_lan = neighbour.reaches(&home, home.at("192.168.3.11"));
     assert_eq!(on_lan, neighbour.at("192.168.3.12"));
 
-    // Two random ports may be the same, but hardly three.
     let mobile = bed.udp("mobile-1");
     let seen = [(&hub, hub4), (&vm, vm.at("100.64.2.11")), (&other, other4)];
     let seen = seen.map(|(receiver, to)| mobile.reaches(receiver, to));
     assert!(seen.iter().all(|it| it.ip() == ip("100.64.4.1")));
-    assert!(seen.iter().any(|it| *it != seen[0]), "{seen:?}");
+    // Each of the six sites sees its own sixth of the upper ports.
+    assert_eq!(seen.map(|it| (it.port() - 32_768) / 5_461), [0, 1, 0]);
     hub.reaches(&mobile, seen[0]);
 
     for (machine, address) in [

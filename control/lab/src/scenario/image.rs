@@ -1,4 +1,4 @@
-//! Loads a scenario's images on every host of the lab, which reaches no registry.
+//! Loads a scenario's images for every host of the lab.
 
 use std::{
     env,
@@ -41,7 +41,7 @@ pub(super) fn load_all(cli: &Cli<'_>, scenario: &Scenario) -> Result<(), LabErro
         load(cli, &scenario.folder.join(archive))?;
     }
     if uses_built_in(scenario) {
-        let archive = cli.lab.path("image.tar");
+        let archive = cli.lab.data.join("image.tar");
         build(&cli.manifest.binaries.join("weft"), &archive).map_err(LabError::failed(format!(
             "failed to build the image {BUILT_IN}"
         )))?;
@@ -52,18 +52,24 @@ pub(super) fn load_all(cli: &Cli<'_>, scenario: &Scenario) -> Result<(), LabErro
 }
 
 fn load(cli: &Cli<'_>, archive: &Path) -> Result<(), LabError> {
+    let load_into = |data: &Path| {
+        let (archive, data) = (archive.to_string_lossy(), data.to_string_lossy());
+        cli.weft(
+            &["image", "load", &archive, "--data-dir", &data],
+            LOAD_TIMEOUT,
+        )
+        .map(drop)
+    };
+    if cli.lab.images().exists() {
+        return load_into(&cli.lab.data);
+    }
     for machine in cli.manifest.spec.machines() {
         let owner = match (machine.kind, machine.site.has_workers) {
             (Kind::Node, true) => format!("worker/{}", machine.name),
             (Kind::Agent, false) => format!("agent/{}", machine.site.name),
             _ => continue,
         };
-        let data = cli.lab.folder(format!("{owner}/state/instances"))?;
-        let (archive, data) = (archive.to_string_lossy(), data.to_string_lossy());
-        cli.weft(
-            &["image", "load", &archive, "--data-dir", &data],
-            LOAD_TIMEOUT,
-        )?;
+        load_into(&cli.lab.data_folder(format!("{owner}/state/instances"))?)?;
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The limit for each step of the setup, and for each command of an event.
-pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The limit for the first round trips between nodes, and for a load's first response.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const PLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ fn set_up<'a>(cli: &Cli<'_>, scenario: &'a Scenario) -> Result<Vec<Generator<'a>
         cli.weft(&["publish", "allow", namespace], SETUP_TIMEOUT)?;
     }
     for application in &scenario.document.applications {
-        apply(cli, application, &["--wait"])?;
+        apply(cli, application, &["--wait", "--no-trial"])?;
     }
     let mut generators = Vec::new();
     for load in &scenario.document.loads {

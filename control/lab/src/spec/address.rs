@@ -6,7 +6,7 @@
 //!  100.127.S.0/31   2001:db8:ffff:S::/64   the router's line to the WAN
 //! ```
 //!
-//! The public space is RFC 6598's and RFC 3849's, and all routes end in the lab's WAN: nothing leaves the lab. Labs
+//! The public space is RFC 6598's and RFC 3849's, and all routes end in the lab's WAN: only the gateway leads out. Labs
 //! share the addresses, not the namespaces.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,6 +15,8 @@ use ipnet::IpNet;
 
 use super::{Family, Kind, Machine, Network, Site};
 
+/// Holds all public IPv4 addresses of a lab.
+pub(crate) const PUBLIC_IPV4: &str = "100.64.0.0/10";
 /// The generations that fit into 100.64.0.0/10 below the lines.
 pub(crate) const GENERATIONS: u8 = 63;
 /// The router's host number.

@@ -117,18 +117,6 @@ fn starts(mesh: &Mesh) -> Result<BTreeMap<String, Instant>> {
     Ok(starts)
 }
 
-/// A direct pair across the NAT with random ports, which may draw a port that the peer tries. One such pair is chance; two
-/// would mean that the lab's NAT is not random.
-fn lucky_pair<'a>(paths: &Paths, pairs: &[Pair<'a>]) -> Option<Pair<'a>> {
-    pairs.iter().copied().find(|pair| {
-        let sites = pair.map(site);
-        let punches = |it: &&str| *it == "home" || CONTESTED.contains(it);
-        sites.contains(&"mobile")
-            && sites.iter().any(punches)
-            && paths.are(&[*pair], |_| "direct").is_ok()
-    })
-}
-
 fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
     // The router keeps the tunnels' port for one of its two neighbours. The other may get a port that nobody has seen.
     let firm = |pair: &Pair<'_>| {
@@ -139,9 +127,7 @@ fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
     let mut paths = Paths::read(mesh)?;
     let took = wait_every(POLL_INTERVAL, "the paths settle", DEADLINE, || {
         paths = Paths::read(mesh)?;
-        let lucky = lucky_pair(&paths, &firm);
-        let others = firm.iter().copied().filter(|it| Some(*it) != lucky);
-        paths.are(&others.collect::<Vec<_>>(), wanted)?;
+        paths.are(&firm, wanted)?;
         CONTESTED.iter().try_for_each(|site| {
             let far = format!("{site}-1");
             let is_direct = |near| paths.are(&[[near, far.as_str()]], wanted);
@@ -157,13 +143,9 @@ fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
 fn told(mesh: &Mesh, report: &Report, servers: &Servers<'_>) {
     report.check("get nodes gives reasons, ways out and the relay", || {
         let paths = Paths::read(mesh)?;
-        let random = match lucky_pair(&paths, &[["mobile-1", "shop-1"]]) {
-            Some(_) => ["mobile-1", "four-1"],
-            None => ["mobile-1", "shop-1"],
-        };
         for (pair, cause) in [
             (["office-1", "open-1"], "udp_blocked"),
-            (random, "udp_blocked"),
+            (["mobile-1", "shop-1"], "udp_blocked"),
             (["six-1", "four-1"], "no_common_family"),
         ] {
             let [seen, reason, remedy, relay] =

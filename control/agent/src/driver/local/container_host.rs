@@ -14,6 +14,7 @@ use weft_image::{Settings, Store};
 use super::{
     cdi::{ContainerEdits, Inventory},
     error::{SpawnError, failed_to},
+    lab,
     oci::Runtime,
     rootfs::check_overlay,
 };
@@ -53,7 +54,7 @@ impl ContainerHost {
     ) -> io::Result<Arc<Self>> {
         let cdi_dirs = config.cdi_dirs.clone();
         let host = Arc::new(Self {
-            store: Store::open(&data.join("images")).map_err(io::Error::other)?,
+            store: lab::open_store(data).map_err(io::Error::other)?,
             settings: config.images.clone(),
             data: data.to_owned(),
             configured_runtime: config.runtime.clone(),

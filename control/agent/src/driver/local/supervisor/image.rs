@@ -16,7 +16,7 @@ use super::Supervisor;
 use crate::driver::{
     State,
     lifecycle::Event,
-    local::{error::SpawnError, netns::on_thread, pod::ContainerRecord},
+    local::{error::SpawnError, lab, netns::on_thread, pod::ContainerRecord},
 };
 
 /// The time that a retry runs before it counts as pulling. One that fails sooner changes no status.
@@ -191,7 +191,7 @@ impl Supervisor {
     /// Starts `weft pull` in the node's network namespace.
     fn start_pull(&self, request: Request) -> Result<RunningPull, Error> {
         let host = &self.shared.containers;
-        let job = PullJob {
+        let mut job = PullJob {
             store: host.store.clone(),
             settings: host.settings.clone(),
             holder: self.pod.name().to_owned(),
@@ -200,6 +200,7 @@ impl Supervisor {
         };
         let mut command = Command::new(&self.shared.weft);
         command.arg0("weft").arg("pull");
+        lab::route_pull(&mut job, &mut command);
         let plugin = self.shared.plugin(&self.record.node);
         let spawned = on_thread(|| {
             let entered = plugin.map_or(Ok(()), |plugin| plugin.enter());
