@@ -18,7 +18,8 @@ use control_core::{
 
 use crate::{
     client::{ApiRequest, IdempotencyArgs, is_undone},
-    import::{ImportArgs, secrets},
+    import::{ImportArgs, scratch, secrets},
+    publish,
     rollout::Wait,
     show,
     user::Common,
@@ -36,6 +37,9 @@ pub(crate) struct Apply {
     /// Only show what would happen.
     #[arg(long)]
     dry_run: bool,
+    /// Apply a converted file although that replaces an emptyDir, and what was written to it, by a new volume.
+    #[arg(long)]
+    abandon_data: bool,
     #[command(flatten)]
     import: ImportArgs,
     #[command(flatten)]
@@ -54,6 +58,9 @@ impl Apply {
             is_one || self.once.key().is_none(),
             "--idempotency-key covers a single change: apply the files one by one with a key each"
         );
+        if !self.abandon_data {
+            scratch::check(&self.common.leads, &files)?;
+        }
         let secrets = secrets::plan(&self.common.leads, &files)?;
         if !self.dry_run && (!is_one || !secrets.is_empty()) {
             self.check(&files)?;
@@ -85,8 +92,10 @@ impl Apply {
         if self.dry_run {
             return Ok(());
         }
-        let names = answer.applications.into_iter().map(|it| it.name).collect();
-        self.wait.for_applications(&self.common.leads, names)
+        let names: Vec<_> = answer.applications.into_iter().map(|it| it.name).collect();
+        self.wait
+            .for_applications(&self.common.leads, names.clone())?;
+        publish::show_lab_urls(&self.common, &names)
     }
 
     /// Validates each file with a dry run and reports the errors.
@@ -143,6 +152,7 @@ fn after(done: usize, all: usize, what: &str, error: anyhow::Error) -> anyhow::E
 pub(crate) struct File {
     pub(crate) name: String,
     pub(crate) text: String,
+    pub(crate) is_converted: bool,
     /// The values that a converted file brings along.
     pub(crate) secrets: Vec<weft_import::Secret>,
 }
@@ -152,6 +162,7 @@ impl File {
         Self {
             name,
             text,
+            is_converted: false,
             secrets: Vec::new(),
         }
     }

@@ -22,6 +22,7 @@ use crate::{
     terminal,
 };
 
+pub(crate) mod scratch;
 pub(crate) mod secrets;
 
 /// Prints the goal file for Compose, Kubernetes, Oakestra, QONNECT or CODECO files.
@@ -52,6 +53,7 @@ impl Convert {
             name,
             text,
             secrets,
+            ..
         } in &files
         {
             let goals = goal::parse(text).with_context(|| unknown_format(name))?;
@@ -162,6 +164,7 @@ impl ImportArgs {
             files.push(File {
                 name,
                 text: conversion.goal,
+                is_converted: true,
                 secrets: conversion.secrets,
             });
         }

@@ -186,6 +186,7 @@ mod tests {
     fn joined_files_keep_their_applications_however_they_begin_and_end() {
         let file = |begin: &str, name: &str, end: &str| File {
             name: name.to_owned(),
+            is_converted: false,
             secrets: Vec::new(),
             text: format!(
                 "{begin}apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name}, namespace: shop }}\n\

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{Binding, KnowledgeBase, Node},
     feature::Feature,
-    goal::runtime::Volume,
+    goal::{Application, runtime::Volume},
     host::NodePath,
     name::{Atom, Name, ServiceName, Slot},
 };
@@ -141,6 +141,29 @@ pub enum Objection {
     Stale { volume: Name },
     #[error("its volume {volume} is being deleted there")]
     Deleting { volume: Name },
+}
+
+impl Application {
+    /// One warning for each `emptyDir` of `before` that becomes persistent, which suggests that it holds data.
+    #[must_use]
+    pub fn scratch_losses(&self, before: &Self) -> Vec<String> {
+        let mut losses = Vec::new();
+        for (name, service) in &self.services {
+            let old = before.services.get(name).filter(|it| it.replicas > 0);
+            let old = old.into_iter().flat_map(|it| &it.runtime.volumes);
+            for path in old.filter(|it| it.empty_dir).map(|it| &it.mount_path) {
+                let mut new = service.runtime.volumes.iter();
+                if new.any(|it| it.mount_path == *path && !it.empty_dir && !it.read_only) {
+                    losses.push(format!(
+                        "spec.services.{name}.volumes: {path} is an emptyDir now, and its new volume starts without what was written there: \
+                         save that first, with weft exec {} -- tar -cC {path:?} . > FILE",
+                        self.name.service(name)
+                    ));
+                }
+            }
+        }
+        losses
+    }
 }
 
 impl KnowledgeBase {

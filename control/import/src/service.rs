@@ -202,13 +202,24 @@ impl<'a> ServiceDraft<'a> {
         read_only: Option<bool>,
     ) {
         let is_system = matches!(&*normal_path(path), "/" | "/proc" | "/sys" | "/dev");
-        if is_system || looks_like_file(host_path) || host_path.starts_with("/dev/") {
+        let mut name = path.to_owned();
+        if !is_system
+            && read_only != Some(true)
+            && looks_like_file(host_path)
+            && may_hold_data(host_path)
+        {
+            if looks_like_file(path) {
+                return refuse_writable_file(source, host_path);
+            }
+            // A directory such as /srv/example.com. It must not take the name by which another volume finds its data.
+            name = format!("host{host_path}");
+        } else if is_system || looks_like_file(host_path) || host_path.starts_with("/dev/") {
             return source.dropped("only directories of a node can be mounted, and not over /proc, /sys or /dev: mount the directory that holds it, or pass it as a file of the application");
         }
         source.info(format!(
             "{host_path} must exist on the node that runs the service"
         ));
-        let volume = self.mount(path, path);
+        let volume = self.mount(&name, path);
         volume.host_path = Some(normal_path(host_path));
         volume.read_only = read_only == Some(true);
         volume.shared = (!volume.read_only).then_some(false);
@@ -305,6 +316,28 @@ pub(crate) fn protocol(port: Field<'_>, name: Option<&str>) -> Option<Protocol> 
         other => port.dropped(format!("Weft carries TCP and UDP, not {other:?}")),
     }
     None
+}
+
+/// False for a node's sockets, devices, settings and programs.
+pub(crate) fn may_hold_data(host_path: &str) -> bool {
+    const SYSTEM: [&str; 8] = [
+        "/dev/",
+        "/etc/",
+        "/lib/",
+        "/proc/",
+        "/run/",
+        "/sys/",
+        "/usr/",
+        "/var/run/",
+    ];
+    !SYSTEM.iter().any(|it| host_path.starts_with(it))
+        && !matches!(host_path.rsplit('.').next(), Some("sock" | "socket"))
+}
+
+pub(crate) fn refuse_writable_file(mount: Field<'_>, source: &str) {
+    mount.refuse(format!(
+        "{source} is taken for a single file, and what the service writes to one would be lost: mount the folder that holds it, or make the mount read-only"
+    ));
 }
 
 pub(crate) fn looks_like_file(path: &str) -> bool {

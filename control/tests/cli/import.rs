@@ -118,3 +118,22 @@ fn apply_sets_only_its_own_secrets_and_only_deployers_read_the_stored_goal() {
     assert!(apply().contains("belongs to shop/other/web"));
     assert!(is_original());
 }
+
+#[test]
+fn an_empty_dir_becomes_a_volume_only_with_a_word_for_its_data() {
+    let mut leads = Leads::new();
+    leads.start(true);
+    let write = |mount: &str| {
+        let compose = format!("name: blog\nservices: {{ db: {{ image: db, {mount} }} }}");
+        fs::write(leads.dir.path().join("compose.yaml"), compose).unwrap();
+    };
+    let apply = ["apply", "-f", "compose.yaml"];
+    write("tmpfs: [/store]");
+    leads.answer(&apply);
+    write("volumes: [./store:/store]");
+    let plan = leads.ask(&["plan", "-f", "compose.yaml"]);
+    assert!(text(&plan.stdout).contains("weft exec default/blog/db"));
+    assert_eq!(leads.ask(&apply).status.code(), Some(1));
+    leads.answer(&[&apply[..], &["--abandon-data"]].concat());
+    leads.answer(&apply);
+}

@@ -249,6 +249,24 @@ fn a_new_volume_takes_after_the_image_and_only_volumes_outlast_a_restart() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_volume_with_the_no_copy_file_hides_the_images_directory() {
+    let image = TestImage::new();
+    image.file("conf/default", "image\n");
+    let (_site, driver) = site_with(&image);
+    let mut run = of_image("app:1");
+    run.runtime.volumes = from_value(json!([{"name": "conf", "mount_path": "/conf"}])).unwrap();
+    run.runtime.files =
+        from_value(json!([{"path": "/conf/.weft-nocopy", "content": "", "mode": 0o644}])).unwrap();
+    for (epoch, want) in [(1, "777\n"), (2, "777\nown\n")] {
+        serve(&driver, &id(epoch), &run);
+        let script = "stat -c %a /conf; ls /conf; touch /conf/own";
+        assert_eq!(exec(&driver, &id(epoch), script), want);
+        remove(&driver, &id(epoch));
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_images_own_volume_outlasts_a_restart_and_gives_a_warning() {
     let mut image = TestImage::new();
     image.file("db/table", "image\n");

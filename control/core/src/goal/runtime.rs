@@ -13,6 +13,8 @@ use crate::{base::STOP_GRACE_MS, name::Name};
 
 /// Bytes of `files` that one service may have, as much as a ConfigMap.
 pub const MAX_FILES: usize = 1 << 20;
+/// A new volume with this entry of `files` at its top hides the image's directory instead of copying it.
+pub const NO_COPY_FILE: &str = ".weft-nocopy";
 /// The default termination grace, as in Kubernetes.
 const STOP_MS: u64 = 30_000;
 

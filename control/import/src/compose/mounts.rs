@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, io, path::Path};
 
 use control_core::{
-    goal::{runtime::MAX_FILES, size::MAX_DEPTH},
+    goal::{
+        runtime::{MAX_FILES, NO_COPY_FILE},
+        size::MAX_DEPTH,
+    },
     text::listed,
 };
 
@@ -11,7 +14,9 @@ use super::{Project, disk};
 use crate::{
     Entry,
     field::Field,
-    service::{Content, DEFAULT_MODE, ServiceDraft, looks_like_file, normal_path},
+    service::{
+        Content, DEFAULT_MODE, ServiceDraft, looks_like_file, normal_path, refuse_writable_file,
+    },
 };
 
 /// Each file is a mount of its own, so a larger folder belongs into the image.
@@ -77,6 +82,10 @@ struct Copied {
     mode: u32,
 }
 
+fn text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'))
+}
+
 impl<'a> Project<'a> {
     pub(super) fn mounts(&mut self, service: &mut ServiceDraft<'a>) {
         let source = service.source;
@@ -92,6 +101,7 @@ impl<'a> Project<'a> {
             .filter(|it| targets.insert(it.target.clone()))
             .collect();
         mounts.sort_by(|a, b| a.target.cmp(&b.target));
+        let mut folders = Vec::new();
         for mount in mounts {
             match mount.kind {
                 "volume" => {
@@ -99,7 +109,13 @@ impl<'a> Project<'a> {
                     declared.accept_defaults(&[("driver", "local"), ("external", "false")]);
                     self.lasting(service, &mount);
                 }
-                "bind" => self.bind(service, &mount),
+                "bind" => folders.extend(self.bind(service, mount)),
+                "cluster" if !mount.read_only => {
+                    mount
+                        .field
+                        .changed("is a new persistent volume on the service's node");
+                    folders.push(mount);
+                }
                 "tmpfs" => {
                     mount.field.changed(ON_DISK);
                     service.mount_empty(&mount.target);
@@ -118,6 +134,12 @@ impl<'a> Project<'a> {
             if let Some(path) = path.filter(|it| targets.insert(it.clone())) {
                 service.mount_empty(&path);
             }
+        }
+        // A volume's data is found by its name, so these come last and change the name of no other volume.
+        for mount in folders {
+            let volumes = &mut service.goal.runtime.volumes;
+            volumes.retain(|it| it.mount_path != mount.target);
+            self.lasting(service, &mount);
         }
         for section in ["configs", "secrets"] {
             for field in source.get(section).items() {
@@ -147,45 +169,62 @@ impl<'a> Project<'a> {
         }
     }
 
-    fn bind(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>) {
+    /// Returns the mount if it still needs a persistent volume.
+    fn bind(&mut self, service: &mut ServiceDraft<'a>, mount: Mount<'a>) -> Option<Mount<'a>> {
         let Mount {
             field,
             source,
             target,
             ..
-        } = mount;
+        } = &mount;
         let (path, folder) = (
             disk::resolve(field.origin, source, self.host),
             &field.origin.file.folder,
         );
         let is_in_project = path.starts_with(folder) && folder.parent().is_some();
         if source.starts_with(['/', '~']) && !is_in_project {
-            return service.mount_host(
+            service.mount_host(
                 *field,
                 &path.to_string_lossy(),
                 target,
                 Some(mount.read_only),
             );
+            return None;
         }
         let mut files = Vec::new();
-        let obstacle = match self.collect(*field, &path, target, &mut files) {
+        let collected = self.collect(*field, &path, target, &mut files);
+        let file = files.first().filter(|it| it.path == *target);
+        let is_file = file.is_some();
+        // An empty, binary or large file is there to be written to.
+        let is_data = |it: &Copied| collected.is_err() || text(&it.bytes).is_none_or(str::is_empty);
+        if !mount.read_only && file.is_some_and(is_data) {
+            refuse_writable_file(*field, source);
+            return None;
+        }
+        let is_folder = !is_file && (collected.is_ok() || !files.is_empty());
+        let obstacle = match collected {
             Ok(()) if files.is_empty() => "holds no files".to_owned(),
-            Ok(()) => return self.copy(service, mount, files),
+            Ok(()) => {
+                self.copy(service, &mount, files);
+                return (is_folder && !mount.read_only).then_some(mount);
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist".to_owned(),
             Err(error) => format!("is not copied ({error})"),
         };
-        if mount.read_only
-            || looks_like_file(source)
-            || files.first().is_some_and(|it| it.path == *target)
-        {
-            return field.dropped(format!(
+        if mount.read_only || !is_folder && looks_like_file(source) && looks_like_file(target) {
+            field.dropped(format!(
                 "{source} {obstacle}: provide it beside the Compose file, or put it into the image"
             ));
+            return None;
         }
         field.changed(format!(
             "{source} {obstacle}, so the service gets a new persistent volume there"
         ));
-        self.lasting(service, mount);
+        if looks_like_file(source) {
+            return Some(mount);
+        }
+        self.lasting(service, &mount);
+        None
     }
 
     fn collect(
@@ -233,23 +272,40 @@ impl<'a> Project<'a> {
 
     fn copy(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, files: Vec<Copied>) {
         // A mounted folder hides what the image has there.
-        if files.iter().all(|it| it.path != mount.target) {
+        let is_folder = files.iter().all(|it| it.path != mount.target);
+        if is_folder {
             service.mount_empty(&mount.target);
         }
-        match mount.read_only {
-            true => mount.field.info("is copied into the goal: apply again after you edit it"),
-            false => mount.field.changed("is copied into the goal, so what the container writes there is not persisted: add :ro, or use a named volume for data"),
+        let texts = files.iter().filter(|it| text(&it.bytes).is_some());
+        let texts: Vec<_> = texts.map(|it| it.path.as_str()).collect();
+        if mount.read_only {
+            mount
+                .field
+                .info("is copied into the goal: apply again after you edit it");
+        } else if !is_folder {
+            mount.field.changed("is copied into the goal, so what the container writes there is not persisted: add :ro, or use a named volume for data");
+        } else if texts.is_empty() {
+            mount
+                .field
+                .changed("is a persistent volume, which starts without the folder's files");
+        } else {
+            mount.field.changed(format!(
+                "is a persistent volume, which keeps the service on one host: add :ro if it only reads there. Every start resets the files that come from the project, so take those that the service changes out of the folder: {}",
+                listed(texts.into_iter())
+            ));
+            let marker = format!("{}/{NO_COPY_FILE}", mount.target);
+            service.set_file(&marker, Content::Text(String::new()), DEFAULT_MODE);
         }
         let mut binary = Vec::new();
         for file in files {
-            match self.content(service, mount.field, &file.path, file.bytes) {
+            match self.content(service, mount.field, &file.path, &file.bytes) {
                 Some(content) => service.set_file(&file.path, content, file.mode),
                 None => binary.push(file.path),
             }
         }
         if !binary.is_empty() {
             mount.field.dropped(format!(
-                "a goal holds only text files: put {} into the image",
+                "a goal holds only text files: put {} into the image, or data into the volume (docs/volumes.md)",
                 listed(binary.iter().map(String::as_str))
             ));
         }
@@ -261,11 +317,9 @@ impl<'a> Project<'a> {
         service: &ServiceDraft<'a>,
         field: Field<'a>,
         path: &str,
-        bytes: Vec<u8>,
+        bytes: &[u8],
     ) -> Option<Content> {
-        let text = String::from_utf8(bytes)
-            .ok()
-            .filter(|it| !it.contains('\0'))?;
+        let text = text(bytes)?;
         if text.contains("PRIVATE KEY-----")
             || path.ends_with(".env")
             || path.starts_with("/run/secrets/")
@@ -280,7 +334,7 @@ impl<'a> Project<'a> {
                 text.as_bytes(),
             ));
         }
-        Some(Content::Text(text))
+        Some(Content::Text(text.to_owned()))
     }
 
     /// Mounts an entry of the top-level `configs` or `secrets`.
@@ -329,7 +383,7 @@ impl<'a> Project<'a> {
                 }
                 (bytes, false) => {
                     let content = bytes.and_then(|it| {
-                        self.content(service, field, &path, it)
+                        self.content(service, field, &path, &it)
                             .ok_or("it is not text".to_owned())
                     });
                     content

@@ -7,11 +7,13 @@ use control_core::goal::{Bytes, runtime::Volume};
 use super::{Manifests, Workload, container::quantity, data::Reference};
 use crate::{
     field::Field,
-    service::{Content, DEFAULT_MODE, ServiceDraft},
+    service::{Content, DEFAULT_MODE, ServiceDraft, may_hold_data, refuse_writable_file},
 };
 
 /// The size of a claim that is not in the files.
 const DEFAULT_CLAIM_BYTES: u64 = 1 << 30;
+/// The unsupported kinds of volume that end with their pod.
+const SCRATCH_KINDS: [&str; 4] = ["downwardAPI", "ephemeral", "gitRepo", "image"];
 
 struct Mount<'a> {
     field: Field<'a>,
@@ -88,7 +90,11 @@ impl<'a> Manifests<'a> {
             ("configMap" | "secret", source) => self.project(service, workload, mount, (source, vec![volume])),
             ("projected", source) => self.project(service, workload, mount, (source, source.get("sources").items())),
             ("hostPath", source) => {
-                if source.get("type").word().is_some_and(|it| !it.starts_with("Directory")) {
+                if let Some(kind) = source.get("type").word().filter(|it| !it.starts_with("Directory")) {
+                    let path = source.get("path").peek().unwrap_or_default();
+                    if kind.starts_with("File") && mount.read_only != Some(true) && may_hold_data(path) {
+                        return refuse_writable_file(source, path);
+                    }
                     return source.dropped("only directories of a node can be mounted");
                 }
                 let parts: Vec<_> = source.require("path").word().into_iter().chain(mount.sub_path).collect();
@@ -106,6 +112,10 @@ impl<'a> Manifests<'a> {
                     Some(object) => claim(volume, object.take()),
                     None => source.changed(format!("the files have no claim {name}, so the service gets a new persistent volume")),
                 }
+            }
+            (kind, source) if !SCRATCH_KINDS.contains(&kind) && mount.read_only != Some(true) && !source.get("readOnly").is_true() => {
+                source.changed(format!("Weft has no {kind} volumes, so each instance gets a new persistent volume at {}: to reach the data, mount the storage on the nodes, and use hostPath", mount.path));
+                lasting(service, mount);
             }
             (kind, source) => source.dropped(format!("Weft has no {kind} volumes, so nothing is mounted at {}: mount the storage on the nodes, and use hostPath", mount.path)),
         }

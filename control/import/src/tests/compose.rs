@@ -238,3 +238,40 @@ fn a_variable_may_have_dots_and_hyphens() {
         .unwrap();
     assert_eq!(service.env["discovery.seed-hosts"], "b");
 }
+
+#[test]
+fn a_writable_folder_is_persistent_and_takes_no_other_volumes_name() {
+    let host = [("conf/a", "a"), ("data/db", "\0"), ("db/db", "\0")];
+    let mounts = "./conf:/a, ./data:/b, ./db:/c, db:/d, ./a.org:/e, /srv/a.org:/f";
+    let text = format!("services: {{ a: {{ image: a, volumes: [{mounts}] }} }}");
+    converted(&text, &host).assert_spec(&format!(
+        "
+  links: all
+  services:
+    - name: a
+      image: a
+      anyPort: true
+      volumes:
+        - {{ name: db, mountPath: /d }}
+        - {{ name: host-srv-a-org, mountPath: /f, hostPath: /srv/a.org, shared: false }}
+        - {{ name: conf, mountPath: /a }}
+        - {{ name: data, mountPath: /b }}
+        - {{ name: db-{:08x}, mountPath: /c }}
+        - {{ name: a-org, mountPath: /e }}
+      files: [{{ path: /a/.weft-nocopy, content: '' }}, {{ path: /a/a, content: a }}]",
+        names::hash("/c")
+    ));
+}
+
+#[test]
+fn a_single_file_for_data_is_refused_unless_it_is_read_only() {
+    let host = [("app.db", "\0"), ("acme.json", "")];
+    for source in ["./app.db", "./acme.json", "/srv/app.db"] {
+        for mode in ["rw", "ro"] {
+            let text =
+                format!("services: {{ a: {{ image: a, volumes: ['{source}:/a.db:{mode}'] }} }}");
+            let result = attempt(&[input(&text)], &options(), &host);
+            assert_eq!(result.is_ok(), mode == "ro", "{text}");
+        }
+    }
+}

@@ -166,3 +166,30 @@ fn a_refusal_names_the_field_and_the_way_out() {
     assert_refused("kind: Kustomization", "kubectl kustomize");
     assert_refused("kind: Service\nmetadata: { name: a }", "nothing to run");
 }
+
+#[test]
+fn writable_storage_that_weft_lacks_is_persistent_or_refused() {
+    for (source, volumes) in [
+        ("nfs: { server: s, path: /p }", Some(1)),
+        ("nfs: { server: s, path: /p, readOnly: true }", Some(0)),
+        ("downwardAPI: { items: [{ path: p }] }", Some(0)),
+        ("hostPath: { path: /srv/db, type: File }", None),
+    ] {
+        let text = format!(
+            "apiVersion: v1
+kind: Pod
+metadata: {{ name: a }}
+spec:
+  containers: [{{ name: a, image: a, volumeMounts: [{{ name: v, mountPath: /v }}] }}]
+  volumes: [{{ name: v, {source} }}]"
+        );
+        let found = attempt(&[input(&text)], &options(), &[]).ok().map(|it| {
+            let services = it.application().services;
+            services
+                .values()
+                .flat_map(|it| it.runtime.local_volumes())
+                .count()
+        });
+        assert_eq!(found, volumes, "{source}");
+    }
+}

@@ -80,7 +80,7 @@ pub(super) fn prepare(
             // It needs no sync, because a reboot removes it.
             let new = from.with_added_extension("new");
             remove_all(&new)?;
-            Seed { dir, user }.copy_to(&new)?;
+            Seed::new(dir, user).copy_to(&new)?;
             fs::rename(new, &from)?;
         }
         binds.push(Bind {

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_core::{assignment::Run, report::InstanceId};
+use control_core::{assignment::Run, goal::runtime::NO_COPY_FILE, report::InstanceId};
 use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
@@ -89,8 +89,17 @@ pub(super) fn volumes(
             None => {
                 let dir = match volume.empty_dir {
                     true => empty_dir(private.join(format!("volume.{}", volume.name))),
-                    false => covered(&to)
-                        .and_then(|covered| store.prepare((id, &volume.name), &covered, user)),
+                    false => covered(&to).and_then(|mut covered| {
+                        if let Covered::Image(seed) = &mut covered {
+                            let marker = to.join(NO_COPY_FILE);
+                            seed.is_hidden = run
+                                .runtime
+                                .files
+                                .iter()
+                                .any(|it| Path::new(&it.path) == marker);
+                        }
+                        store.prepare((id, &volume.name), &covered, user)
+                    }),
                 };
                 dir.map_err(|error| {
                     SpawnError::Transient(format!("volumes[{}]: {error}", volume.name))

@@ -170,7 +170,7 @@ fn container_launch(
     let account = image_account(&view, runtime.user.as_deref().unwrap_or(&image.config.user))?;
     let seed = |path: &Path| {
         let (dir, user) = (view.dir(path)?, account.owner());
-        Ok(Seed { dir, user })
+        Ok(Seed::new(dir, user))
     };
     let user = runtime.user.as_ref().map(|_| account.owner());
     let covered = |path: &Path| seed(path).map(Covered::Image);

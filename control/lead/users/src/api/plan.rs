@@ -85,6 +85,7 @@ pub(super) async fn plan(
             stop_planning: after(75),
             stop_comparing: after(90),
         };
+        let losses = scratch_losses(&base, &scenario.goals);
         let outcome = whatif::run(base, &scenario, &context).map_err(|refusals| {
             let refusals = refusals.into_iter().map(Refusal::from).collect();
             Refusal::all(refusals).expect("a what-if fails only with a refusal")
@@ -92,7 +93,7 @@ pub(super) async fn plan(
         let mut plan = show(outcome, &scenario.goals, index, limit);
         let lack = missing(&lead, fresh);
         plan.lacks_measurements = lack.is_some();
-        plan.warnings.extend(lack);
+        plan.warnings.extend(losses.into_iter().chain(lack));
         if fresh.stale {
             let stale =
                 "the plan is based on this lead's local state, which may lack the latest changes";
@@ -167,6 +168,11 @@ fn weighted_by_default(base: &KnowledgeBase, scope: &Scope, goals: &[Goal]) -> B
         scope.sees(&name.namespace) && state.spec.services.values().any(|it| it.replicas > 0)
     });
     stored.map(|(name, _)| name.clone()).collect()
+}
+
+fn scratch_losses(base: &KnowledgeBase, goals: &[Goal]) -> Vec<String> {
+    let losses = |goal: &Goal| Some(goal.scratch_losses(&base.applications.get(&goal.name)?.spec));
+    goals.iter().filter_map(losses).flatten().collect()
 }
 
 fn show(outcome: Outcome, goals: &[Goal], index: u64, limit: Option<u32>) -> Plan {

@@ -6,7 +6,7 @@ use std::{
     ffi::CStr,
     fs::{self, File, FileTimes, Metadata},
     io,
-    os::unix::fs::{MetadataExt, fchown},
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::Path,
 };
 
@@ -25,9 +25,19 @@ pub(in super::super) struct Seed {
     pub(in super::super) dir: Option<File>,
     /// The user that the image runs as. It owns a volume that covers no directory.
     pub(in super::super) user: Owner,
+    /// True if the volume starts like an `emptyDir`: empty, and writable by any user.
+    pub(in super::super) is_hidden: bool,
 }
 
 impl Seed {
+    pub(in super::super) fn new(dir: Option<File>, user: Owner) -> Self {
+        Self {
+            dir,
+            user,
+            is_hidden: false,
+        }
+    }
+
     /// Creates the directory `path`, which appears only when it is complete and on disk.
     pub(super) fn create(&self, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -50,7 +60,10 @@ impl Seed {
         let copy = || {
             fs::create_dir_all(path)?;
             let target = File::open(path)?;
-            match &self.dir {
+            if self.is_hidden {
+                target.set_permissions(fs::Permissions::from_mode(0o777))?;
+            }
+            match self.dir.as_ref().filter(|_| !self.is_hidden) {
                 Some(source) => copy_tree(source.try_clone()?, target),
                 None => fchown(target, Some(self.user.uid), Some(self.user.gid)),
             }
