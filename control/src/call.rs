@@ -5,6 +5,7 @@ use std::{
     str::FromStr,
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use ::http::{Method, StatusCode};
@@ -15,7 +16,10 @@ use control_api::{
     call::{CHUNK, ExecQuery, Frame, Frames},
     http::{Binding, List},
 };
-use control_core::name::{NameError, ServiceName};
+use control_core::{
+    name::{NameError, ServiceName},
+    text::{printable, shortened},
+};
 use netmanager_api::dial::HostPort;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::{
@@ -220,6 +224,29 @@ impl Logs {
         }
         Ok(())
     }
+}
+
+/// The end of a slot's log, fit for an error message.
+pub(crate) async fn last_lines(leads: &Leads, slot: &str) -> anyhow::Result<Vec<String>> {
+    const LINES: usize = 10;
+    const MAX_LINE_BYTES: usize = 500;
+    const READ_TIMEOUT: Duration = Duration::from_secs(3);
+    let target: Target = slot.parse()?;
+    let read = async {
+        let (way, _) = target.find(leads).await?;
+        let number = target.instance.unwrap_or(0);
+        let path = format!("/v1/logs/{}/{number}?tail={LINES}", target.service);
+        let mut answer = way.open(&ApiRequest::get(&path), None).await?;
+        let mut lines = Vec::new();
+        while lines.len() < LINES
+            && let Some(line) = answer.next().await.map_err(broke_off)?
+        {
+            let line = String::from_utf8_lossy(&line);
+            lines.push(printable(&shortened(line.trim_end(), MAX_LINE_BYTES)).into_owned());
+        }
+        Ok(lines)
+    };
+    timeout(READ_TIMEOUT, read).await?
 }
 
 /// The error for a truncated response.

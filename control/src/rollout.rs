@@ -3,7 +3,7 @@
 use std::{cell::Cell, convert::Infallible, fmt::Write, time::Duration};
 
 use ::http::Method;
-use clap::Args;
+use clap::{Args, builder::FalseyValueParser};
 use control_api::{
     http::{Application, Binding, Changed, Explained, List, Migration},
     rollout::{Rollout, ScaleRequest, SlotState, WaitingSlot},
@@ -15,7 +15,9 @@ use control_core::{
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::budget::Budget;
+use self::trial::TrialClock;
 use crate::{
+    call::last_lines,
     client::{ApiRequest, IdempotencyArgs, Leads, Refused, runtime},
     daemon::duration,
     user::Common,
@@ -23,6 +25,7 @@ use crate::{
 };
 
 mod budget;
+mod trial;
 
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,10 +33,39 @@ const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval of polls while only other applications change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The failed instances whose logs are shown.
+const MAX_LOGS: usize = 3;
+
 /// The change was accepted but did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct WaitFailed(pub(crate) String);
+
+impl WaitFailed {
+    /// Adds the last output of these slots, as far as it can be read.
+    async fn with_logs(mut self, leads: &Leads, slots: impl IntoIterator<Item = &str>) -> Self {
+        for slot in slots.into_iter().take(MAX_LOGS) {
+            let lines = last_lines(leads, slot).await.unwrap_or_default();
+            if !lines.is_empty() {
+                self.0 += &format!(
+                    "\nthe last lines of weft logs {slot}:\n  {}",
+                    lines.join("\n  ")
+                );
+            }
+        }
+        self
+    }
+}
+
+/// The slots whose own output may explain the wait: ready ones that lack a path are left out.
+fn failed_slots(rollout: &Rollout) -> impl Iterator<Item = &str> {
+    let blocked = rollout.blocked_links.iter().map(|it| &it.reason);
+    let failed = rollout.waiting.iter().filter(move |it| {
+        matches!(it.state, SlotState::NotReady | SlotState::Stopped)
+            && !blocked.clone().any(|reason| *reason == it.reason)
+    });
+    failed.map(|it| it.slot.as_str())
+}
 
 /// Whether to wait, and how long.
 #[derive(Debug, Args)]
@@ -44,6 +76,9 @@ pub(crate) struct Wait {
     /// The longest time to wait, as in 90s or 10m; by default 5m, not counting image pulls.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
+    /// Do not wait for instances without a readiness probe to stay up for 10 s. Updates keep their trial.
+    #[arg(long, env = "WEFT_NO_TRIAL", value_parser = FalseyValueParser::new())]
+    no_trial: bool,
 }
 
 impl Wait {
@@ -55,17 +90,23 @@ impl Wait {
         let (budget, pulling) = (Budget::new(self.timeout), Cell::new(None));
         let mut rollouts = Rollouts {
             leads,
+            has_trial: !self.no_trial,
             pulling: &pulling,
             waits: names.into_iter().map(RolloutProgress::new).collect(),
         };
-        let heard = runtime()?.block_on(async {
+        runtime()?.block_on(async {
             let heard = listen::<Application, _>(leads, "applications", &mut rollouts);
-            budget.run(heard, &pulling).await
-        });
-        match heard {
-            Some(heard) => heard,
-            None => Err(WaitFailed(rollouts.late(budget.limit())).into()),
-        }
+            let failure = match budget.run(heard, &pulling).await {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(error)) => error.downcast()?,
+                None => WaitFailed(rollouts.late(budget.limit())),
+            };
+            let last = rollouts.waits.iter().flat_map(|it| &it.rollout);
+            Err(failure
+                .with_logs(leads, last.flat_map(failed_slots))
+                .await
+                .into())
+        })
     }
 
     /// With `--wait`, waits until a slot has moved to a cluster and its application's links have paths.
@@ -80,6 +121,7 @@ impl Wait {
             to,
             state: String::new(),
             target: 0,
+            has_trial: !self.no_trial,
         };
         let heard = runtime()?.block_on(async {
             let heard = async {
@@ -87,7 +129,7 @@ impl Wait {
                 // A slot that stopped first is only bound when its migration is done.
                 "waiting for an instance".clone_into(&mut arrival.state);
                 listen::<Binding, _>(leads, "bindings", &mut arrival).await?;
-                arrival.wait_for_links().await
+                arrival.wait_until_settled().await
             };
             tokio::select! {
                 heard = budget.run(heard, &pulling) => heard,
@@ -143,6 +185,8 @@ struct RolloutProgress {
     rollout: Option<Rollout>,
     /// The time at which a slot became stuck.
     stuck: Option<Instant>,
+    trial: TrialClock,
+    awaits_only_trials: bool,
     polled: Instant,
     is_done: bool,
 }
@@ -154,6 +198,8 @@ impl RolloutProgress {
             shown: String::new(),
             rollout: None,
             stuck: None,
+            trial: TrialClock::default(),
+            awaits_only_trials: false,
             polled: Instant::now(),
             is_done: false,
         }
@@ -167,7 +213,9 @@ impl RolloutProgress {
     }
 
     /// Records and prints progress; fails if the rollout will not complete.
-    fn take(&mut self, rollout: Rollout, now: Instant) -> Result<(), WaitFailed> {
+    fn take(&mut self, mut rollout: Rollout, now: Instant) -> Result<(), WaitFailed> {
+        self.awaits_only_trials = rollout.waiting.is_empty() && !rollout.on_trial.is_empty();
+        trial::count_as_waiting(&mut rollout);
         self.polled = now;
         let text = progress(&rollout);
         if text != self.shown {
@@ -199,7 +247,7 @@ impl RolloutProgress {
                 rollout.name,
                 reasons(&rollout)
             ))),
-            false => Ok(()),
+            false => self.trial.judge(&rollout, now),
         };
         self.rollout = Some(rollout);
         refused
@@ -258,12 +306,33 @@ fn reasons(rollout: &Rollout) -> String {
 /// Rollouts in progress.
 struct Rollouts<'a> {
     leads: &'a Leads,
+    has_trial: bool,
     /// The time at which a pull was last seen, unless it has ended.
     pulling: &'a Cell<Option<Instant>>,
     waits: Vec<RolloutProgress>,
 }
 
 impl Rollouts<'_> {
+    async fn poll(&mut self, changed: &[(String, Option<Application>)]) -> anyhow::Result<()> {
+        for wait in &mut self.waits {
+            if !wait.is_due(changed, Instant::now()) {
+                continue;
+            }
+            let path = format!("/v1/rollouts/{}", wait.name);
+            let mut rollout: Rollout = self.leads.ask_within(&ApiRequest::get(&path)).await?;
+            if !self.has_trial {
+                rollout.on_trial.clear();
+            }
+            wait.take(rollout, Instant::now())?;
+        }
+        let open = self.waits.iter().filter(|wait| !wait.is_done);
+        let is_pulling = open
+            .filter_map(|wait| wait.rollout.as_ref())
+            .any(|it| it.is_pulling);
+        self.pulling.set(is_pulling.then(Instant::now));
+        Ok(())
+    }
+
     fn late(&self, limit: Duration) -> String {
         let mut text = format!("not done after {limit:?}:");
         for wait in self.waits.iter().filter(|wait| !wait.is_done) {
@@ -282,19 +351,12 @@ impl Listener<Application> for Rollouts<'_> {
         told: Vec<(String, Option<Application>)>,
         _: bool,
     ) -> anyhow::Result<WatchControl> {
-        for wait in &mut self.waits {
-            if !wait.is_due(&told, Instant::now()) {
-                continue;
-            }
-            let path = format!("/v1/rollouts/{}", wait.name);
-            let rollout: Rollout = self.leads.ask_within(&ApiRequest::get(&path)).await?;
-            wait.take(rollout, Instant::now())?;
+        self.poll(&told).await?;
+        // A trial ends without an event, and the next heartbeat may be seconds away.
+        while self.waits.iter().any(|it| it.awaits_only_trials) {
+            sleep(trial::POLL_INTERVAL).await;
+            self.poll(&[]).await?;
         }
-        let open = self.waits.iter().filter(|wait| !wait.is_done);
-        let is_pulling = open
-            .filter_map(|wait| wait.rollout.as_ref())
-            .any(|it| it.is_pulling);
-        self.pulling.set(is_pulling.then(Instant::now));
         Ok(match self.waits.iter().all(|wait| wait.is_done) {
             true => WatchControl::Enough,
             false => WatchControl::More,
@@ -310,19 +372,28 @@ struct Move<'a> {
     state: String,
     /// The epoch that it goes to.
     target: u64,
+    has_trial: bool,
 }
 
 impl Move<'_> {
-    /// Waits while a link or an `ingress` of the moved service has no path, or none that is known.
-    async fn wait_for_links(&mut self) -> anyhow::Result<()> {
+    /// Waits while a link or an `ingress` of the moved service has no path, or none that is known, and for the slot's trial.
+    async fn wait_until_settled(&mut self) -> anyhow::Result<()> {
         let path = format!("/v1/rollouts/{}", self.slot.service.app());
+        let (slot, mut trial) = (self.slot.to_string(), TrialClock::default());
         loop {
-            let rollout: Rollout = match self.leads.ask_within(&ApiRequest::get(&path)).await {
+            let mut rollout: Rollout = match self.leads.ask_within(&ApiRequest::get(&path)).await {
                 // Leads of the first release have no such route, and know no paths.
                 Err(error) if error.is::<Refused>() => return Ok(()),
                 answer => answer?,
             };
-            let blocked = blocked_links(&rollout, &self.slot.service);
+            rollout
+                .on_trial
+                .retain(|it| self.has_trial && it.slot == slot);
+            if let Err(failure) = trial.judge(&rollout, Instant::now()) {
+                return Err(failure.with_logs(self.leads, [&*slot]).await.into());
+            }
+            let mut blocked = blocked_links(&rollout, &self.slot.service);
+            blocked.extend(rollout.on_trial.first().map(|_| "it to stay up"));
             if blocked.is_empty() {
                 print_notes(&rollout);
                 return Ok(());

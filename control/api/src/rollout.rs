@@ -22,6 +22,10 @@ pub struct Rollout {
     /// The instances of jobs that have run to their end; of many the first 16, the failed ones before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completed: Vec<CompletedSlot>,
+    /// The slots without a readiness probe whose instances have yet to stay up, outside an update; of many the first 16,
+    /// the failing ones before the others. They do not count as waiting while they are ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on_trial: Vec<TrialSlot>,
     /// The links that cross an unreachable pair of nodes or one that is not measured yet, whose callers count as
     /// waiting; and the `ingress` clusters that reach no instance, whose services count as waiting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -38,6 +42,20 @@ pub struct Rollout {
     pub warnings: Vec<String>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
+}
+
+/// A slot whose instance has yet to stay up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrialSlot {
+    /// `namespace/application/service#instance`.
+    pub slot: String,
+    /// The time for which its instance must stay ready.
+    pub min_ready_ms: u64,
+    /// The time for which it may keep failing.
+    pub crash_loop_ms: u64,
+    /// The reason why its instance is down again, such as its exit code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// A link or an `ingress` that holds up a rollout.

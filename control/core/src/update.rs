@@ -29,6 +29,9 @@ mod pace;
 
 /// The time that the first instance of an update must stay ready, unless the goal has `minReadySeconds`.
 pub const CANARY_MS: u64 = 10_000;
+/// The time for which a new version may keep exiting where no old instance serves in its place, unless the goal has
+/// `startupSeconds`. It allows for a few restarts while a dependency comes up.
+pub const CRASH_LOOP_MS: u64 = 20_000;
 /// Earlier versions kept per service, as by a Kubernetes Deployment.
 pub const HISTORY: usize = 10;
 

@@ -50,7 +50,7 @@ fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
     let goal = GOAL.replace("NAME", "one")
         + "    - { name: db, command: [db], volumes: [{ name: data, mountPath: /data }] }\n";
     std::fs::write(leads.dir.path().join("one.yaml"), goal).unwrap();
-    leads.answer(&["apply", "-f", "one.yaml", "--wait"]);
+    leads.answer(&["apply", "-f", "one.yaml", "--wait", "--no-trial"]);
     let places = || {
         let bindings = leads.answer(&["get", "bindings"]);
         let bindings = bindings["items"].as_array().unwrap().iter();
@@ -105,4 +105,32 @@ fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
             .then_some(())
             .ok_or(format!("{:?}", places()))
     });
+}
+
+#[test]
+fn a_first_version_without_a_probe_must_stay_up() {
+    let mut leads = Leads::new();
+    leads.lease = "60s";
+    leads.start(true);
+    let mut ready = two_hosts();
+    let _agent = scripted_agent(&leads, move |assignments| {
+        let mut report = ready(assignments);
+        for it in report["instances"].as_array_mut().unwrap() {
+            if it["id"]["service"] == "shop/bad/web" && it["phase"] == "ready" {
+                (it["phase"], it["reason"]) = (json!("not_ready"), json!("exit 42"));
+            }
+        }
+        report
+    });
+    let apply = |name: &str, option: &str| {
+        let goal = GOAL.replace("NAME", name) + "      startupSeconds: 1\n";
+        std::fs::write(leads.dir.path().join("one.yaml"), goal).unwrap();
+        leads.ask(&["apply", "-f", "one.yaml", "--wait", option])
+    };
+    assert_eq!(apply("good", "--timeout=2s").status.code(), Some(3));
+    assert_eq!(apply("good", "--no-trial").status.code(), Some(0));
+    let failed = apply("bad", "--timeout=60s");
+    let error = text(&failed.stderr);
+    assert_eq!(failed.status.code(), Some(3), "{error}");
+    assert!(error.contains("1s (exit 42)"), "{error}");
 }

@@ -110,7 +110,8 @@ fn a_plan_follows_its_assumptions_changes_nothing_and_exits_with_3_if_something_
         json!([])
     );
 
-    mesh.leads.answer(&["apply", "-f", "one.yaml", "--wait"]);
+    mesh.leads
+        .answer(&["apply", "-f", "one.yaml", "--wait", "--no-trial"]);
     mesh.shows("plan -f one.yaml", 0, &["No changes"]);
     mesh.shows("plan --lose edge", 0, &["web#0 moves from edge to cloud"]);
     mesh.goal(

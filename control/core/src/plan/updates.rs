@@ -12,12 +12,8 @@ use crate::{
     name::{Name, ServiceName, Slot},
     placement::{self, Load, Reservation, Unfit, Verdict, View},
     report::Phase,
-    update::{Hold, Pace, Update, Way},
+    update::{CRASH_LOOP_MS, Hold, Pace, Update, Way},
 };
-
-/// The time for which a new version may keep exiting where no old instance serves in its place, unless the goal has
-/// `startupSeconds`. It allows for a few restarts while a dependency comes up.
-const CRASH_LOOP_MS: u64 = 20_000;
 
 /// The reason why an outdated slot is not being updated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,6 +20,7 @@ mod callers;
 mod ports;
 #[cfg(test)]
 mod tests;
+mod trial;
 
 /// The progress as the Knowledge Base records it, without the [`warnings`].
 pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Rollout> {
@@ -75,6 +76,7 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
         updated,
         waiting: waiting.into_iter().map(|(wait, _)| wait).collect(),
         completed,
+        on_trial: trial::slots(base, &app.spec, now_ms),
         blocked_links: links.blocked,
         is_pulling: is_pulling(base, (name, app)),
         notes: links.relayed,

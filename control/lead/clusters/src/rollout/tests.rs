@@ -240,3 +240,18 @@ fn a_pull_that_fails_beyond_the_start_time_is_stuck_with_its_reason() {
         (true, "the registry refuses the login")
     );
 }
+
+#[test]
+fn only_a_server_without_a_probe_is_on_trial_and_only_until_it_has_lasted() {
+    for (fields, count) in [
+        ("replicas: 2", 2),
+        ("minReadySeconds: 0", 0),
+        ("restart: never", 0),
+        ("readiness: { exec: { command: [p] } }", 0),
+    ] {
+        let mut mesh = Mesh::serving(&[application("app", &web(fields), "")]);
+        assert_eq!(mesh.rollout().on_trial, [], "{fields}");
+        mesh.now_ms = control_core::update::CANARY_MS;
+        assert_eq!(mesh.rollout().on_trial.len(), count, "{fields}");
+    }
+}
