@@ -22,7 +22,7 @@ spec:
       # Never two at a time: the old one has ended before the new one opens the data.
       writers: one
       # The volume is made in the cluster where the database first runs, and the database stays there with it.
-      # For one that fails over to other clusters, see the shared storage of redis.yaml.
+      # For one that fails over to other clusters, see `shared` in redis.yaml.
       volumes: [{ name: data, mountPath: /var/lib/postgresql }]
       readiness: { exec: { command: [pg_isready, -q, -U, postgres] }, timeoutSeconds: 10 }
       startupSeconds: 300

@@ -1,4 +1,4 @@
-# redis as Debian packages it (apt install redis-server), with its data on storage that every cluster sees.
+# redis as Debian packages it (apt install redis-server), with its data in a directory of its host.
 apiVersion: weft.dev/v1alpha1
 kind: MeshApplication
 metadata: { name: cache }
@@ -10,8 +10,9 @@ spec:
       ports: [{ name: redis, port: 6379 }]
       # Never two at a time: the old one has ended before the new one opens the data.
       writers: one
-      # The directory must be there on every machine, and be the user's: a network file system, or one machine.
-      volumes: [{ name: data, mountPath: /var/lib/redis, hostPath: /srv/weft/redis, shared: true }]
+      # The directory must exist and be the user's. The server stays on the host where it first ran.
+      # Only if every host mounts the same network file system there, `shared: true` lets it fail over.
+      volumes: [{ name: data, mountPath: /var/lib/redis, hostPath: /srv/weft/redis, shared: false }]
       files:
         - path: /run/redis.conf
           content: |

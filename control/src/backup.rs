@@ -130,7 +130,7 @@ const RISK: &str = "\
 Data loss: changes that the lost leads acknowledged and this one had not received are lost. Recover the surviving \
 lead with the highest term, and among those the highest entry.
 Split brain: never start a lead with old data again. Two leads of the old group would elect a leader of \
-their own, and the mesh would have two. Delete the data of every other lead before this one starts; then add them \
+their own, and the mesh would have two. Stop every other lead and rename its data directory before this one starts; then add them \
 again with weft lead add.";
 
 impl Recover {

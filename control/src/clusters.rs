@@ -326,7 +326,7 @@ fn stuck(name: &Name, wait: Duration, bindings: &[Binding]) -> String {
     let named = some_of(&slots);
     format!(
         "{} instances are still in cluster {name} after {wait:?} ({named}): weft explain says where each may go; make \
-         room there, or delete them",
+         room there, or scale their services down",
         slots.len()
     )
 }

@@ -188,14 +188,14 @@ impl Remove {
         let left = leads.ask::<List<Shown>>(&ApiRequest::get("/v1/leads"));
         let text = match left {
             Ok(left) if left.items.iter().all(|it| it.name != name.as_str()) => {
-                format!("lead {name} is removed: its data may be deleted")
+                format!("lead {name} is removed: its --data directory is no longer needed")
             }
             // A replacement of the same name was pending.
             Ok(_) => format!(
                 "the newer of the two leads named {name} is removed; keep the data of the older one"
             ),
             Err(_) => format!(
-                "lead {name} is removed: its data may be deleted unless weft lead list names it"
+                "lead {name} is removed: its --data directory is no longer needed unless weft lead list names it"
             ),
         };
         self.common.write(&changed, |_| text)

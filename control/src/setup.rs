@@ -197,7 +197,7 @@ impl Setup {
         let data = host.below("var/lib/weft/lead");
         ensure!(
             !authorities.is_empty() || !data.join(DATABASE).exists(),
-            "{} holds the data of another mesh: move it away first",
+            "{} holds the data of another mesh: restore its /etc/weft to keep that mesh, or rename this directory and keep it",
             data.display()
         );
         Ok(authorities)

@@ -43,7 +43,9 @@ pub enum StoreError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} cannot be read: move the state directory away to start without it")]
+    #[error(
+        "{path} cannot be read: move only this file away to start without it; the state directory also holds the volumes"
+    )]
     Corrupt {
         path: PathBuf,
         #[source]

@@ -164,7 +164,7 @@ pub enum LeadError {
         replacement: Box<Replacement>,
     },
     #[error(
-        "lead {name} (member {id}) was removed from the group: its data may be deleted; to bring it back, delete its data and run weft lead add"
+        "lead {name} (member {id}) was removed from the group: to bring it back, start it with an empty --data directory and run weft lead add"
     )]
     Removed { name: String, id: u64 },
 }

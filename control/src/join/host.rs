@@ -33,7 +33,8 @@ pub(crate) const NODE: &str = "node";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The way out for a host that belongs elsewhere.
-pub(crate) const RESET: &str = "to use this host anew, take it out of its mesh, remove the package, and delete /etc/weft and /var/lib/weft \
+pub(crate) const RESET: &str = "to use this host anew, take it out of its mesh, remove the package, and set /etc/weft and /var/lib/weft aside; \
+                     keep both, since they may hold the only copy of volumes, a lead's data and the CA key \
                      (\"Remove a host\" in docs/install.md)";
 
 #[derive(Debug, Args)]
@@ -177,7 +178,7 @@ impl Host {
         let owner = fs::read_to_string(state.join("owner.json")).ok();
         ensure!(
             owner.is_none_or(|it| it.contains(&format!("/node/{cluster}/{node}\""))),
-            "{} holds the state and the volumes of another node than {cluster}/{node}: join under that name, or move it away",
+            "{} holds the state and the volumes of another node than {cluster}/{node}: join under that name to keep using them; otherwise rename the directory and keep it, since the new node starts without them",
             state.display()
         );
         Ok(())

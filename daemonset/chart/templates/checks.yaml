@@ -14,7 +14,7 @@
 {{- range $name, $value := include "weft.fixedValues" . | fromJson }}
 {{- $first := get $before $name }}
 {{- if and $first (ne $first $value) }}
-{{- fail (printf "%s is %s, but was %s at the first install, which alone reads it. Restore it, or uninstall and delete namespace %s to start anew" $name $value $first $namespace) }}
+{{- fail (printf "%s is %s, but was %s at the first install, which alone reads it. Restore it. Another value needs a new install without the claims and Secrets of namespace %s, which may hold the only copy of the mesh's state and CA key: back them up first" $name $value $first $namespace) }}
 {{- end }}
 {{- end }}
 {{- end }}

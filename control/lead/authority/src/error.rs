@@ -15,7 +15,7 @@ pub enum AuthorityError {
         /// The problem and its remedy.
         problem: &'static str,
     },
-    #[error("{} exists already: choose another folder, or remove it if you are sure that nothing uses it", path.display())]
+    #[error("{} exists already: choose another folder, since this one may hold the only copy of a key", path.display())]
     Exists { path: PathBuf },
     #[error("failed to {action} {}", path.display())]
     File {

@@ -96,7 +96,7 @@ fn quorum(snapshot: &Snapshot, best: &Status, found: &mut Findings) {
     if incarnations.len() > 1 {
         return found.fault(
             format!("the leads form separate groups, of incarnations {incarnations:?}"),
-            "stop the leads of the lower incarnation, delete their data, and add them again with weft lead add",
+            "the group of the lower incarnation may have changes that the other lacks: save them with weft backup, stop its leads, rename their data directories, and add them again with weft lead add",
         );
     }
     let leader = best.leader.as_ref().unwrap_or(&best.lead);
