@@ -202,7 +202,7 @@ impl KnowledgeBase {
         if !volumes.is_empty() {
             let volumes = listed(volumes.iter().map(String::as_str));
             let problem = format!(
-                "it has volumes ({volumes}): copy what you need off the host; then weft volume delete removes unused ones, and --abandon-data gives all of them up"
+                "it has volumes ({volumes}): weft volume delete removes unused ones, and --abandon-data gives all of them up"
             );
             return Err(in_use(path, problem));
         }
