@@ -47,6 +47,7 @@ fn setup_writes_a_whole_mesh_once_and_refuses_another() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
         command
             .current_dir(&dir)
+            .env("WEFT_LAB", "")
             .env("WEFT_CONFIG", dir.path().join("config.yaml"));
         let output = command
             .args("setup --root . --address 192.0.2.1 --name no".split(' '))

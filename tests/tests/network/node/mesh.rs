@@ -22,7 +22,7 @@ use netmanager_api::table::{
 use weft_netmanager::{
     probe::rtt::SILENT,
     tunnel::key_path,
-    wireguard::{generation::Generations, key::PrivateKey},
+    wireguard::{Kind, generation::Generations, key::PrivateKey},
 };
 use weft_tests::{
     Netns, Stopwatch,
@@ -342,7 +342,41 @@ const SILENCE: Duration = Duration::from_secs(2);
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_tunnel_moves_to_a_next_generation_and_not_one_datagram_is_lost() {
-    let mut mesh = Mesh::start("gener");
+    renew(&mut Mesh::start("gener"), "--renew-tunnel");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_restart_with_the_other_wireguard_loses_no_datagram_or_is_refused() {
+    let mut mesh = Mesh::start("other");
+    if mesh.a.netns.run(|| Kind::select(None)).unwrap() == Kind::Kernel {
+        for (option, backend) in [
+            (
+                "--wireguard=userspace",
+                wireguard_control::Backend::Userspace,
+            ),
+            ("--wireguard=kernel", wireguard_control::Backend::Kernel),
+        ] {
+            renew(&mut mesh, option);
+            assert_eq!(mesh.a.tunnel().unwrap().backend, backend);
+        }
+        mesh.a.kill();
+    } else {
+        mesh.a.kill();
+        let mut run = mesh
+            .a
+            .command(&mesh.a.path("state"), &mesh.a.path("cni.sock"));
+        let refused = mesh.a.netns.output(run.arg("--wireguard=kernel")).unwrap();
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("--wireguard"));
+    }
+    let removed = mesh.a.netns.output(&mut mesh.a.removal()).unwrap();
+    assert!(removed.status.success(), "{removed:?}");
+}
+
+/// Restarts a node with an option that renews its tunnel, under a stream that must lose nothing.
+fn renew(mesh: &mut Mesh, option: &str) {
+    let next = generations(&mesh.a).current + 1;
     mesh.wait_connected();
     let backends = vec![mesh.here.backend(0, Ready), mesh.there.backend(1, Ready)];
     let far = vip(Policy::Instance, Some(1)).addr6;
@@ -350,8 +384,9 @@ fn a_tunnel_moves_to_a_next_generation_and_not_one_datagram_is_lost() {
     let stream = Stream::start(&mesh.client.netns, SocketAddr::new(far.into(), 53));
 
     mesh.a.kill();
-    mesh.a.args.push("--renew-tunnel".into());
+    mesh.a.args.push(option.into());
     mesh.a.run();
+    mesh.a.args.pop();
     mesh.a.wait_ready();
     wait_for("one node begins", SOON, || {
         generations(&mesh.a).is_moving.then_some(())
@@ -364,7 +399,7 @@ fn a_tunnel_moves_to_a_next_generation_and_not_one_datagram_is_lost() {
     mesh.follow(backends);
     for node in [&mesh.a, &mesh.b] {
         wait_for("the old tunnel is removed", SOON, || {
-            let is_over = generations(node).current == 1 && !generations(node).is_moving;
+            let is_over = generations(node).current == next && !generations(node).is_moving;
             is_over.then_some(())
         });
     }

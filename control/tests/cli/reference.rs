@@ -1,5 +1,4 @@
 //! The reference pages in `docs/` agree with the programs. `cargo xtask fix` rewrites the generated ones.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{env, fs, path::PathBuf};
 

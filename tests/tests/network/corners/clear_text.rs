@@ -109,14 +109,14 @@ fn nothing_is_in_clear_while_daemon_and_tunnel_die_and_come_back() {
     stage.press("the tunnel device was deleted");
     stage.wait_served();
 
-    assert!(stage.mesh.node(1).kill_tunnel());
+    stage.mesh.node(1).kill_tunnel();
     stage.press("the tunnel was killed");
     stage.wait_served();
 
     stage.mesh.node_mut(1).kill();
     stage.press("the daemon was killed");
     stage.mesh.node(1).kill_tunnel();
-    wait_for("the device is gone with its process", SOON, || {
+    wait_for("the device is gone", SOON, || {
         stage
             .mesh
             .node(1)

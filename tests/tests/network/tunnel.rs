@@ -25,9 +25,7 @@ use weft_tests::{
     wait_for,
 };
 
-#[path = "tunnel/machine.rs"]
 mod machine;
-#[path = "tunnel/workers.rs"]
 mod workers;
 
 use machine::{Machine, connected, connected_by, exchange, listen, stream};

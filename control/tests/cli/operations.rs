@@ -12,7 +12,6 @@
 //! | `test: damage NAME` | a bit of every page of its database is another |
 //! | `test: ended NAME [CODE]` | its process has ended by itself, with an error |
 //! | `test: said NAME COUNT` | so many of the next commands stand in its log |
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
     collections::BTreeMap,

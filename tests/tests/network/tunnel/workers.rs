@@ -16,7 +16,7 @@ use nix::{
 };
 use weft_tests::{Process, topology::pair, wait_for};
 
-use crate::{
+use super::{
     SOON,
     machine::{self, Machine, connected, exchange, listen, stream},
 };

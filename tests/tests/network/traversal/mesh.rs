@@ -27,7 +27,7 @@ use weft_tests::{
 };
 use wireguard_control::{Backend, Device};
 
-use crate::{
+use super::{
     internet::{Host, Internet, Network, Site},
     load::{Bulk, Pings},
 };

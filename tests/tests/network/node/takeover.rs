@@ -27,7 +27,6 @@ use weft_tests::{
     wait_for,
 };
 
-#[path = "takeover/load.rs"]
 mod load;
 
 use self::load::{Load, Report};

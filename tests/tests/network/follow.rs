@@ -24,8 +24,7 @@ use tokio::{
 };
 use weft_netmanager::follow::{self, FollowError, Inbox, Outbox, follow, way_to};
 
-#[path = "follow/agent.rs"]
-mod agent;
+pub(crate) mod agent;
 
 use agent::{Agent, Authority};
 

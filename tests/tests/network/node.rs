@@ -22,19 +22,13 @@ use weft_tests::{
     wait_for,
 };
 
-#[path = "follow/agent.rs"]
-mod agent;
-#[path = "node/limits.rs"]
+use crate::follow::agent;
+
 mod limits;
-#[path = "node/machine.rs"]
-mod machine;
-#[path = "node/mesh.rs"]
+pub(crate) mod machine;
 mod mesh;
-#[path = "node/policy.rs"]
 mod policy;
-#[path = "node/stream.rs"]
 mod stream;
-#[path = "node/takeover.rs"]
 mod takeover;
 
 use machine::{AT_ONCE, Node, SOON, UNLINKED4, VIP4, table, unlinked6, vip6};
@@ -327,4 +321,50 @@ fn a_node_that_is_removed_leaves_nothing_in_the_kernel() {
         0,
         "the pins are gone"
     );
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn on_kubernetes_the_node_endpoint_gets_a_name_that_calico_skips_and_keeps_its_connections() {
+    let mut node = Node::start("calico", &[]);
+    let server = node.attach("s");
+    server.serve("server");
+    node.follow(&table(2, vec![server.backend(0, Ready)]));
+    let vips: [std::net::IpAddr; 2] = [VIP4.into(), vip6().into()];
+    let mut streams = vips.map(|to| call(&node.netns, to).unwrap().0);
+    let folder = node.path("cni-bin");
+    std::fs::create_dir(&folder).unwrap();
+    node.args = vec![
+        format!("--cni-bin={}", folder.display()),
+        "--cni-plugin=/bin/true".to_owned(),
+    ];
+    node.kill();
+    node.run_ready();
+    // Linux 6.1 waits for this.
+    node.netns.ip("link add cali0 type veth").unwrap();
+    let mut check = |node: &Node| {
+        wait_for("only veth-weft has addresses, and it serves", SOON, || {
+            let links = node.netns.ip("-o address show scope global").unwrap();
+            let is_hidden = links.lines().all(|it| it.contains(": veth-weft "));
+            (is_hidden && vips.iter().all(|to| call(&node.netns, *to).is_ok())).then_some(())
+        });
+        for stream in &mut streams {
+            echo(stream, b"still there").unwrap();
+        }
+    };
+    check(&node);
+
+    // The state of a daemon that ended right after the rename.
+    node.kill();
+    node.netns
+        .ip("link property del dev veth-weft altname weft-node")
+        .unwrap();
+    node.run_ready();
+    check(&node);
+
+    // Earlier releases ask for the former name alone.
+    node.kill();
+    node.args.clear();
+    node.run_ready();
+    check(&node);
 }

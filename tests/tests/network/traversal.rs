@@ -8,13 +8,9 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
-#[path = "traversal/internet.rs"]
 mod internet;
-#[path = "traversal/load.rs"]
 mod load;
-#[path = "traversal/mesh.rs"]
 mod mesh;
-#[path = "traversal/tap.rs"]
 mod tap;
 
 use std::{

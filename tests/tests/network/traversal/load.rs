@@ -23,7 +23,7 @@ use weft_tests::{
     wait_for,
 };
 
-use crate::mesh::DEADLINE;
+use super::mesh::DEADLINE;
 
 /// Unanswered pings in flight. A machine that stalls then slows the sender, and no queue overflows.
 const WINDOW: u64 = 16;

@@ -13,9 +13,7 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
-#[path = "host_network/egress.rs"]
 mod egress;
-#[path = "host_network/ports.rs"]
 mod ports;
 
 use std::{

@@ -1,23 +1,17 @@
 //! The `weft` binary as a user runs it: an authority, three leads, a goal file and killed processes.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "cli/clusters.rs"]
 mod clusters;
-#[path = "cli/diagnose.rs"]
 mod diagnose;
-#[path = "cli/import.rs"]
+mod disk_full;
 mod import;
-#[path = "cli/joining.rs"]
 mod joining;
-#[path = "cli/names.rs"]
 mod names;
-#[path = "cli/nodes.rs"]
 mod nodes;
-#[path = "cli/placement.rs"]
+mod operations;
 mod placement;
-#[path = "cli/spellings.rs"]
+mod reference;
 mod spellings;
-#[path = "cli/ui.rs"]
 mod ui;
 
 use std::{
@@ -49,6 +43,7 @@ fn weft(dir: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_weft"))
         .current_dir(dir)
         .args(arguments)
+        .env("WEFT_LAB", "")
         .env_remove("WEFT_LEAD")
         .env_remove("WEFT_CREDENTIALS")
         .output()
@@ -330,7 +325,7 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
     let weft = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
         let command = command.current_dir(&dir).args(arguments);
-        let command = command.env("WEFT_CONFIG", &config);
+        let command = command.env("WEFT_CONFIG", &config).env("WEFT_LAB", "");
         let output = command
             .env_remove("WEFT_LEAD")
             .env_remove("WEFT_CREDENTIALS");

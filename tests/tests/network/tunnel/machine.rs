@@ -106,7 +106,7 @@ impl Machine {
         command.args(["tunnel", "--port", "0", "--name", &self.device]);
         command.args(flags).arg("--state").arg(&self.config.state);
         let process = self.netns.spawn(&mut command).unwrap();
-        wait_for("the tunnel's socket", crate::SOON, || {
+        wait_for("the tunnel's socket", super::SOON, || {
             socket_path(&self.device).exists().then_some(())
         });
         self.start();

@@ -12,7 +12,11 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("control-core", &["ebpf-common", "netmanager-table"]),
     ("control-raft", &["control-core"]),
     ("control-api", &["control-core", "netmanager-api"]),
-    ("weft-netmanager", &["ebpf-common", "netmanager-api"]),
+    ("weft-netmanager-tunnel", &["ebpf-common"]),
+    (
+        "weft-netmanager",
+        &["ebpf-common", "netmanager-api", "weft-netmanager-tunnel"],
+    ),
     ("weft-cni", &["ebpf-common", "netmanager-api"]),
     ("weft-console", &[]),
     (

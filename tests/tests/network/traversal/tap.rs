@@ -29,7 +29,7 @@ use weft_tests::{
     relay::{Relay, runtime_in},
 };
 
-use crate::mesh::RELAY_PORT;
+use super::mesh::RELAY_PORT;
 
 /// The port of the real relay.
 const INNER_PORT: u16 = 444;

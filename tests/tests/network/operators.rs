@@ -5,9 +5,7 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
-#[path = "operators/slow_line.rs"]
 mod slow_line;
-#[path = "operators/workstation.rs"]
 mod workstation;
 
 use workstation::Workstation;

@@ -23,11 +23,7 @@ use weft_tests::{
     traffic::{DNS, any_of, call, datagram_over, datagram_socket, echo, failure},
 };
 
-#[path = "node/machine.rs"]
-#[expect(dead_code, reason = "shared with the tests of a node")]
-mod machine;
-
-use machine::{AT_ONCE, Node, VIP4, table, vip6};
+use crate::node::machine::{AT_ONCE, Node, VIP4, table, vip6};
 
 fn vips() -> [IpAddr; 2] {
     [VIP4.into(), vip6().into()]

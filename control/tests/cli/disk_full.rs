@@ -1,6 +1,5 @@
 //! A lead on a filling disk refuses changes before the disk is full. If a write still fails, it exits, and resumes once
 //! there is space.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
     fs::{self, File},

@@ -1,0 +1,4 @@
+//! Rules for the dependencies between crates and between modules.
+
+mod dependencies;
+mod module_cycles;
