@@ -31,7 +31,7 @@ pub(crate) enum Profile {
 /// A cargo command at the workspace's root.
 ///
 /// In CI, where each checkout is built once, without incremental compilation, whose state is more than half of what a
-/// checkout's build takes of the disk, and without line tables. Cargo's own variables overrule.
+/// checkout's build takes of the disk. Cargo's own variable overrules.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
@@ -46,10 +46,8 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
-        if env::var_os("CI").is_some() && env::var_os(name).is_none() {
-            command.env(name, "0");
-        }
+    if env::var_os("CI").is_some() && env::var_os("CARGO_INCREMENTAL").is_none() {
+        command.env("CARGO_INCREMENTAL", "0");
     }
     command
 }
@@ -177,9 +175,9 @@ pub(crate) struct TestProgram {
     pub(crate) package_dir: PathBuf,
 }
 
-/// Builds the test programs that `cargo test` would run with `args`.
-pub(crate) fn test_programs(args: &[&str]) -> Result<Vec<TestProgram>> {
-    let args = [&["test", "--no-run", JSON], args].concat();
+/// Builds all test programs, and the binaries that they start.
+pub(crate) fn test_programs() -> Result<Vec<TestProgram>> {
+    let args = ["build", "--workspace", "--bins", "--tests", JSON];
     let messages = messages(cargo(&args), &args)?;
     Ok(messages.lines().filter_map(test_program).collect())
 }

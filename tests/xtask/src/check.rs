@@ -1,13 +1,8 @@
-//! The tests that cargo runs.
+//! The tests that cargo builds.
 
-use std::{
-    fs,
-    io::{BufRead, BufReader},
-    process::Stdio,
-    thread,
-};
+use std::{fs, path::Path, thread};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use nix::{
     mount::{MsFlags, mount},
@@ -16,18 +11,19 @@ use nix::{
 use serde_json::Value;
 
 use crate::{
-    build, debian,
+    build::{self, TestProgram},
+    debian,
     demo::mesh::{find, text},
+    host,
     lint::{self, CHECKED},
+    runner::Runner,
     tally::Tally,
 };
 
-/// Seeds of the simulation in `check`; `test` runs 32.
-const QUICK_SEEDS: &str = "8";
-/// The least number of tests that `check` runs at a time: most of them wait for leases and elections.
-const QUICK_THREADS: usize = 6;
-/// The same for `test`.
+/// The least number of a program's tests that run at a time: many of them wait for leases and elections.
 const THREADS: usize = 4;
+/// Tests that are ignored for another need than root: `sim` and `vm` run them.
+const NOT_FOR_ROOT: [&str; 2] = ["--skip=the_given_seeds", "--skip=kernel_wireguard::"];
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -37,54 +33,32 @@ pub(crate) struct CheckArgs {
 
 /// Format, lints, rustdoc and the tests that need no root. The tests that need it count as skipped.
 pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
-    let mut only = Vec::new();
-    if let Some(package) = &args.package {
-        let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
-        let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
-        only = only_tests_of(&metadata, package)?;
-    }
+    let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+    let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
+    let only = args
+        .package
+        .as_ref()
+        .map(|it| manifest_of(&metadata, it))
+        .transpose()?;
     lint::run(&build::target())?;
-    let mut args = vec!["test", "--workspace", "--no-fail-fast", "--quiet"];
-    args.extend(only.iter().map(String::as_str));
-    let threads = thread::available_parallelism()?
-        .get()
-        .max(QUICK_THREADS)
-        .to_string();
-    tests(
-        &args,
-        &[
-            ("WEFT_SIM_SEEDS", QUICK_SEEDS),
-            ("RUST_TEST_THREADS", &threads),
-        ],
-    )
+    // `--package` would give the dependencies other features, and build them all again.
+    let mut programs = build::test_programs()?;
+    programs.retain(|it| only.is_none_or(|only| only.parent() == Some(&it.package_dir)));
+    without_root(&programs, None)
 }
 
-/// Arguments that limit `cargo test --workspace` to one package's tests.
-///
-/// `--package` would give the dependencies other features, and build them all again. Cargo selects targets only by kind
-/// and name, so a runner passes over the test programs of other packages.
-fn only_tests_of(metadata: &Value, package: &str) -> Result<Vec<String>> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let packages = list(&metadata["packages"]);
-    let found = find(&packages, "name", package).map_err(|_| {
+fn manifest_of<'a>(metadata: &'a Value, package: &str) -> Result<&'a Path> {
+    let packages = metadata["packages"]
+        .as_array()
+        .context("cargo lists no packages")?;
+    let found = find(packages, "name", package).map_err(|_| {
         let names: Vec<_> = packages.iter().map(|it| text(it, "name")).collect();
         anyhow!(
             "there is no package {package}: choose one of {}",
             names.join(", ")
         )
     })?;
-    let runner =
-        format!(r#"['sh', '-c', '[ "$CARGO_PKG_NAME" != {package} ] || exec "$@"', 'sh']"#);
-    let mut args = vec![format!("--config=target.'cfg(all())'.runner={runner}")];
-    for target in list(&found["targets"]) {
-        if target["test"] == true && target["required-features"].is_null() {
-            args.push(match target["kind"][0].as_str() {
-                Some(kind @ ("bin" | "test")) => format!("--{kind}={}", text(&target, "name")),
-                _ => "--lib".to_owned(),
-            });
-        }
-    }
-    Ok(args)
+    Ok(Path::new(text(found, "manifest_path")))
 }
 
 /// Format, lints, rustdoc, golden files and the dependency rule; writes nothing into the source.
@@ -93,10 +67,8 @@ pub(crate) fn verify() -> Result<()> {
     sources()
 }
 
-/// Golden files and the dependency rule, which builds all tests.
+/// Golden files and the dependency rule.
 pub(crate) fn sources() -> Result<()> {
-    // Use the whole workspace: one package alone has other features and rebuilds everything.
-    build::run(&["test", "--quiet", "--workspace", "--test", "dependencies"])?;
     golden("no")
 }
 
@@ -105,59 +77,94 @@ pub(crate) fn fix() -> Result<()> {
     let fix = ["--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
     build::run(&[&["clippy"][..], &CHECKED, &fix].concat())?;
     build::run(&["fmt", "--all"])?;
+    build::run(&["fmt", lint::EBPF])?;
     golden("always")
 }
 
-/// All test programs; examples in comments are tests as well, which only [`unit`] runs.
-const PROGRAMS: [&str; 3] = ["--lib", "--bins", "--tests"];
-
 /// Runs the golden-file tests with `INSTA_UPDATE` set to `update`.
 fn golden(update: &str) -> Result<()> {
-    eprintln!("$ INSTA_UPDATE={update} cargo test --workspace golden");
-    let args = [
-        &["test", "--workspace", "--quiet"][..],
-        &PROGRAMS,
-        &["golden"],
-    ]
-    .concat();
-    let status = build::cargo(&args)
-        .env("INSTA_UPDATE", update)
-        .stdout(Stdio::null())
-        .status()
-        .context("failed to start cargo test")?;
-    anyhow::ensure!(
-        status.success(),
-        "a golden file differs: cargo xtask fix writes it anew, the review shows the change"
+    let runner = Runner {
+        args: &["golden", "dependencies::"],
+        environment: &[("INSTA_UPDATE", update)],
+        width: 2,
+    };
+    ensure!(
+        runner.run(&build::test_programs()?).is_green(),
+        "a dependency is forbidden, or a golden file differs: cargo xtask fix writes those anew"
     );
     Ok(())
 }
 
 /// The tests that need no capability.
-pub(crate) fn unit() -> Result<Tally> {
+pub(crate) fn unit(seeds: Option<u32>) -> Result<Tally> {
+    without_root(&build::test_programs()?, seeds)
+}
+
+fn without_root(programs: &[TestProgram], seeds: Option<u32>) -> Result<Tally> {
+    let seeds = seeds.map(|it| it.to_string());
+    let seeds = seeds.as_deref().map(|it| ("WEFT_SIM_SEEDS", it));
     let threads = thread::available_parallelism()?.get().max(THREADS);
-    tests(
-        &["test", "--workspace", "--no-fail-fast"],
-        &[("RUST_TEST_THREADS", &threads.to_string())],
-    )
+    let runner = Runner {
+        args: &[&format!("--test-threads={threads}")],
+        environment: seeds.as_slice(),
+        width: 3,
+    };
+    Ok(runner.run(programs))
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NetnsArgs {
+    /// Only the tests whose names contain one of these.
+    filters: Vec<String>,
+    /// Only these test programs; `programs` tests the eBPF programs, and needs no tool.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    program: Vec<String>,
+}
+
+pub(crate) fn netns(args: &NetnsArgs) -> Result<Tally> {
+    host::check_privileges()?;
+    if args.program != [EBPF_TESTS] {
+        for needs in [
+            host::Needs::NETFILTER,
+            host::Needs::CLOCKS,
+            host::Needs::RUNTIME,
+        ] {
+            host::check(needs)?;
+        }
+    }
+    with_root(args, &[])
+}
+
+/// The test program of the eBPF programs.
+const EBPF_TESTS: &str = "programs";
+
+/// Tests another eBPF object than the committed one.
+pub(crate) fn ebpf_object(object: &str) -> Result<Tally> {
+    host::check_privileges()?;
+    let args = NetnsArgs {
+        filters: Vec::new(),
+        program: vec![EBPF_TESTS.to_owned()],
+    };
+    with_root(&args, &[("WEFT_BPF_OBJECT", object)])
 }
 
 /// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.
-pub(crate) fn netns(filter: Option<&str>) -> Result<Tally> {
-    build::debug()?;
-    let mut args = vec!["test", "--workspace", "--no-fail-fast"];
-    args.extend(PROGRAMS);
-    // The skipped test is ignored for another reason: it runs the seeds of `cargo xtask sim`.
-    args.extend(["--", "--ignored", "--skip", "the_given_seeds"]);
-    args.extend(filter);
-    thread::scope(|scope| {
-        scope
-            .spawn(|| {
-                own_mounts().context("failed to make a mount namespace for the tests")?;
-                tests(&args, &[])
-            })
-            .join()
-            .expect("the thread returns its errors")
-    })
+fn with_root(only: &NetnsArgs, environment: &[(&str, &str)]) -> Result<Tally> {
+    let mut programs = build::test_programs()?;
+    programs.retain(|it| only.program.is_empty() || only.program.contains(&it.name));
+    let mut args = vec!["--ignored"];
+    args.extend(NOT_FOR_ROOT);
+    args.extend(only.filters.iter().map(String::as_str));
+    let runner = Runner {
+        args: &args,
+        environment,
+        width: 2,
+    };
+    let run = || {
+        own_mounts().context("failed to make a mount namespace for the tests")?;
+        Ok(runner.run(&programs))
+    };
+    thread::scope(|scope| scope.spawn(run).join()).expect("the thread returns its errors")
 }
 
 /// Gives the calling thread, and what it starts, mounts of its own: an empty bpffs and no named namespaces.
@@ -183,31 +190,6 @@ pub(crate) fn own_mounts() -> Result<()> {
     Ok(())
 }
 
-/// Runs cargo's tests, prints their output and counts them.
-fn tests(args: &[&str], environment: &[(&str, &str)]) -> Result<Tally> {
-    eprintln!("$ cargo {}", args.join(" "));
-    let mut child = build::cargo(args)
-        .stdout(Stdio::piped())
-        .envs(environment.iter().copied())
-        .env("INSTA_UPDATE", "no")
-        .spawn()
-        .context("failed to start cargo test")?;
-    let output = child.stdout.take().expect("standard output was piped");
-    let mut tally = Tally::default();
-    for line in BufReader::new(output).lines() {
-        let line = line.context("failed to read what cargo test says")?;
-        println!("{line}");
-        if let Some(count) = Tally::parse(&line) {
-            tally += count;
-        }
-    }
-    let status = child.wait().context("failed to wait for cargo test")?;
-    if !status.success() && tally.failed == 0 {
-        tally.failed = 1;
-    }
-    Ok(tally)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -215,20 +197,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_package_selects_its_own_test_programs_and_an_unknown_one_names_the_others() {
+    fn a_package_is_found_by_name_and_an_unknown_one_names_the_others() {
         let metadata = json!({ "packages": [
-            { "name": "shop", "targets": [
-                { "kind": ["lib"], "name": "shop", "test": true },
-                { "kind": ["bin"], "name": "till", "test": true },
-                { "kind": ["test"], "name": "cli", "test": true },
-                { "kind": ["test"], "name": "kernel", "test": true, "required-features": ["vm"] },
-                { "kind": ["custom-build"], "name": "build-script-build", "test": false },
-            ] },
-            { "name": "bank", "targets": [{ "kind": ["test"], "name": "vault", "test": true }] },
+            { "name": "shop", "manifest_path": "/a/Cargo.toml" },
+            { "name": "bank", "manifest_path": "/b/Cargo.toml" },
         ] });
-        let args = only_tests_of(&metadata, "shop").unwrap();
-        assert_eq!(args[1..], ["--lib", "--bin=till", "--test=cli"]);
-        let error = only_tests_of(&metadata, "shpo").unwrap_err().to_string();
+        assert_eq!(manifest_of(&metadata, "bank").unwrap(), "/b/Cargo.toml");
+        let error = manifest_of(&metadata, "shpo").unwrap_err().to_string();
         assert_eq!(error, "there is no package shpo: choose one of shop, bank");
     }
 }

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use crate::{
-    bench, build, check, console, demo, ebpf, faults, fuzz, host, imports, kubernetes, lint, mixed,
-    network, package, sim, software, stories, suites, tally::Tally, upgrade, vm,
+    bench, build, check, console, demo, ebpf, faults, fuzz, host, imports, kubernetes, lab, lint,
+    mixed, network, package, sim, software, stories, suites, tally::Tally, upgrade, vm,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -22,10 +22,19 @@ pub(crate) struct Xtask {
 enum Command {
     /// Checks a change quickly: format, lints, rustdoc and the tests that need no root.
     Check(check::CheckArgs),
-    /// Everything that CI runs; the last line is the count.
+    /// The tests that need no root.
+    Unit {
+        /// Seeds of the simulation; 8 by default.
+        #[arg(long)]
+        seeds: Option<u32>,
+    },
+    /// The tests that need only cargo; with root also the eBPF programs and a lab. The last line is the count.
     Test(suites::TestArgs),
     /// Format, lints, rustdoc, golden files and the dependency rule; never writes into the source.
     Verify,
+    /// Checks that this machine can run a lab, and installs its tools.
+    #[command(hide = true)]
+    PrepareLab,
     /// Format, lints and rustdoc.
     Lint,
     /// Golden files and the dependency rule.
@@ -33,22 +42,28 @@ enum Command {
     /// Fixes format, lints and golden files where a tool can.
     Fix,
     /// The tests that need root, each in network namespaces of its own.
-    Netns(FilterArgs),
+    Netns(check::NetnsArgs),
     /// The same tests, and those of kernel WireGuard, under Debian's older kernels; or the package under systemd. Emulated: slow.
     Vm(vm::VmArgs),
     /// Looks for inputs that break a decoder or the kernel programs' rules.
     Fuzz(fuzz::FuzzArgs),
     /// Rebuilds the kernel programs' object, and the toolchain for it where it is missing.
-    Ebpf,
+    Ebpf {
+        /// Compares a fresh build with the committed object instead.
+        #[arg(long)]
+        check: bool,
+    },
     /// Builds or checks the console's TypeScript.
     #[command(subcommand)]
     Console(console::Console),
     /// Builds Weft and shows it whole on this machine, each claim checked.
-    Demo(demo::DemoArgs),
+    Demo(demo::DemoCommand),
     /// Runs nginx, Tomcat, redis, PostgreSQL and etcd on Weft through updates and faults, each claim checked.
     Software(software::SoftwareArgs),
     /// Installs the package on a fresh host and runs the scenarios of `examples/scenarios` from it.
     Stories(stories::StoriesArgs),
+    /// Uses a lab from its host: commands, images, published ports and `--internet`.
+    Lab(stories::Binaries),
     /// Checks `weft lab run` itself with a small scenario: events, a false claim, the report and the cleanup.
     Scenario(stories::Binaries),
     /// Converts a folder of other systems' applications, and tries each on a lead.
@@ -74,34 +89,33 @@ enum Command {
     Upgrade(upgrade::UpgradeArgs),
 }
 
-#[derive(Debug, Args)]
-struct FilterArgs {
-    /// Only the tests whose names contain this.
-    filter: Option<String>,
-}
-
 impl Xtask {
     pub(crate) fn run(self) -> Result<ExitCode> {
+        host::add_sbin_to_path()?;
+        Ok(self.count()?.map_or(ExitCode::SUCCESS, finish))
+    }
+
+    /// Runs the command; those that run tests return their count.
+    pub(crate) fn count(self) -> Result<Option<Tally>> {
         let done = match self.command {
-            Command::Check(args) => return check::quick(&args).map(finish),
-            Command::Test(args) => return suites::run(&args).map(finish),
-            Command::Netns(args) => {
-                host::check(host::Needs::NETFILTER)?;
-                host::check(host::Needs::CLOCKS)?;
-                host::check(host::Needs::RUNTIME)?;
-                return check::netns(args.filter.as_deref()).map(finish);
-            }
-            Command::Vm(args) => return vm::run(&args).map(finish),
+            Command::Check(args) => return check::quick(&args).map(Some),
+            Command::Unit { seeds } => return check::unit(seeds).map(Some),
+            Command::Test(args) => return suites::run(&args).map(Some),
+            Command::Netns(args) => return check::netns(&args).map(Some),
+            Command::Vm(args) => return vm::run(&args).map(Some),
+            Command::PrepareLab => host::check(host::Needs::NETFILTER),
             Command::Verify => check::verify(),
             Command::Lint => lint::run(&build::target()),
             Command::Golden => check::sources(),
             Command::Fix => check::fix(),
             Command::Fuzz(args) => fuzz::run(&args),
-            Command::Ebpf => ebpf::rebuild(),
+            Command::Ebpf { check: false } => ebpf::rebuild(),
+            Command::Ebpf { check: true } => ebpf::verify(),
             Command::Console(console) => console.run(),
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
             Command::Stories(args) => stories::run(&args),
+            Command::Lab(args) => lab::run(&args),
             Command::Scenario(args) => stories::check_runner(&args),
             Command::Imports(args) => imports::run(&args),
             Command::Network(args) => network::run(&args),
@@ -114,7 +128,7 @@ impl Xtask {
             Command::Mixed(args) => mixed::run(&args),
             Command::Upgrade(args) => upgrade::run(&args),
         };
-        done.map(|()| ExitCode::SUCCESS)
+        done.map(|()| None)
     }
 }
 

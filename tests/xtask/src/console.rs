@@ -53,7 +53,7 @@ fn install() -> Result<()> {
     if fs::read(&stamp).is_ok_and(|it| it == lock) {
         return Ok(());
     }
-    npm(&["ci", "--ignore-scripts", "--engine-strict"])?;
+    npm(&["ci", "--ignore-scripts"])?;
     Ok(fs::write(stamp, lock)?)
 }
 

@@ -18,7 +18,11 @@ use serde::{Deserialize, Serialize};
 
 use self::toolchain::Toolchain;
 pub(crate) use self::toolchain::{DEBIAN_COMPILER, DebianCompiler};
-use crate::{build::root, debian::output};
+use crate::{
+    build::{root, target},
+    check,
+    debian::output,
+};
 
 const OBJECT: &str = "weft.bpf.o";
 /// The file that records the object's toolchain.
@@ -35,6 +39,8 @@ pub(crate) struct Record {
     pub(crate) bpf_linker: String,
     /// SHA-256 of the object, in hexadecimal.
     pub(crate) sha256: String,
+    /// SHA-256 of its sources, which shows an outdated object without the toolchain.
+    pub(crate) sources: String,
 }
 
 impl Record {
@@ -70,6 +76,29 @@ pub(crate) fn rebuild() -> Result<()> {
     Ok(())
 }
 
+/// Checks that the source builds the committed object, or with another toolchain one that passes the tests.
+pub(crate) fn verify() -> Result<()> {
+    let folder = std::path::absolute(target().join("ebpf"))?;
+    let (built, recorded) = (
+        build(&folder)?,
+        Record::read(&root().join("ebpf/prebuilt"))?,
+    );
+    if built.same_toolchain(&recorded) {
+        ensure!(
+            built == recorded,
+            "the committed object is old: cargo xtask ebpf"
+        );
+    } else {
+        let tally = check::ebpf_object(&folder.join(OBJECT).to_string_lossy())?;
+        ensure!(
+            tally.is_green(),
+            "{} builds programs that fail",
+            built.rustc
+        );
+    }
+    Ok(())
+}
+
 /// Builds the object and its record into `folder`.
 ///
 /// # Errors
@@ -86,6 +115,7 @@ pub(crate) fn build(folder: &Path) -> Result<Record> {
         rustc: toolchain.rustc_version()?,
         bpf_linker: toolchain.linker_version()?,
         sha256: sha256(&target)?,
+        sources: sources_sha256()?,
     };
     let text = serde_json::to_string_pretty(&record).context("failed to write the record")? + "\n";
     fs::write(folder.join(RECORD), text)
@@ -139,6 +169,16 @@ fn rustflags(toolchain: &Toolchain) -> Result<String> {
     Ok(flags.join("\x1f"))
 }
 
+fn sources_sha256() -> Result<String> {
+    let script = "find Cargo.toml Cargo.lock src common/src -name '*.rs' -o -name 'Cargo.*' \
+        | LC_ALL=C sort | xargs sha256sum | sha256sum | cut -c-64";
+    output(
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(root().join("ebpf")),
+    )
+}
+
 /// SHA-256 of a file, by coreutils.
 fn sha256(path: &Path) -> Result<String> {
     let line = output(Command::new("sha256sum").arg(path))?;
@@ -153,35 +193,17 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs the eBPF toolchain: cargo xtask ebpf"]
-    fn the_committed_object_is_what_the_source_builds() {
+    fn the_committed_object_was_built_from_these_sources() {
         let committed = root().join("ebpf/prebuilt");
-        let folder = std::env::temp_dir().join(format!("weft-ebpf-{}", std::process::id()));
-        let built = build(&folder).expect("the recipe works on this machine");
-        let recorded = Record::read(&committed).expect("the committed object has a record");
+        let recorded = Record::read(&committed).unwrap();
         assert_eq!(
-            sha256(&committed.join(OBJECT)).expect("the committed object"),
-            recorded.sha256,
-            "the record is of another object: cargo xtask ebpf"
+            (
+                sha256(&committed.join(OBJECT)).unwrap(),
+                sources_sha256().unwrap()
+            ),
+            (recorded.sha256, recorded.sources),
+            "run cargo xtask ebpf"
         );
-        if built.same_toolchain(&recorded) {
-            assert_eq!(
-                built.sha256, recorded.sha256,
-                "the committed object is old: cargo xtask ebpf"
-            );
-        } else {
-            let status = crate::build::cargo(&["test", "--package", "weft-tests"])
-                .args(["--test", "program_*", "--", "--ignored"])
-                .env("WEFT_BPF_OBJECT", folder.join(OBJECT))
-                .status()
-                .expect("cargo starts");
-            assert!(
-                status.success(),
-                "{} builds programs that fail",
-                built.rustc
-            );
-        }
-        fs::remove_dir_all(&folder).expect("the folder of the built object");
     }
 
     #[test]
@@ -190,6 +212,7 @@ mod tests {
             rustc: rustc.into(),
             bpf_linker: "bpf-linker 0.13.0".into(),
             sha256: sha256.into(),
+            sources: String::new(),
         };
         assert!(record("rustc 1.96.0", "a").same_toolchain(&record("rustc 1.96.0", "b")));
         assert!(!record("rustc 1.96.0", "a").same_toolchain(&record("rustc 1.97.0", "a")));

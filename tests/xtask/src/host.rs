@@ -1,5 +1,6 @@
 //! Checks the host's prerequisites, installs those that a package manager can, and names the rest.
 
+mod privileges;
 mod services;
 
 use std::{
@@ -9,6 +10,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+
+pub(crate) use self::privileges::{add_sbin_to_path, check as check_privileges, is_root, sudo};
 
 /// The oldest kernel whose eBPF the programs are written for.
 const OLDEST_KERNEL: (u32, u32) = (6, 1);
@@ -24,6 +27,10 @@ impl Needs {
     /// Making network namespaces and links.
     pub(crate) const NETWORK: Self = Self {
         programs: &[("ip", "iproute2")],
+    };
+    /// A lab whose sites can be cut off.
+    pub(crate) const LAB: Self = Self {
+        programs: &[("ip", "iproute2"), ("nft", "nftables")],
     };
     /// Adds netfilter, for partitions, packet counters and baselines.
     pub(crate) const NETFILTER: Self = Self {
@@ -47,8 +54,10 @@ impl Needs {
             ("etcdctl", "etcd-client"),
             ("redis-server", "redis-server"),
             ("psql", "postgresql"),
-            ("/usr/share/tomcat10/bin/catalina.sh", "tomcat10"),
         ],
+    };
+    pub(crate) const TOMCAT: Self = Self {
+        programs: &[("/usr/share/tomcat10/bin/catalina.sh", "tomcat10")],
     };
     /// The local driver's containers and pulls, and the programs that its tests use.
     pub(crate) const RUNTIME: Self = Self {
@@ -75,6 +84,11 @@ impl Needs {
     pub(crate) const IMPORTS: Self = Self {
         programs: &[
             ("docker-compose", "docker-compose"),
+            // Ubuntu 24.04's docker-compose imports distutils, which only this package still has.
+            (
+                "/usr/lib/python3/dist-packages/setuptools/__init__.py",
+                "python3-setuptools",
+            ),
             (
                 "/usr/lib/python3/dist-packages/psycopg2/__init__.py",
                 "python3-psycopg2",
@@ -150,6 +164,14 @@ impl Needs {
             ("systemd-nspawn", "systemd-container"),
         ],
     };
+    /// Installing the stock guest, and making the README's images.
+    pub(crate) const STOCK: Self = Self {
+        programs: &[
+            ("mmdebstrap", "mmdebstrap"),
+            ("dpkg-scanpackages", "dpkg-dev"),
+            ("redis-server", "redis-server"),
+        ],
+    };
     /// Building libFuzzer.
     pub(crate) const ENGINE: Self = Self {
         programs: &[("g++", "g++")],
@@ -169,20 +191,26 @@ impl Needs {
     };
 }
 
-/// Checks root, the kernel and the C compiler, and installs the programs that are missing.
+/// Checks the kernel and the privileges, and installs the programs that are missing.
 pub(crate) fn check(needs: Needs) -> Result<()> {
-    ensure!(
-        nix::unistd::geteuid().is_root(),
-        "root is needed to make network namespaces and load eBPF programs: sudo -E cargo xtask ..."
-    );
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease")
-        .context("failed to read the kernel's release")?;
-    check_kernel(release.trim())?;
-    ensure!(
-        runs("cc"),
-        "no C compiler (cc) was found: apt-get install -y --no-install-recommends gcc libc6-dev"
-    );
+    check_privileges()?;
     provide(needs)
+}
+
+/// Like [`check`], but installs nothing.
+pub(crate) fn has(needs: Needs) -> Result<()> {
+    check_privileges()?;
+    let packages = missing(needs).join(" ");
+    ensure!(
+        packages.is_empty(),
+        "tools are missing: apt install {packages}"
+    );
+    Ok(())
+}
+
+fn missing(needs: Needs) -> Vec<&'static str> {
+    let absent = needs.programs.iter().filter(|(program, _)| !runs(program));
+    absent.map(|(_, package)| *package).collect()
 }
 
 fn check_kernel(release: &str) -> Result<()> {
@@ -202,12 +230,7 @@ fn check_kernel(release: &str) -> Result<()> {
 
 /// Installs the programs that are missing; needs root only then.
 pub(crate) fn provide(needs: Needs) -> Result<()> {
-    let packages: Vec<&str> = needs
-        .programs
-        .iter()
-        .filter(|(program, _)| !runs(program))
-        .map(|(_, package)| *package)
-        .collect();
+    let packages = missing(needs);
     if packages.is_empty() {
         return Ok(());
     }
@@ -215,6 +238,7 @@ pub(crate) fn provide(needs: Needs) -> Result<()> {
         "apt-get update && apt-get install -y --no-install-recommends {}",
         packages.join(" ")
     );
+    ensure!(is_root(), "packages are missing: sudo sh -c '{line}'");
     eprintln!("installing: {line}");
     let quiet =
         services::ServiceStartBlocker::hold().context("failed to keep services from starting")?;

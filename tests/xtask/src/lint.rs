@@ -6,21 +6,38 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
 
-use crate::build;
+use crate::{build, debian::output};
 
 /// The selection that lints and rustdoc share, so that they share the checked dependencies too.
-pub(crate) const CHECKED: [&str; 4] = ["--workspace", "--features", "weft-tests/vm", "--quiet"];
+pub(crate) const CHECKED: [&str; 2] = ["--workspace", "--quiet"];
+/// Selects the workspace of the eBPF programs.
+pub(crate) const EBPF: &str = "--manifest-path=ebpf/Cargo.toml";
+/// The oldest Rust that builds Weft. Only its warnings are errors, since each release brings new ones.
+const RUST: &str = env!("CARGO_PKG_RUST_VERSION");
 
 /// Lints with this target directory.
 pub(crate) fn run(target: &Path) -> Result<()> {
     build::run(&["fmt", "--all", "--check"])?;
-    let strict = ["--all-targets", "--", "-D", "warnings"];
+    build::run(&["fmt", EBPF, "--check"])?;
+    let version = output(&mut build::cargo(&["--version"]))?;
+    let level = if version.starts_with(&format!("cargo {RUST}.")) {
+        "-Dwarnings"
+    } else {
+        eprintln!("warnings of {version} are no errors; cargo +{RUST} xtask lint is strict");
+        "--cap-lints=warn"
+    };
+    let clippy =
+        |command: &mut Command| output(command.args(["--", level]).env("CARGO_TARGET_DIR", target));
+    eprintln!("$ cargo clippy");
+    // The programs are checked for this machine's target, which needs no second compiler. They use an unstable feature.
+    clippy(build::cargo(&["clippy", EBPF, "--quiet", "--locked"]).env("RUSTC_BOOTSTRAP", "weft"))?;
+    clippy(build::cargo(&["clippy", "--all-targets", "--keep-going"]).args(CHECKED))?;
     // `--examples` selects the features of the development dependencies, with which clippy has just checked all crates.
     let libraries = [
         "--lib",
@@ -29,26 +46,18 @@ pub(crate) fn run(target: &Path) -> Result<()> {
         "--document-private-items",
         "--keep-going",
     ];
-    for args in [
-        [&["clippy"][..], &CHECKED, &strict].concat(),
-        [&["doc"][..], &CHECKED, &libraries].concat(),
-    ] {
-        eprintln!("$ cargo {}", args.join(" "));
-        let status = build::cargo(&args)
-            .env("CARGO_TARGET_DIR", target)
-            // Private items are documented, so links to them work.
-            .env(
-                "RUSTDOCFLAGS",
-                "-Dwarnings -Arustdoc::private_intra_doc_links",
-            )
-            .status()
-            .with_context(|| format!("failed to start cargo {}", args[0]))?;
-        ensure!(status.success(), "cargo {}: {status}", args[0]);
-    }
-    Ok(())
+    // Private items are documented, so links to them work.
+    let flags = format!("{level} -Arustdoc::private_intra_doc_links");
+    eprintln!("$ cargo doc");
+    let mut doc = build::cargo(&[&["doc"][..], &CHECKED, &libraries].concat());
+    output(
+        doc.env("CARGO_TARGET_DIR", target)
+            .env("RUSTDOCFLAGS", flags),
+    )
+    .map(drop)
 }
 
-/// The target directory of the lints in `test`. They need their own, because cargo locks it for the length of a build.
+/// The target directory of the lints in `test --ci`. They need their own, because cargo locks it for the length of a build.
 pub(crate) fn own_target() -> PathBuf {
     build::target().join("lint")
 }

@@ -49,7 +49,7 @@ enum Story {
     Unreachable,
     /// An agent and a node get out only through an HTTP proxy.
     Proxy,
-    /// Nodes of the last release work beside new ones, with one side behind a NAT.
+    /// Nodes of release 0.1.0 work beside new ones, with one side behind a NAT.
     Older,
 }
 

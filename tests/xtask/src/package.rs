@@ -35,6 +35,9 @@ pub(crate) struct PackageArgs {
     /// Packages the binaries in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Packages the build of the tests.
+    #[arg(long, conflicts_with_all = ["arch", "profile", "binaries"])]
+    debug: bool,
     /// Then runs the installation pages with the packages on three fresh hosts; needs root.
     #[arg(long)]
     test: bool,
@@ -51,6 +54,7 @@ pub(crate) fn run(args: &PackageArgs) -> Result<()> {
     );
     let packer = match &args.binaries {
         Some(folder) => Packer::new(arch, folder.clone(), None)?,
+        None if args.debug => Packer::new(arch, build::debug()?, None)?,
         None => Packer::built(arch, args.profile)?,
     };
     let packages = [packer.deb()?, packer.tarball()?];
@@ -61,17 +65,6 @@ pub(crate) fn run(args: &PackageArgs) -> Result<()> {
         install::test(&packages, args.page)?;
     }
     Ok(())
-}
-
-/// Packages the debug build and runs one page with the packages.
-pub(crate) fn test(page: Page) -> Result<()> {
-    run(&PackageArgs {
-        arch: Arch::HOST,
-        profile: Profile::Release,
-        binaries: Some(build::debug()?),
-        test: true,
-        page: Some(page),
-    })
 }
 
 /// Builds the product and writes only its .deb.

@@ -108,6 +108,7 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     };
     let mut result = Ok(());
     if args.has(Story::Servers) {
+        host::provide(host::Needs::TOMCAT)?;
         let steps = |mesh: &Mesh, report: &Report| servers::show(mesh, report, Packaging::Programs);
         result = demo::in_a_lab(&args.lab, &binaries, &LAB, steps);
     }

@@ -44,7 +44,7 @@ pub(crate) struct Binaries {
 }
 
 impl Binaries {
-    fn folder(&self) -> Result<PathBuf> {
+    pub(crate) fn folder(&self) -> Result<PathBuf> {
         self.binaries.clone().map_or_else(build::debug, Ok)
     }
 }
@@ -103,7 +103,7 @@ fn empty_folder(name: &str) -> Result<PathBuf> {
 
 /// Runs `tests/scenario.yaml` to its end, and once more until an interrupt.
 pub(crate) fn check_runner(binaries: &Binaries) -> Result<()> {
-    host::check(host::Needs::NETFILTER)?;
+    host::check(host::Needs::LAB)?;
     let (weft, reports) = (binaries.folder()?.join("weft"), empty_folder("scenario")?);
     let lab_run = |file: &str| {
         let mut command = Command::new(&weft);

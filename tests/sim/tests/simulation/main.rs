@@ -55,7 +55,9 @@ use crate::{
 };
 
 /// Seeds in an ordinary test run.
-const SEEDS: u64 = 32;
+const SEEDS: u64 = 8;
+/// Seeds in `cargo xtask test --all`, among which a host dies while no lead runs.
+const THOROUGH_SEEDS: u64 = 32;
 /// Real-time limit of a run.
 const STUCK: Duration = Duration::from_secs(300);
 
@@ -198,7 +200,7 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
 fn the_invariants_hold_whatever_a_seed_does() {
     let seeds = given("WEFT_SIM_SEEDS").unwrap_or(SEEDS);
     let (_, offline) = play_all(0..seeds);
-    let is_usual = seeds >= SEEDS && std::env::var_os(PROFILE).is_none();
+    let is_usual = seeds >= THOROUGH_SEEDS && std::env::var_os(PROFILE).is_none();
     assert!(
         offline > 0 || !is_usual,
         "no run checked a failover without leads"
@@ -207,9 +209,10 @@ fn the_invariants_hold_whatever_a_seed_does() {
 
 #[test]
 fn a_seed_runs_twice_alike_and_another_differently() {
-    // Covers every kind of run.
-    let first: Vec<_> = (0..8).map(play_apart).collect();
-    let again: Vec<_> = (0..8).map(play_apart).collect();
+    // A thorough run covers every kind of seed.
+    let seeds = (given("WEFT_SIM_SEEDS").unwrap_or(SEEDS) / 4).max(2);
+    let first: Vec<_> = (0..seeds).map(play_apart).collect();
+    let again: Vec<_> = (0..seeds).map(play_apart).collect();
     assert_eq!(first, again);
     assert_ne!(first[0].hash, first[1].hash);
 }

@@ -1,4 +1,4 @@
-//! Nodes of the last release beside new ones, under new leads and agents, with one site behind a NAT.
+//! Nodes of release 0.1.0 beside new ones, under new leads and agents, with one site behind a NAT.
 
 use std::{fs, path::Path};
 
@@ -21,12 +21,14 @@ clusters:
   - { name: edge, nodes: 2, network: nat }
 default_delay: 2ms
 ";
+/// The last release without a path manager.
+const RELEASE: &str = "56ea8b7";
 const NETMANAGER: &str = "weft-netmanager";
 /// One node on each side, so that old and new meet in every combination.
 const UPGRADED: [&str; 2] = ["cloud-1", "edge-1"];
 
 pub(super) fn run(lab: Lab<'_>) -> Result<()> {
-    let older = mixed::older(&mixed::base(None)?)?;
+    let older = mixed::older(&mixed::base(Some(RELEASE))?)?;
     let folder = build::target().join("network-older");
     fs::create_dir_all(&folder).with_context(|| format!("failed to make {}", folder.display()))?;
     for program in ["weft", "weft-cni", "bookinfo"] {
@@ -43,7 +45,7 @@ pub(super) fn run(lab: Lab<'_>) -> Result<()> {
 }
 
 fn steps(mesh: &Mesh, report: &Report, newer: &Path, folder: &Path) -> Result<()> {
-    report.step("all nodes are of the last release");
+    report.step("all nodes are of release 0.1.0");
     let servers = Servers::start(mesh)?;
     let pairs = servers.pairs();
     report.check("every pair calls both ways", || servers.flow(&pairs));
