@@ -138,15 +138,13 @@ impl Node {
         self.daemon = None;
     }
 
-    /// Ends the userspace tunnel as `kill -9` does; whether there was one.
-    pub fn kill_tunnel(&self) -> bool {
-        let file = pid_path(&self.path("state"), &self.tunnel_device());
-        let number = fs::read_to_string(file).unwrap_or_default();
-        let Ok(number) = number.trim().parse() else {
-            return false;
-        };
-        // It may have ended by itself.
-        kill(Pid::from_raw(number), Signal::SIGKILL).is_ok()
+    /// Ends the tunnel: the userspace one as `kill -9` does, and the kernel's by deleting its device.
+    pub fn kill_tunnel(&self) {
+        let device = self.tunnel_device();
+        match fs::read_to_string(pid_path(&self.path("state"), &device)) {
+            Ok(pid) => kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap(),
+            Err(_) => drop(self.netns.ip(&format!("link delete {device}")).unwrap()),
+        }
     }
 
     /// Ends every process in the node's namespace as `kill -9` does.
