@@ -206,9 +206,10 @@ pub struct Up {
     /// The one-way delay between two sites, for instance `cloud-edge=15ms`.
     #[arg(long = "delay")]
     delays: Vec<String>,
-    /// Time that a cluster may be silent before its instances are placed elsewhere, as in 30s.
-    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = lease)]
-    lease: u64,
+    /// Time that a cluster may be silent before its instances are placed elsewhere, as in 30s; by default 3s, or 60s
+    /// if the lab takes over 30s to start.
+    #[arg(long, value_name = "TIME", value_parser = lease)]
+    lease: Option<u64>,
     /// The PID of an owner process; once it exits, any `weft lab down` removes the lab.
     #[arg(long)]
     owner: Option<i32>,

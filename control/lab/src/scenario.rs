@@ -81,7 +81,7 @@ impl Run {
             spec: scenario.spec.clone(),
             binaries,
             owner: None,
-            lease_s: scenario.document.lease().as_secs(),
+            lease_s: Some(scenario.document.lease().as_secs()),
             timeout: None,
             is_isolated: false,
         })?;

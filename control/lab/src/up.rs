@@ -29,6 +29,10 @@ use crate::{
 const READY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A program may time out while a slow machine starts all others, so it is restarted as a service manager would.
 const MAX_STARTS: u8 = 3;
+const DEFAULT_LEASE_S: u64 = 3;
+/// A start that takes this long shows a machine on which agents may never renew the default lease in time.
+const SLOW_START: Duration = Duration::from_secs(30);
+const SLOW_LEASE: &str = "60s";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -37,7 +41,8 @@ pub(crate) struct Options {
     pub(crate) binaries: PathBuf,
     /// The PID of the lab's owner; by default this process.
     pub(crate) owner: Option<i32>,
-    pub(crate) lease_s: u64,
+    /// `None` chooses by the speed of the machine.
+    pub(crate) lease_s: Option<u64>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) is_isolated: bool,
 }
@@ -57,16 +62,17 @@ pub(crate) fn create(options: Options) -> Result<Lab, LabError> {
     }
     let own = i32::try_from(std::process::id()).ok();
     let mut manifest = Manifest {
-        spec: options.spec,
+        spec: options.spec.clone(),
         owner: options.owner.or(own).and_then(process::of),
-        binaries: options.binaries,
+        binaries: options.binaries.clone(),
         programs: Vec::new(),
         cuts: Vec::new(),
         host: process::netns_of(Path::new(OWN_NETNS)).filter(|_| !options.is_isolated),
     };
     let lab = Lab::create(&manifest)?;
-    let made = make(&lab, &mut manifest, options.lease_s)
-        .and_then(|()| start(&lab, &manifest, options.timeout.unwrap_or(READY_TIMEOUT)));
+    let lease_s = options.lease_s.unwrap_or(DEFAULT_LEASE_S);
+    let made =
+        make(&lab, &mut manifest, lease_s).and_then(|()| start(&lab, &mut manifest, &options));
     if made.is_err() {
         // Report the original error.
         if let Err(error) = down::one(&lab) {
@@ -118,11 +124,30 @@ pub(crate) fn own_folder() -> Result<PathBuf, LabError> {
 }
 
 /// Starts the programs and waits until every node is ready, as the leads see it.
-fn start(lab: &Lab, manifest: &Manifest, within: Duration) -> Result<(), LabError> {
+fn start(lab: &Lab, manifest: &mut Manifest, options: &Options) -> Result<(), LabError> {
+    let within = options.timeout.unwrap_or(READY_TIMEOUT);
+    let mut has_default_lease = options.lease_s.is_none();
     let mut running: Vec<(Option<Child>, u8)> = Vec::new();
     running.resize_with(manifest.programs.len(), Default::default);
     let start = Instant::now();
     loop {
+        if has_default_lease && start.elapsed() > SLOW_START {
+            has_default_lease = false;
+            eprintln!("note: this machine is slow, so the lab continues with --lease {SLOW_LEASE}");
+            for (program, (child, starts)) in manifest.programs.iter_mut().zip(&mut running) {
+                if let Some(at) = program.command.iter().position(|it| it == "--lease") {
+                    SLOW_LEASE.clone_into(&mut program.command[at + 1]);
+                    let stopped = child
+                        .take()
+                        .map(|mut it| it.kill().and_then(|()| it.wait()));
+                    stopped
+                        .transpose()
+                        .map_err(LabError::failed("failed to stop a lead"))?;
+                    *starts = 0;
+                }
+            }
+            lab.write(manifest)?;
+        }
         for (program, (child, starts)) in manifest.programs.iter().zip(&mut running) {
             if child
                 .as_mut()
