@@ -69,6 +69,24 @@ pub(crate) struct Image {
 }
 
 impl Image {
+    /// An archive in the format of `docker save`.
+    pub(crate) fn archive(&self, name: &str) -> Result<Vec<u8>> {
+        let ids: Vec<_> = self.layers.iter().map(|it| &it.diff_id).collect();
+        let rootfs = json!({ "type": "layers", "diff_ids": ids });
+        let config = json!({ "architecture": self.architecture, "os": "linux", "config": self.config, "rootfs": rootfs });
+        let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ids }]);
+        let documents = [("config.json", config), ("manifest.json", manifest)];
+        let documents = documents.map(|(path, it)| (path, it.to_string().into_bytes()));
+        let layers = self.layers.iter().map(|it| (&*it.diff_id, it.blob.clone()));
+        let mut archive = tar::Builder::new(Vec::new());
+        for (path, content) in layers.chain(documents) {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            archive.append_data(&mut header, path, &content[..])?;
+        }
+        Ok(archive.into_inner()?)
+    }
+
     /// Puts `top` on the base that all images share.
     fn new(top: Layer, mut config: Value) -> Result<Self> {
         config["Entrypoint"] = json!(["docker-entrypoint.sh"]);
@@ -99,6 +117,16 @@ fn server(packages: &[&str], user: &str, entrypoint: &str) -> Result<LayerBuilde
     let layer = layer.file("etc/passwd", 0o644, &users);
     let layer = layer.file("etc/group", 0o644, &groups);
     Ok(layer.file(ENTRYPOINT, 0o755, entrypoint))
+}
+
+/// BusyBox as the only layer, with `page` as `/www/index.html`.
+pub(crate) fn busybox(page: &str) -> Result<Image> {
+    let layer = LayerBuilder::default().packages(&["busybox-static"])?;
+    Ok(Image {
+        architecture: output(Command::new("dpkg").arg("--print-architecture"))?,
+        config: json!({ "Env": [PATH], "Cmd": ["busybox", "httpd", "-f", "-h", "/www"], "StopSignal": "SIGKILL" }),
+        layers: vec![layer.file("www/index.html", 0o644, page).pack("gzip")?],
+    })
 }
 
 pub(crate) fn nginx() -> Result<Image> {
