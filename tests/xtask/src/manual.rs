@@ -12,13 +12,17 @@ pub(crate) struct Manual(Vec<(String, String)>);
 
 impl Manual {
     pub(crate) fn read(path: &str) -> Result<Self> {
+        Self::in_language(path, "sh")
+    }
+
+    pub(crate) fn in_language(path: &str, language: &str) -> Result<Self> {
         let page = fs::read_to_string(build::root().join(path))?;
         let mut blocks = Vec::new();
         for section in page.split("\n## ") {
             let heading = section.lines().next().unwrap_or_default();
             let scripts = section
                 .split("```")
-                .filter_map(|it| it.strip_prefix("sh\n"));
+                .filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
             blocks.extend(scripts.map(|it| (heading.to_owned(), it.to_owned())));
         }
         Ok(Self(blocks))

@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 use self::{images::Image, layer::sha256};
 use crate::debian::output;
 
+/// The host behind image names that name none.
+pub(crate) const DOCKER_HUB: &str = "registry-1.docker.io";
 /// The only login of a registry with [`Access::Password`].
 pub(crate) const LOGIN: &str = "puller:pull-secret";
 /// [`LOGIN`] with bcrypt, which is all that the registry reads.

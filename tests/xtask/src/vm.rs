@@ -9,19 +9,23 @@
 //! ```
 //!
 //! The root tests run in the host's own root, with its libraries and tools. The package runs in a minimal Debian.
+//! The stock guest boots from a disk of its own instead.
 //! An emulated processor is some 20 times slower: nothing is measured here.
 
 mod initramfs;
 mod installed;
 mod kernel;
 mod machine;
+mod stock;
 
 use std::{
-    env,
+    env, fs,
+    hash::{DefaultHasher, Hash, Hasher},
     path::{self, Path, PathBuf},
+    process,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::{
@@ -31,7 +35,7 @@ use self::{
 use crate::{
     arch::Arch,
     build::{self, Profile, TestProgram},
-    host, package,
+    debian, host, package,
     tally::Tally,
 };
 
@@ -46,7 +50,7 @@ pub(crate) struct VmArgs {
     /// Only the tests whose names contain this.
     #[arg(long)]
     test: Option<String>,
-    /// Only the test programs whose names start with this, for instance `program_`.
+    /// Only the test programs whose names start with this, for instance `programs`.
     #[arg(long)]
     program: Option<String>,
     /// Instead of the root tests, installs the .deb of this architecture under systemd and fetches a page by VIP.
@@ -55,6 +59,15 @@ pub(crate) struct VmArgs {
     /// Installs this .deb instead of an unoptimised build.
     #[arg(long, value_name = "FILE", requires = "arch")]
     package: Option<PathBuf>,
+    /// Instead of the root tests, runs the demo, the README and a host's life on an unprepared Debian 13.
+    #[arg(long, conflicts_with_all = ["kernel", "test", "program", "arch"])]
+    stock: bool,
+    /// Only these parts, separated by commas.
+    #[arg(long, value_name = "PART", value_delimiter = ',', requires = "stock")]
+    only: Vec<stock::Part>,
+    /// Packages the binaries in this folder instead of building a release. The demo needs `bookinfo` there too.
+    #[arg(long, value_name = "DIR", requires = "stock")]
+    binaries: Option<PathBuf>,
 }
 
 pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
@@ -64,6 +77,9 @@ pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
         Arch::Amd64 => host::Needs::QEMU_AMD64,
         Arch::Arm64 => host::Needs::QEMU_ARM64,
     })?;
+    if args.stock {
+        return stock::run(args.binaries.clone(), &args.only);
+    }
     let on_each_kernel = |tests: &dyn Fn(&Kernel) -> Result<Tally>| {
         let mut tally = Tally::default();
         for series in [Series::V6_1, Series::V6_12] {
@@ -89,18 +105,9 @@ pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
 
 /// Builds the tests, those that only another kernel can run among them, and the binaries that they start.
 fn programs(prefix: Option<&str>) -> Result<Vec<TestProgram>> {
-    build::debug()?;
     let root = build::root().canonicalize()?;
     let folders = PACKAGES.map(|package| root.join(package));
-    // A prefix that is the name of a test file needs no other program built.
-    let is_file = |name: &&str| {
-        let mut files = folders.iter().map(|it| it.join(format!("tests/{name}.rs")));
-        files.any(|file| file.exists())
-    };
-    let pattern = prefix.filter(is_file).map(|name| format!("{name}*"));
-    let mut args = vec!["--workspace", "--features", "weft-tests/vm"];
-    args.extend(pattern.iter().flat_map(|pattern| ["--test", pattern]));
-    let mut programs = build::test_programs(&args)?;
+    let mut programs = build::test_programs()?;
     let prefix = prefix.unwrap_or_default();
     programs.retain(|it| folders.contains(&it.package_dir) && it.name.starts_with(prefix));
     ensure!(
@@ -108,6 +115,24 @@ fn programs(prefix: Option<&str>) -> Result<Vec<TestProgram>> {
         "no test program's name starts with {prefix}"
     );
     Ok(programs)
+}
+
+/// A root file system in the cache. `make` fills an empty folder, once for each `recipe`.
+fn cached_root(
+    arch: Arch,
+    recipe: &[&str],
+    make: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    recipe.hash(&mut hasher);
+    let name = format!("root-{arch}-{:016x}", hasher.finish());
+    let root = debian::cache("vm")?.join(&name);
+    if !root.exists() {
+        let work = debian::cache(&format!("vm/{name}.{}", process::id()))?;
+        make(&work)?;
+        fs::rename(&work, &root).with_context(|| format!("failed to make {}", root.display()))?;
+    }
+    Ok(root)
 }
 
 /// The environment of `run.sh` and the tests.

@@ -1,18 +1,20 @@
 //! Installs the .deb in a minimal Debian 12 with systemd and cgroup v2, and checks what runs there (`installed.sh`).
 
 use std::{
-    fs,
-    hash::{DefaultHasher, Hash, Hasher},
     path::{Path, PathBuf},
-    process::{self, Command},
+    process::Command,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use super::{kernel::Kernel, machine::Machine};
+use super::{
+    cached_root,
+    kernel::Kernel,
+    machine::{HARNESS, Machine},
+};
 use crate::{
     arch::Arch,
-    debian::{self, Apt, output},
+    debian::{Apt, output},
     tally::Tally,
 };
 
@@ -26,7 +28,7 @@ pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
     let variables = [
         ("PATH", "/usr/sbin:/usr/bin".to_owned()),
         ("PACKAGE", deb.display().to_string()),
-        ("CHECKS", include_str!("installed.sh").to_owned()),
+        ("CHECKS", [HARNESS, include_str!("installed.sh")].concat()),
     ];
     let root = root.as_path();
     Machine { kernel, root }.run(&variables, include_str!("systemd.sh"))
@@ -35,15 +37,8 @@ pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
 /// A cached root file system with `packages` and their dependencies.
 fn root(arch: Arch, packages: &str) -> Result<PathBuf> {
     const UNPACK: &str = include_str!("root.sh");
-    let mut hasher = DefaultHasher::new();
-    (packages, UNPACK).hash(&mut hasher);
-    let name = format!("root-{arch}-{:016x}", hasher.finish());
-    let root = debian::cache("vm")?.join(&name);
-    if !root.exists() {
-        let work = debian::cache(&format!("vm/{name}.{}", process::id()))?;
+    cached_root(arch, &[packages, UNPACK], |work| {
         Apt::stable(arch)?.download_with_dependencies(packages, &work.join("debs"))?;
-        output(Command::new("sh").args(["-ec", UNPACK]).current_dir(&work))?;
-        fs::rename(&work, &root).with_context(|| format!("failed to make {}", root.display()))?;
-    }
-    Ok(root)
+        output(Command::new("sh").args(["-ec", UNPACK]).current_dir(work)).map(drop)
+    })
 }

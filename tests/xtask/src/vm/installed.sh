@@ -1,14 +1,5 @@
-# Runs in a guest with systemd. Each function below is a test; they run in order, until one fails.
+# Tests of the installed package, for harness.sh.
 VIP=10.24.0.80
-
-# Repeats a command until it succeeds, for up to ten minutes.
-eventually() {
-    local deadline=$((SECONDS + 600))
-    until "$@"; do
-        ((SECONDS < deadline))
-        sleep 2
-    done
-}
 
 serves() { curl -fsS --max-time 20 http://$VIP/ | grep 'Hello from 10\.'; }
 
@@ -90,8 +81,6 @@ an_oom_kill_ends_nothing_else() {
     grep -x "$before" "$(instance_cgroup)/cgroup.procs"
 }
 
-is_gone() { ! compgen -G "$1"; }
-
 the_scope_ends_with_the_last_instance_and_the_agent() {
     eventually weft delete default/hello
     eventually is_gone '/sys/fs/cgroup/system.slice/weft-*.scope/*web*'
@@ -100,22 +89,6 @@ the_scope_ends_with_the_last_instance_and_the_agent() {
     is_gone '/sys/fs/cgroup/weft-*'
 }
 
-echo "weft-vm: $(uname -m), pages of $(getconf PAGESIZE) bytes, $(systemctl --version | head -1)"
-passed=0 failed=0
-for test in the_package_installs lead_agent_and_netmanager_serve_a_page_by_vip \
+run_tests the_package_installs lead_agent_and_netmanager_serve_a_page_by_vip \
     limits_outlast_a_reload_of_systemd_and_a_stop_of_the_agent a_restarted_agent_adopts_the_instance \
-    an_oom_kill_ends_nothing_else the_scope_ends_with_the_last_instance_and_the_agent; do
-    # Not in a condition, where bash ignores -e.
-    (set -ex; $test) > test.log 2>&1
-    if [ $? != 0 ]; then
-        echo "test $test ... FAILED"
-        tail -n 40 test.log
-        journalctl --no-pager --unit 'weft-*' --lines 80
-        failed=1
-        break
-    fi
-    echo "test $test ... ok"
-    passed=$((passed + 1))
-done
-echo "test result: $passed passed; $failed failed; 0 ignored"
-echo "weft-vm: $failed failed"
+    an_oom_kill_ends_nothing_else the_scope_ends_with_the_last_instance_and_the_agent

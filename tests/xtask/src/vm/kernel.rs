@@ -107,6 +107,17 @@ impl Kernel {
         Ok(kernel)
     }
 
+    /// The kernel that is installed in a root file system of this machine's architecture.
+    pub(super) fn installed(root: &Path) -> Result<Self> {
+        let modules = fs::read_dir(root.join(MODULES))?.next();
+        let modules = modules.with_context(|| format!("{} has no kernel", root.display()))??;
+        Ok(Self {
+            folder: root.to_owned(),
+            release: modules.file_name().display().to_string(),
+            arch: Arch::HOST,
+        })
+    }
+
     pub(crate) fn image(&self) -> PathBuf {
         self.folder.join(format!("boot/vmlinuz-{}", self.release))
     }

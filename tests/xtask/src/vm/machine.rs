@@ -1,7 +1,7 @@
 //! Boots a guest and counts the tests that it reports.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{self, Command, Stdio},
@@ -20,22 +20,54 @@ use crate::{
 /// All tests of one kernel take about half of it on two busy cores.
 const TIMEOUT_S: u32 = 7200;
 /// The disk is a sparse file.
-const DISK_BYTES: u64 = 8 << 30;
+pub(super) const DISK_SIZE: &str = "8G";
+pub(super) const HARNESS: &str = include_str!("harness.sh");
 
-/// Two emulated processors, an empty ext4 disk, two serial lines and no network.
+/// Two emulated processors, an ext4 disk, two serial lines and no network.
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
     pub(super) kernel: &'a Kernel,
-    /// The folder that the guest sees as `/`. Its changes stay in memory.
+    /// The folder that the guest sees as `/`. Its changes do not reach the folder.
     pub(super) root: &'a Path,
 }
 
 impl Machine<'_> {
-    /// Runs `script` as the guest's first process, with `variables` and these:
-    /// `OUTPUT` is the serial line for the tests' output, `MODULES` the host's folder of kernel modules.
+    /// Runs `script` as the guest's first process. The disk is empty.
     pub(super) fn run(&self, variables: &[(&str, String)], script: &str) -> Result<Tally> {
-        let Kernel { release, arch, .. } = self.kernel;
-        let line = match arch {
+        let scratch = Scratch::new("machine")?;
+        let (initramfs, disk) = (scratch.0.join("initramfs"), scratch.0.join("disk"));
+        let content = initramfs::build(self.kernel, &self.script(variables, script))?;
+        fs::write(&initramfs, content)
+            .with_context(|| format!("failed to write {}", initramfs.display()))?;
+        output(
+            Command::new("mkfs.ext4")
+                .arg("-q")
+                .arg(&disk)
+                .arg(DISK_SIZE),
+        )?;
+        let shares = [("root", self.root), ("host", Path::new("/"))];
+        let shares = shares.map(|(tag, path)| share(tag, path) + ",readonly=on");
+        self.boot(&initramfs, &disk, &shares)
+    }
+
+    /// Boots from a `disk` that holds the root, with the root's own initramfs. The guest finds `script` as `run.sh`
+    /// in `folder`, which it may write to.
+    pub(super) fn run_from_disk(
+        &self,
+        disk: &Path,
+        folder: &Path,
+        variables: &[(&str, String)],
+        script: &str,
+    ) -> Result<Tally> {
+        let initramfs = format!("boot/initrd.img-{}", self.kernel.release);
+        fs::write(folder.join("run.sh"), self.script(variables, script))?;
+        self.boot(&self.root.join(initramfs), disk, &[share("share", folder)])
+    }
+
+    /// Gives a script `variables` and these: `OUTPUT` is the serial line for the tests' output, `MODULES` the host's
+    /// folder of kernel modules.
+    fn script(&self, variables: &[(&str, String)], script: &str) -> String {
+        let line = match self.kernel.arch {
             Arch::Amd64 => "/dev/ttyS1",
             Arch::Arm64 => "/dev/ttyS0",
         };
@@ -45,21 +77,13 @@ impl Machine<'_> {
         ];
         let exports = variables.iter().chain(&own);
         let exports = exports.map(|(name, value)| format!("export {name}={}\n", quoted(value)));
-        let script = format!("#!/bin/sh\n{}{script}", exports.collect::<String>());
-
-        let folder = debian::cache("vm/run")?;
-        let scratch = Scratch(debian::cache(&format!("vm/run/{}", process::id()))?);
-        let (initramfs, disk) = (scratch.0.join("initramfs"), scratch.0.join("disk"));
-        fs::write(&initramfs, initramfs::build(self.kernel, &script)?)
-            .and_then(|()| File::create(&disk)?.set_len(DISK_BYTES))
-            .with_context(|| format!("failed to write to {}", scratch.0.display()))?;
-        output(Command::new("mkfs.ext4").arg("-q").arg(&disk))?;
-        let log = folder.join(format!("{release}-kernel.log"));
-        println!("Linux {release}");
-        count(self.qemu(&initramfs, &disk, &log), &log)
+        format!("#!/bin/sh\n{}{script}", exports.collect::<String>())
     }
 
-    fn qemu(&self, initramfs: &Path, disk: &Path, log: &Path) -> Command {
+    fn boot(&self, initramfs: &Path, disk: &Path, shares: &[String]) -> Result<Tally> {
+        let release = &self.kernel.release;
+        let log = debian::cache("vm/run")?.join(format!("{release}-kernel.log"));
+        println!("Linux {release}");
         let mut command = Command::new("timeout");
         command
             .arg(TIMEOUT_S.to_string())
@@ -91,21 +115,30 @@ impl Machine<'_> {
                 "ttyAMA0"
             }
         };
+        // At random addresses, the emulator would translate a program anew each time that it starts.
         command.arg("-append").arg(format!(
-            "console={console} loglevel=5 panic=-1 mitigations=off"
+            "root=/dev/vda console={console} loglevel=5 panic=-1 mitigations=off norandmaps \
+             systemd.show_status=error systemd.default_timeout_start_sec=600"
         ));
-        for (tag, path) in [("root", self.root), ("host", Path::new("/"))] {
-            command.arg("-virtfs").arg(format!(
-                "local,path={},mount_tag={tag},security_model=none,readonly=on,multidevs=remap",
-                path.display()
-            ));
-        }
-        command
+        command.args(shares.iter().flat_map(|it| ["-virtfs", it]));
+        count(command, &log)
     }
 }
 
+/// QEMU's options for a folder that the guest mounts over 9p.
+fn share(tag: &str, path: &Path) -> String {
+    let path = path.display();
+    format!("local,path={path},mount_tag={tag},security_model=none,multidevs=remap")
+}
+
 /// A folder that is removed on drop.
-struct Scratch(PathBuf);
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Scratch {
+    pub(super) fn new(name: &str) -> Result<Self> {
+        debian::cache(&format!("vm/run/{name}-{}", process::id())).map(Self)
+    }
+}
 
 impl Drop for Scratch {
     fn drop(&mut self) {

@@ -14,12 +14,11 @@ use super::{A, B, C, Hosts, Story, check_clean, on, script};
 use crate::{
     build,
     debian::output,
-    registry::{Access, Registry, images},
+    registry::{Access, DOCKER_HUB, Registry, images},
 };
 
 /// The promise of the page.
 const MAX_COMMANDS: usize = 10;
-const DOCKER_HUB: &str = "registry-1.docker.io";
 const WELCOME: &str = "Welcome to nginx";
 /// Of examples/hello-image.yaml.
 const REPLICAS: usize = 3;
