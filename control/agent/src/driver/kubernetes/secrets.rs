@@ -4,7 +4,10 @@
 //! owner and Weft's labels at once, and Weft's keys when the pods that read them go.
 
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry};
-use kube::{Api, Client, Error, ResourceExt};
+use kube::{
+    Api, Client, Error, ResourceExt,
+    api::{Patch, PatchParams},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -60,19 +63,22 @@ fn is_other_creator(entry: &ManagedFieldsEntry) -> bool {
         && !has_field(entry, &["metadata", "labels", MANAGED_BY])
 }
 
-/// The manifest whose apply removes all of Weft's fields from a shared Secret.
-fn without_weft(secret: &Secret) -> Value {
-    let mut manifest = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": {
-        "name": secret.name_any(), "resourceVersion": secret.resource_version(),
-    }});
-    // Weft's label replaced Helm's.
-    if secret
-        .annotations()
-        .contains_key("meta.helm.sh/release-name")
-    {
-        manifest["metadata"]["labels"] = json!({ MANAGED_BY: "Helm" });
-    }
-    manifest
+/// The merge patch that removes those `keys` of the map at `path` which Weft alone has written. An apply without them
+/// would remove the whole map if no manager owns the others, as with keys from `stringData`.
+fn removal<'a>(secret: &Secret, path: &[&str], keys: impl Iterator<Item = &'a String>) -> Value {
+    let keys = keys.filter(|key| {
+        let path = [path, &[key.as_str()]].concat();
+        let mut entries = secret.managed_fields().iter();
+        entries.all(|it| has_field(it, &path) == is_wefts(it))
+    });
+    keys.map(|key| (key, Value::Null)).collect()
+}
+
+fn is_wefts_owner(secret: &Secret, uid: &str) -> bool {
+    let key = format!("k:{}", json!({ "uid": uid }));
+    let entries = secret.managed_fields().iter().filter(|it| is_wefts(it));
+    let mut fields = entries.filter_map(|it| it.fields_v1.as_ref());
+    fields.any(|it| it.0["f:metadata"]["f:ownerReferences"].get(&key).is_some())
 }
 
 /// The Secrets of one namespace.
@@ -114,8 +120,21 @@ impl Secrets {
     }
 
     async fn shared(&self, name: &str) -> Result<Option<Secret>, Error> {
-        let found = find(&self.api, name).await?;
+        let found = match find(&self.api, name).await {
+            // An admission policy that protects the Secret must not hold up the service of that name.
+            Err(Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => None,
+            found => found?,
+        };
         Ok(found.filter(|it| Ownership::of(it) == Ownership::Shared))
+    }
+
+    async fn amend(&self, found: &Secret, mut patch: Value) -> Result<(), Error> {
+        patch["metadata"]["resourceVersion"] = json!(found.resource_version());
+        let (name, params) = (found.name_any(), PatchParams::default());
+        self.api
+            .patch(&name, &params, &Patch::Merge(patch))
+            .await
+            .map(drop)
     }
 
     /// Takes Weft's labels and owner off the Secret `name` and its login, if a user made them.
@@ -124,18 +143,21 @@ impl Secrets {
             let Some(found) = self.shared(name).await? else {
                 continue;
             };
-            let applied = |path: &[&str]| {
-                let mut entries = found.managed_fields().iter();
-                entries.any(|it| is_wefts(it) && has_field(it, path))
-            };
-            if !applied(&["metadata", "ownerReferences"]) {
+            let mut owners = found.owner_references().to_vec();
+            owners.retain(|it| !is_wefts_owner(&found, &it.uid));
+            if owners == found.owner_references() {
                 continue;
             }
-            let mut data = found.data.clone().unwrap_or_default();
-            data.retain(|key, _| applied(&["data", key]));
-            let mut manifest = without_weft(&found);
-            manifest["data"] = json!(data);
-            put(&self.api, name, &manifest).await?;
+            let mut labels = removal(&found, &["metadata", "labels"], found.labels().keys());
+            // Weft's label replaced Helm's.
+            if found
+                .annotations()
+                .contains_key("meta.helm.sh/release-name")
+            {
+                labels[MANAGED_BY] = json!("Helm");
+            }
+            let patch = json!({ "metadata": { "labels": labels, "ownerReferences": owners } });
+            self.amend(&found, patch).await?;
             let note = "Weft had taken this Secret over and gives it back. Weft's keys stay while the service of this \
                 name runs, whose files and secrets cannot change: rename the service or the Secret";
             let object = Object::of(Kind::Secret, &found.metadata);
@@ -152,7 +174,9 @@ impl Secrets {
             .await?
             .filter(|it| it.immutable != Some(true))
         {
-            put(&self.api, name, &without_weft(&found)).await?;
+            let keys = found.data.iter().flatten().map(|(key, _)| key);
+            let patch = json!({ "data": removal(&found, &["data"], keys) });
+            self.amend(&found, patch).await?;
         }
         Ok(())
     }
@@ -168,6 +192,20 @@ mod tests {
         Ownership::{Foreign, Own, Shared},
         *,
     };
+
+    #[test]
+    fn only_keys_that_weft_alone_wrote_are_removed() {
+        let secret = json!({ "metadata": { "managedFields": [
+            { "manager": MANAGER, "fieldsV1": { "f:data": { "f:file": {}, "f:both": {} } } },
+            { "manager": "helm", "fieldsV1": { "f:data": { "f:both": {} }, "f:stringData": { "f:mine": {} } } },
+        ] } });
+        let secret = serde_json::from_value(secret).unwrap();
+        let keys = ["file", "both", "mine"].map(str::to_owned);
+        assert_eq!(
+            removal(&secret, &["data"], keys.iter()),
+            json!({ "file": null })
+        );
+    }
 
     #[test]
     fn the_field_managers_show_who_made_a_secret() {

@@ -14,7 +14,9 @@ const SKIPPED: [&str; 4] = ["lo", "veth", "cni", "cali"];
 /// Makes a user's Secret and NetworkPolicy, and then a goal that needs the Secret's name.
 pub(super) fn make(bed: &Testbed) -> Result<()> {
     let berlin = &bed.berlin;
-    berlin.kubectl("-n shop create secret generic blog-one --from-literal=mine=1")?;
+    // As Helm 4 makes it: no field manager owns its key in `data`.
+    let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "blog-one" }, "stringData": { "mine": "1" } });
+    berlin.kubectl_with("-n shop apply --server-side -f -", &secret.to_string())?;
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": { "name": "weft-no-egress", "namespace": "shop" },
