@@ -87,6 +87,9 @@ impl Images {
                 let images = loaded.with_context(|| {
                     format!("failed to load {} into the image store", file.display())
                 })?;
+                eprintln!(
+                    "a service that already runs one of these tags keeps its image until weft restart"
+                );
                 output.format.print(&json!(images), &table(&images))
             }
             Self::List { output, location } => {

@@ -20,7 +20,7 @@ use nix::{
 use crate::{
     command::ambiguous,
     error::LabError,
-    folder::{DATA, LABS, Lab},
+    folder::Lab,
     ip,
     process::{self, LabProcess},
 };
@@ -82,10 +82,9 @@ pub(crate) fn one(lab: &Lab) -> Result<(), LabError> {
             step(gone(fs::remove_file(&socket)).map_err(LabError::file(&socket)));
         }
     }
-    for (dir, parent) in [(&lab.data, DATA), (&lab.dir, LABS)] {
+    // Their parents stay, since another lab may be starting there.
+    for dir in [&lab.data, &lab.dir] {
         step(gone(fs::remove_dir_all(dir)).map_err(LabError::file(dir)));
-        // The last lab takes the folder with it; while there are others it is not empty.
-        let _ = fs::remove_dir(parent);
     }
     several(errors)
 }
@@ -200,7 +199,8 @@ fn fnv1a(bytes: &[u8]) -> u32 {
     })
 }
 
-/// Removes an empty cgroup; the kernel needs a moment after the end of its last process.
+/// Removes a cgroup, and kills the processes that were not found by their namespace. The kernel needs a moment after
+/// the last one ends.
 fn remove_cgroup(dir: &Path) -> Result<(), LabError> {
     let start = Instant::now();
     loop {
@@ -208,6 +208,11 @@ fn remove_cgroup(dir: &Path) -> Result<(), LabError> {
             Err(error)
                 if error.kind() == ErrorKind::ResourceBusy && start.elapsed() < KILL_TIMEOUT =>
             {
+                let members = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+                for id in members.lines().flat_map(str::parse).filter_map(process::of) {
+                    // It may have ended meanwhile.
+                    let _ = kill(Pid::from_raw(id.pid), Signal::SIGKILL);
+                }
                 thread::sleep(Duration::from_millis(10));
             }
             result => return result.map_err(LabError::file(dir)),

@@ -35,6 +35,8 @@ pub(crate) const DATA: &str = "/var/lib/weft-lab";
 /// The file in a lab's folder on which the host's network namespace is mounted.
 pub(crate) const HOST_NETNS: &str = "host.netns";
 const ID_LENGTH: usize = 4;
+/// An ID draws from these in turn. Without vowels it spells no word.
+const ID_ALPHABETS: [&[u8]; 2] = [b"bcdfghjkmnpqrstvwxz", b"bcdfghjkmnpqrstvwxz23456789"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -108,8 +110,8 @@ impl Lab {
                 Err(error) => return Err(LabError::file(parent)(error)),
             }
         }
-        // A disk that is mounted there has `lost+found`.
-        ids.retain(|id| id.len() == ID_LENGTH);
+        // A disk that is mounted there has other folders too, which must never be removed.
+        ids.retain(|id| is_id(id));
         Ok(ids.iter().map(|id| Self::of(id)).collect())
     }
 
@@ -234,11 +236,7 @@ pub(crate) fn ids(labs: &[Lab]) -> String {
 fn random_id() -> String {
     let mut random = RandomState::new().build_hasher().finish();
     let mut id = String::new();
-    for alphabet in [&b"bcdfghjkmnpqrstvwxz"[..], b"bcdfghjkmnpqrstvwxz23456789"]
-        .into_iter()
-        .cycle()
-        .take(ID_LENGTH)
-    {
+    for alphabet in ID_ALPHABETS.into_iter().cycle().take(ID_LENGTH) {
         let length = alphabet.len() as u64;
         id.push(char::from(
             alphabet[usize::try_from(random % length).unwrap_or(0)],
@@ -248,9 +246,24 @@ fn random_id() -> String {
     id
 }
 
+fn is_id(name: &str) -> bool {
+    let mut letters = name.bytes().zip(ID_ALPHABETS.into_iter().cycle());
+    name.len() == ID_LENGTH && letters.all(|(letter, alphabet)| alphabet.contains(&letter))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_foreign_folder_is_not_taken_for_a_lab() {
+        assert!((0..100).all(|_| is_id(&random_id())));
+        assert!(
+            !["data", "home", "2025", "lost+found"]
+                .into_iter()
+                .any(is_id)
+        );
+    }
 
     #[test]
     fn an_id_is_four_lower_case_letters_and_digits_and_begins_with_a_letter() {

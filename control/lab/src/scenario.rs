@@ -57,6 +57,9 @@ pub struct Run {
     /// Print the console's link without opening a browser.
     #[arg(long, requires = "ui")]
     no_open: bool,
+    /// Open no port on this host and pull no image through it.
+    #[arg(long, env = "WEFT_LAB_ISOLATED")]
+    isolated: bool,
     /// The output format; progress goes to standard error.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
@@ -83,7 +86,7 @@ impl Run {
             owner: None,
             lease_s: Some(scenario.document.lease().as_secs()),
             timeout: None,
-            is_isolated: false,
+            is_isolated: self.isolated,
         })?;
         let outcome = self.run_in(&lab, &scenario);
         let cleanup = if self.keep {

@@ -78,9 +78,17 @@ struct Host {
 pub(crate) fn run(args: &Binaries) -> Result<()> {
     host::check(host::Needs::RUNTIME)?;
     host::check(host::Needs::REGISTRY)?;
+    let binaries = args.folder()?.canonicalize()?;
+    // The suites that follow must stay in the machine's namespaces.
+    thread::spawn(|| on_own_host(binaries))
+        .join()
+        .expect("the thread returns its errors")
+}
+
+fn on_own_host(binaries: PathBuf) -> Result<()> {
     let mut host = Host {
         dir: env::temp_dir().join(format!("weft-lab-host-{}", process::id())),
-        binaries: args.folder()?.canonicalize()?,
+        binaries,
         servers: Vec::new(),
         labs: Vec::new(),
     };
@@ -154,9 +162,8 @@ fn steps(host: &mut Host, report: &Report) -> Result<()> {
     });
 
     let data = Path::new("/var/lib/weft-lab");
-    // No lab's ID begins with a digit.
-    let orphan = data.join(format!("{:04}", process::id() % 10_000));
-    fs::create_dir(&orphan)?;
+    let orphan = data.join("z9z9");
+    fs::create_dir_all(&orphan)?;
     let second = host.up("-f one.yaml")?;
     report.check("of two labs, commands need one's name", || {
         host.weft(USER, "get nodes")?.exited(2)?.says(&second)?;

@@ -108,7 +108,7 @@ pub(crate) fn check_runner(binaries: &Binaries) -> Result<()> {
     let lab_run = |file: &str| {
         let mut command = Command::new(&weft);
         command
-            .args(["lab", "run", "-o", "json"])
+            .args(["lab", "run", "--isolated", "-o", "json"])
             .arg(build::root().join(file));
         command.stdout(Stdio::piped()).stderr(Stdio::inherit());
         command
