@@ -4,7 +4,7 @@
 
 use anyhow::{Context, ensure};
 use control_api::http::{Application, List, StoredGoal};
-use control_core::goal;
+use control_core::goal::{self, runtime::NO_COPY_FILE};
 
 use crate::{
     client::{ApiRequest, Leads, is_too_old},
@@ -13,8 +13,12 @@ use crate::{
 
 pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
     let mut goals = Vec::new();
-    for file in files.iter().filter(|it| it.is_converted) {
-        goals.extend(goal::parse(&file.text)?);
+    // The output of `weft convert` has the marker. The leads report the errors of a file that does not parse.
+    for file in files
+        .iter()
+        .filter(|it| it.is_converted || it.text.contains(NO_COPY_FILE))
+    {
+        goals.extend(goal::parse(&file.text).unwrap_or_default());
     }
     goals.retain(|goal| {
         goal.services
@@ -46,7 +50,8 @@ pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
     }
     ensure!(
         losses.is_empty(),
-        "{}\nnothing was applied: add --abandon-data once the data is saved; \"Copying data in\" in docs/volumes.md brings it back",
+        "{}\nnothing was applied: mount the folder with :ro if the service only reads it, or add --abandon-data once the data is saved; \
+         \"Copying data in\" in docs/volumes.md brings it back",
         losses.join("\n")
     );
     Ok(())

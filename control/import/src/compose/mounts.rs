@@ -290,7 +290,7 @@ impl<'a> Project<'a> {
                 .changed("is a persistent volume, which starts without the folder's files");
         } else {
             mount.field.changed(format!(
-                "is a persistent volume, which keeps the service on one host: add :ro if it only reads there. Every start resets the files that come from the project, so take those that the service changes out of the folder: {}",
+                "is a persistent volume, which keeps the service on one host and off Kubernetes: add :ro if it only reads there. Every start resets the files that come from the project, so take those that the service changes out of the folder: {}",
                 listed(texts.into_iter())
             ));
             let marker = format!("{}/{NO_COPY_FILE}", mount.target);
