@@ -1,10 +1,5 @@
 //! The clients' view of a backend that dies or drains, with real sockets and the real daemon.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a step of a test that fails, fails the test, here as in its body"
-)]
-
 use std::{
     io::{ErrorKind, Read},
     net::{IpAddr, SocketAddr},

@@ -29,9 +29,6 @@ pub(crate) enum Profile {
 }
 
 /// A cargo command at the workspace's root.
-///
-/// In CI, where each checkout is built once, without incremental compilation, whose state is more than half of what a
-/// checkout's build takes of the disk. Cargo's own variable overrules.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
@@ -45,9 +42,6 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
         if is_about_xtask {
             command.env_remove(name);
         }
-    }
-    if env::var_os("CI").is_some() && env::var_os("CARGO_INCREMENTAL").is_none() {
-        command.env("CARGO_INCREMENTAL", "0");
     }
     command
 }
