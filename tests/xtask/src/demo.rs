@@ -82,7 +82,6 @@ pub(crate) fn run(command: &DemoCommand) -> Result<()> {
         "-f",
         command.topology.as_ref().unwrap_or(&default),
         &format!("--lease={LEASE_S}s"),
-        &format!("--timeout={}s", TIMEOUT.as_secs()),
     ];
     in_a_lab(args, &binaries, &options, steps)?;
     if !args.keep && !args.json {

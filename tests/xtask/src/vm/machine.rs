@@ -22,8 +22,13 @@ const TIMEOUT_S: u32 = 7200;
 /// The disk is a sparse file.
 pub(super) const DISK_SIZE: &str = "8G";
 pub(super) const HARNESS: &str = include_str!("harness.sh");
+/// Two processors with the host's clock.
+const REAL_TIME: [&str; 4] = ["-accel", "tcg,thread=multi", "-smp", "2"];
+/// One processor whose clock advances by 2 ns an instruction, however slow or busy the host is. In real time, the
+/// daemons of an emulated lab miss their heartbeats.
+const COUNTED_TIME: [&str; 4] = ["-accel", "tcg", "-icount", "shift=1"];
 
-/// Two emulated processors, an ext4 disk, two serial lines and no network.
+/// An emulated machine with an ext4 disk, two serial lines and no network.
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
     pub(super) kernel: &'a Kernel,
@@ -47,7 +52,7 @@ impl Machine<'_> {
         )?;
         let shares = [("root", self.root), ("host", Path::new("/"))];
         let shares = shares.map(|(tag, path)| share(tag, path) + ",readonly=on");
-        self.boot(&initramfs, &disk, &shares)
+        self.boot(REAL_TIME, &initramfs, &disk, &shares)
     }
 
     /// Boots from a `disk` that holds the root, with the root's own initramfs. The guest finds `script` as `run.sh`
@@ -61,7 +66,12 @@ impl Machine<'_> {
     ) -> Result<Tally> {
         let initramfs = format!("boot/initrd.img-{}", self.kernel.release);
         fs::write(folder.join("run.sh"), self.script(variables, script))?;
-        self.boot(&self.root.join(initramfs), disk, &[share("share", folder)])
+        self.boot(
+            COUNTED_TIME,
+            &self.root.join(initramfs),
+            disk,
+            &[share("share", folder)],
+        )
     }
 
     /// Gives a script `variables` and these: `OUTPUT` is the serial line for the tests' output, `MODULES` the host's
@@ -80,7 +90,13 @@ impl Machine<'_> {
         format!("#!/bin/sh\n{}{script}", exports.collect::<String>())
     }
 
-    fn boot(&self, initramfs: &Path, disk: &Path, shares: &[String]) -> Result<Tally> {
+    fn boot(
+        &self,
+        processors: [&str; 4],
+        initramfs: &Path,
+        disk: &Path,
+        shares: &[String],
+    ) -> Result<Tally> {
         let release = &self.kernel.release;
         let log = debian::cache("vm/run")?.join(format!("{release}-kernel.log"));
         println!("Linux {release}");
@@ -88,7 +104,8 @@ impl Machine<'_> {
         command
             .arg(TIMEOUT_S.to_string())
             .arg(format!("qemu-system-{}", self.kernel.arch.machine()))
-            .args(["-accel", "tcg,thread=multi", "-smp", "2", "-m", "3072"])
+            .args(processors)
+            .args(["-m", "3072"])
             .args(["-nodefaults", "-no-reboot", "-display", "none"])
             .arg("-kernel")
             .arg(self.kernel.image())
