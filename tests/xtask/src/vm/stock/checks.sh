@@ -62,6 +62,7 @@ follow() {
                 eventually grep http:// ui.out >&3
                 curl -fsSL --cookie '' "$(grep -om 1 'http://[^ ]*' ui.out)" | grep -i '<html'
                 kill $!
+                wait $! || true
                 ;;
             *'apt install'*) su - user -c "$line" ;;
             *) su - user -c "$line" >&3 2>&1 ;;
@@ -94,7 +95,7 @@ the_lab_goes_down() {
     for left in '/run/netns/*' {/run,/var/lib}'/weft-lab/*' '/sys/fs/cgroup/system.slice/weft-*'; do
         eventually is_gone "$left"
     done
-    [ -z "$(pgrep 'weft|nginx|redis')" ]
+    eventually eval "! pgrep --list-full 'weft|nginx|redis'"
 }
 
 readme() {
